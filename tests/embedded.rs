@@ -75,7 +75,7 @@ fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
     assert!(start_error(&with(&[])).contains("runs a node already"));
     server.stop().unwrap();
 
-    assert!(start_error(&with(&["-memory-max", "128M"])).contains("holds for a whole process"));
+    assert!(start_error(&with(&["-memory-max", "128M"])).contains("applies to the whole process"));
     let server = Server::start(with(&[])).unwrap();
     assert!(sql(&server, "SELECT a FROM t").contains("kept"));
     drop(server);

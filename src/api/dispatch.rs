@@ -45,11 +45,12 @@ const TOO_MANY: &str =
 const AWAITS_SETTINGS: &str = "this node has not received the cluster's users and settings yet: \
     ask another node, or try again when /readyz says that it is ready";
 
-const MOMENT_UNSUPPORTED: &str = "nothing was done: this route takes neither at nor before. Read the \
-    past with /db/query or /db/backup";
+const MOMENT_UNSUPPORTED: &str = "nothing was done: this route does not accept at or before. For \
+    time travel, use /db/query or /db/backup";
 
-const UNDO_LOST_WARNING: &str = "this write is done, but the leader could not keep what it has replaced, so \
-    its local past now begins after it. Going further back needs another member's past or a backup";
+const UNDO_LOST_WARNING: &str = "this write succeeded, but the leader could not save the data that \
+    it replaced, so the leader's undo log now begins after it. To revert it or go further back, \
+    you need another member's undo log or a backup";
 
 /// A route's response, or the refusal to call it.
 type DispatchResult = Result<Reply, Reply>;

@@ -184,8 +184,8 @@ impl RouteCall<'_, '_> {
                     ApiError::NotDone(format!("the answer was lost, ask again: {reason}"))
                 } else {
                     ApiError::Unknown(format!(
-                        "the answer was lost, and whether the request was carried out is not \
-                         known, look before you repeat it: {reason}"
+                        "the answer was lost, and the outcome is unknown; check whether the \
+                         request was applied before you repeat it: {reason}"
                     ))
                 };
                 match kind {

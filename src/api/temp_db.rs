@@ -43,7 +43,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// How long an unused state stays cached, which gives a person time to type the next query.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
-const BUSY: &str = "the node is busy with another past state or dry run: try again when it is done";
+const BUSY: &str =
+    "the node is busy with another time travel request or dry run: try again when it is done";
 
 /// The origin of the data in the temporary directory, which determines how much free space must be
 /// kept.
@@ -308,7 +309,7 @@ mod tests {
     fn only_out_of_space_errors_have_the_directory_and_a_remedy() {
         let message =
             |kind: io::ErrorKind| format!("{:?}", write_failed("/d".as_ref())(kind.into()));
-        assert!(message(io::ErrorKind::StorageFull).contains("Make room in /d, or enlarge"));
+        assert!(message(io::ErrorKind::StorageFull).contains("Free some space in /d, or enlarge"));
         assert!(!message(io::ErrorKind::PermissionDenied).contains("room"));
     }
 

@@ -29,7 +29,7 @@ pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
         return Ok(None);
     }
     // The error omits the value, which may contain a password.
-    let proxy = Proxy::new(&text).map_err(|_| format!("{name} holds no URL of a proxy"))?;
+    let proxy = Proxy::new(&text).map_err(|_| format!("{name} is not a valid proxy URL"))?;
     match proxy.protocol() {
         ProxyProtocol::Http | ProxyProtocol::Https => Ok(Some(proxy)),
         other => Err(format!("{name} asks for a {other} proxy; only http and https are known")),

@@ -94,7 +94,7 @@ pub(super) fn poll_task(
             && let Ok(Some(new)) = discovery::lan_address(&wanted, &given)
             && new != chosen
         {
-            log::warn!("this box has the address {new} in place of {chosen}: restarting");
+            log::warn!("this machine's address is now {new} instead of {chosen}: restarting");
             restart();
         }
     })))

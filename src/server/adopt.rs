@@ -96,8 +96,8 @@ pub(super) enum AdoptError {
     )]
     NoDatabase(PathBuf),
     #[error(
-        "{0} holds the data of a Quorlite node already. To go on from rqlite's data instead, \
-         first move that aside: {forget}",
+        "{0} holds the data of a Quorlite node already. To use rqlite's data instead, first move \
+         that aside: {forget}",
         forget = advice!("quorlited forget {}", .0.display())
     )]
     Used(PathBuf),
@@ -298,7 +298,10 @@ fn local_caveat(
             "rqlite's WAL was not empty, so it may not have stopped cleanly. The rows in the WAL \
              are in the copy, but its log may hold more"
         }
-        None => "rqlite's log is damaged or incomplete, and may hold writes that the copy lacks",
+        None => {
+            "rqlite's log is damaged or incomplete, and may contain writes that are missing from \
+             the copy"
+        }
         Some(EntryEffect::Write) => "rqlite's log has writes that no snapshot shows to be applied",
         Some(EntryEffect::Members) => {
             "The members have changed since the last snapshot, so another node may have later writes"
@@ -316,13 +319,13 @@ fn cluster_caveat(snapshot: Option<(u64, usize)>) -> Option<String> {
     match snapshot {
         Some((_, 1)) => None,
         Some((entry, members)) => Some(format!(
-            "This was one of {members} nodes, and its files do not show whether it led. A follower \
-             may lack the last writes. Its last snapshot is of entry {entry}: if all nodes have \
-             stopped cleanly, go on with one whose entry is the highest."
+            "This was one of {members} nodes, and its files do not show whether it was the leader. \
+             A follower may be missing the last writes. Its last snapshot is of entry {entry}: if \
+             all nodes have stopped cleanly, use the one whose entry is the highest."
         )),
         None => Some(
-            "There is no snapshot that shows whether this node was alone. A follower may lack the \
-             last writes."
+            "There is no snapshot that shows whether this node was alone. A follower may be \
+             missing the last writes."
                 .to_owned(),
         ),
     }
@@ -335,7 +338,9 @@ fn report(directory: &Path, bytes: u64, warnings: &[String], caveats: &[String])
          were.\n",
         directory.display()
     );
-    text.extend(warnings.iter().map(|warning| format!("The database is sound, but: {warning}.\n")));
+    text.extend(
+        warnings.iter().map(|warning| format!("The database is intact, but: {warning}.\n")),
+    );
     text.extend(caveats.iter().map(|caveat| format!("{caveat}\n")));
     text + "Start quorlited on this directory, without -join, -bootstrap-expect and -disco-mode. \
             When it is ready, let any other nodes join with empty directories.\n"

@@ -358,7 +358,7 @@ fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, Ser
     if rustix::fs::access(&config.folder, Access::EXEC_OK) == Err(Errno::ACCESS) {
         let dir = config.folder.display();
         return Err(to_error(format!(
-            "{dir} is closed to this user: give it to the node's user with chown -R"
+            "{dir} is not accessible to this user: give it to the node's user with chown -R"
         )));
     }
     adopt::check_start(config).map_err(to_error)?;
@@ -477,7 +477,7 @@ fn bind(
     let is_late = SetupDir::find(&config.folder).is_some() && os::network::is_absent(&address.host);
     if is_late {
         log::warn!(
-            "this box does not have the address {address} yet. If it has changed, give the new \
+            "this machine does not have the address {address} yet. If it has changed, pass the new \
              -http-addr and -raft-addr to quorlited init"
         );
     }

@@ -220,8 +220,9 @@ impl PeerHandler {
         let refusal = match users.check(&caller, request.peer.ip(), needed) {
             Verdict::Allowed => return None,
             Verdict::Refused => format!(
-                "not authorized: this takes a user with the permission {permission} in the file of \
-                 users here; {flag} names one. A command overrides that file: see quorlite users"
+                "not authorized: this requires a user with the permission {permission} in this \
+                 node's users file; specify one with {flag}. Users changed by a command override \
+                 that file: see quorlite users"
             ),
             Verdict::Busy(reason) => return Some(text(503, reason)),
             Verdict::Closed(_) => return Some(text(429, CLOSED)),

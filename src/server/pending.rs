@@ -51,8 +51,8 @@ impl PendingSettings {
         let given: Vec<_> = std::env::args_os().skip(1).collect();
         for flag in remembered::overridden(self.flags.as_deref().unwrap_or_default(), &given) {
             let message = format!(
-                "the node's command line overrides the remembered -{flag}: take it out there, and \
-                 restart the node"
+                "the node's command line overrides the remembered -{flag}: remove it from the \
+                 command line, and restart the node"
             );
             all.insert(flag, message);
         }
@@ -79,7 +79,8 @@ impl PendingSettings {
         for (flag, path, old_digest) in &self.files {
             if FileDigest::read(path).as_ref() != Some(old_digest) {
                 let message = format!(
-                    "{} has changed, and only a start reads the file of -{flag}: restart the node",
+                    "{} has changed, and the -{flag} file is only read at startup: restart the \
+                     node",
                     path.display()
                 );
                 all.insert((*flag).to_owned(), message);

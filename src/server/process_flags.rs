@@ -22,8 +22,8 @@ pub(super) fn install_once(
     match installed.get(flag) {
         Some(known) if *known == value => Ok(()),
         Some(_) => Err(ServerError(format!(
-            "{flag} holds for a whole process: give the value of its first node, or start the \
-             program again"
+            "{flag} applies to the whole process: use the same value as for its first node, or \
+             restart the program"
         ))),
         None => install().map(|()| drop(installed.insert(flag, value))),
     }

@@ -129,7 +129,7 @@ fn warn_of_command() {
     }
     if let Some(hint) = hints.first() {
         log::warn!(
-            "{word} is taken for the name of a new data directory. If you meant a command, stop \
+            "{word} is treated as the name of a new data directory. If you meant a command, stop \
              this node and run: {}",
             hint.command
         );

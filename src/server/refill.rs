@@ -36,7 +36,7 @@ pub(super) fn run(
             if signals.pending().any(|signal| signal != SIGHUP) {
                 end = Some(AfterStop::Stop);
             } else if end.is_none() && has_moved() {
-                log::warn!("this box has another address: restarting");
+                log::warn!("this machine's address has changed: restarting");
                 end = Some(AfterStop::Restart);
             }
             end.is_some()
@@ -62,7 +62,7 @@ impl Handler for RefillHandler {
         {
             reply(200, "application/json", answer.to_string())
         } else {
-            text(503, "this node is taking lost files from its peers")
+            text(503, "this node is recovering lost files from its peers")
         };
         transport::marked(answer)
     }

@@ -54,7 +54,7 @@ pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
         }
         let obstacle = restart_error();
         match &obstacle {
-            Some(error) => log::error!("the remembered flags are not taken up: {error}"),
+            Some(error) => log::error!("the remembered flags were not applied: {error}"),
             None => log::info!("the remembered flags have changed: restarting"),
         }
         obstacle.is_none()

@@ -25,7 +25,7 @@ use crate::recovery::restore;
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Appended to advice that is worded for a configuration file, if the user has given a URL instead.
-const URL_FIELDS: &str = "A URL takes fields as parameters, such as ?identity_file=FILE. ";
+const URL_FIELDS: &str = "A URL accepts fields as parameters, such as ?identity_file=FILE. ";
 
 /// Fails if the restore would run the command that stores the backups.
 pub(super) fn check_command(config: &Config) -> Result<(), ServerError> {

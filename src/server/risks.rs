@@ -40,7 +40,7 @@ fn overridden_flags(dir: &Path) -> Vec<Finding> {
     let (given, mut all) = (Vec::from_iter(std::env::args_os().skip(1)), Vec::new());
     for flag in remembered::overridden(&flags, &given) {
         let text = format!("its command line overrides the remembered -{flag}");
-        let fix = "take the flag out there, and restart the node";
+        let fix = "remove the flag from the command line, and restart the node";
         all.push(Finding::new(FindingKind::FlagOverridden, &text, fix));
     }
     all
@@ -55,8 +55,8 @@ fn open_raft(config: &Config) -> Option<Finding> {
     }
     let fix = match &config.cluster.secret {
         None => {
-            "restart all nodes with -cluster-secret FILE, and the same file on each box; to make \
-             it: (umask 077; head -c 24 /dev/urandom | base64 > FILE)"
+            "restart all nodes with -cluster-secret FILE, using the same file on each machine; to \
+             create it: (umask 077; head -c 24 /dev/urandom | base64 > FILE)"
         }
         Some(secret) if secret.also() == Some(&Also::Nothing) => {
             "once all nodes have the secret, restart this one without -cluster-secret-also"

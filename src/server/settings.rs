@@ -259,7 +259,7 @@ pub(super) fn install_budget(
         let text = format!(
             "the memory budget covers {covered} connections, not the {requested} of -http-max-conns"
         );
-        warn_until_restart(&text, "leave that flag out, or raise -memory-max");
+        warn_until_restart(&text, "omit that flag, or raise -memory-max");
     }
     install_once("-memory-max", &extras.memory_bytes_max, || {
         install_shares(shares, &machine);

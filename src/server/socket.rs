@@ -112,8 +112,8 @@ fn check_user(name: &str, users: Option<&Arc<Users>>, data_dir: &Path) -> Result
     let no_users = || to_error(format!("-http-socket-user needs -auth, or {add}"));
     if users.ok_or_else(no_users)?.voucher(name).is_none() {
         return Err(to_error(format!(
-            "-http-socket-user: the file of -auth has no user {name:?}, and this node knows no \
-             such user of the cluster. Set the flag once quorlite users lists it on this box"
+            "-http-socket-user: there is no user {name:?} in the -auth file or among the cluster's \
+             users known to this node. Set the flag once quorlite users lists it on this machine"
         )));
     }
     Ok(())
@@ -122,7 +122,7 @@ fn check_user(name: &str, users: Option<&Arc<Users>>, data_dir: &Path) -> Result
 /// Whether a socket exists at `path`. Fails if another kind of file does.
 fn exists(path: &Path) -> io::Result<bool> {
     let Ok(metadata) = fs::symlink_metadata(path) else { return Ok(false) };
-    let other = || io::Error::other("it exists and is no socket: name another path");
+    let other = || io::Error::other("it exists and is not a socket: choose another path");
     if metadata.file_type().is_socket() { Ok(true) } else { Err(other()) }
 }
 
@@ -134,6 +134,6 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     match UnixStream::connect(path) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path),
         Err(error) => Err(error),
-        Ok(_) => Err(io::Error::other("another program listens there: name another path")),
+        Ok(_) => Err(io::Error::other("another program listens there: choose another path")),
     }
 }

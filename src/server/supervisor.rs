@@ -88,7 +88,7 @@ pub(super) fn with_watchdog<T>(work: impl FnOnce() -> T) -> T {
 fn report_stall(stalled: Dead, status: &str) {
     let reason = match stalled {
         Dead::Consensus => "the consensus thread does not answer",
-        Dead::Writer => "the writer thread stands still and does not answer",
+        Dead::Writer => "the writer thread is stalled and does not answer",
     };
     log::error!("{reason}; unless that ends soon, the supervisor will restart this process");
     notify(&[NotifyState::Status(&format!("{status}, but {reason}"))]);

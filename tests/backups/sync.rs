@@ -81,7 +81,7 @@ fn sync_sends_the_log_or_a_backup_and_fails_with_any_target() {
 
     for target in [&archive, &plain] {
         fs::rename(target.dir(), target.sibling("away")).unwrap();
-        assert_fails(&node, &["backups", "sync"], "may lack acknowledged writes");
+        assert_fails(&node, &["backups", "sync"], "may be missing acknowledged writes");
         assert_eq!(node.post_bytes("/backups/sync", b"").status(), 424);
         fs::rename(target.sibling("away"), target.dir()).unwrap();
         assert_succeeds(&node, &["backups", "sync"], "synced");
@@ -103,7 +103,7 @@ fn a_disk_on_each_host_gets_the_queued_writes_whichever_node_leads() {
     assert!(!retry_until_output(&nodes[1], &add, "for node 1 and 2, and another for node 3"));
     assert!(homes.iter().all(|home| home.names().is_empty()));
     fs::remove_file(homes[1].dir()).unwrap();
-    assert!(retry_until_output(&nodes[1], &add, "another disk on each box"));
+    assert!(retry_until_output(&nodes[1], &add, "different disk on each machine"));
 
     for (rows, leader) in [(1, "2"), (2, "3"), (3, "1"), (4, "2")] {
         let moved = || nodes[0].post("/leader?wait", &json!({ "id": leader })).status() == 200;
@@ -216,7 +216,7 @@ fn add_fails_unless_the_same_bytes_come_back() {
     let time = file.metadata().unwrap().modified().unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"rotten", 200).unwrap();
     file.set_modified(time).unwrap();
-    assert_fails(&node, &add, "other bytes than were sent");
+    assert_fails(&node, &add, "differs from what was sent");
 
     mock.refuse_reads(Some(403));
     let bucket =

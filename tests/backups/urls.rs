@@ -80,8 +80,8 @@ fn one_url_serves_to_add_read_restore_and_remove() {
     assert!(client(&old, &set, &format!("backups remove {url}"), 0).contains("removed"));
     for (command, query, words) in [
         ("restore", "before=3", "only for -auto-restore"),
-        ("restore", &format!("secret_access_key={SECRET}"), "takes no keys"),
-        ("prune", "append_only=true", "what is to stay"),
+        ("restore", &format!("secret_access_key={SECRET}"), "not contain credentials"),
+        ("prune", "append_only=true", "specify the retention"),
     ] {
         assert!(client(&new, &set, &format!("{command} --from {url}?{query}"), 2).contains(words));
     }
@@ -167,7 +167,7 @@ fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
         client(&node_with(&url, &url).start(), &[], "backups sync", 0);
     }
     write_two_rows(&node_with(&url, &url).start());
-    assert!(client(&node_with(&url, "").start(), &[], "backups sync", 1).contains("holds nothing"));
+    assert!(client(&node_with(&url, "").start(), &[], "backups sync", 1).contains("database is empty"));
     assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
 }
 

@@ -66,7 +66,7 @@ fn its_advice_fixes_the_problems_of_a_node_and_a_cluster() {
     let mut first = Server::fresh();
     first.execute(&["CREATE TABLE t (a)"]);
     let url = format!("file://{}?name=db.gz&log=1s", first.temp_dir().join("nas").display());
-    run_until_ok(&first, &advice(&first, "Backups: none are taken").replace("URL", &url));
+    run_until_ok(&first, &advice(&first, "Backups: the cluster takes no").replace("URL", &url));
     await_no_problems(&first);
 
     let [nas, away] = ["nas", "away"].map(|name| first.temp_dir().join(name));

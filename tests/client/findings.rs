@@ -245,7 +245,7 @@ fn a_node_writes_nothing_into_a_swapped_data_directory() {
     assert_eq!(node.value("SELECT sum(a) FROM t"), 2);
     fs::rename(&original, original.with_extension("moved")).unwrap();
     assert_eq!(node.wait(WAIT_MAX).code(), Some(74), "{}", node.log());
-    node.await_line("own.moved. To go on with them, put it back");
+    node.await_line("own.moved. To keep them, move it back");
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn invalid_passwords_and_hash_kinds_are_refused() {
     let hash = |kind: &str, input: &str| {
         quorlite_alone(home.path(), &["hash-password", "--kind", kind]).input(input).run()
     };
-    hash("argon2id", "").fails(2, "an empty password lets everybody in");
-    hash("bcrypt", &"x".repeat(72)).fails(2, "take argon2id");
+    hash("argon2id", "").fails(2, "an empty password would let anybody log in");
+    hash("bcrypt", &"x".repeat(72)).fails(2, "use argon2id");
     hash("md5", "x").fails(2, "invalid value 'md5'");
 }

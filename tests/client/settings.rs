@@ -67,7 +67,7 @@ fn limits_and_schedules_follow_without_a_restart() {
     let join = ["-node-id", "gone", "-raft-non-voter", "-join", &server.raft().to_string()];
     Options::default().flags(&join).start().kill9();
     set("raft-reap-read-only-node-timeout 1s");
-    eventually("the replica is removed", START_MAX, || server.log().find("away for too long"));
+    eventually("the replica is removed", START_MAX, || server.log().find("unreachable for too long"));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn invalid_values_and_access_to_the_host_are_refused() {
         json!({ "endpoint": url, "tls": { "cert_file": "a.pem", "key_file": "a.pem" } }),
     ] {
         let reply = server.post("/settings", &json!({ "name": "cdc-config", "value": value }));
-        assert!(reply.status() == 400 && reply.text().contains("box's own"), "{}", reply.text());
+        assert!(reply.status() == 400 && reply.text().contains("node's own"), "{}", reply.text());
     }
     assert_eq!(settings(&server, "").expect(), before);
 }

@@ -46,5 +46,5 @@ fn a_stale_socket_is_replaced_and_nothing_else() {
     refuses(&["-http-socket-mode", "rw"], "octal");
     refuses(&["-http-socket-user", "app"], "needs -auth");
     fs::write(&path, "precious").unwrap();
-    refuses(&[], "is no socket");
+    refuses(&[], "is not a socket");
 }

@@ -117,9 +117,9 @@ fn an_invalid_file_fails_the_start_with_a_reason() {
     foreign[18] = if cfg!(target_arch = "arm") { 62 } else { 40 };
     for (bytes, reason) in [
         (&foreign[..], "built for the processor"),
-        (&good[..2000], "cut short"),
+        (&good[..2000], "truncated"),
         (&good, "sqlite3_bad_init"),
-        (b"<html>", "no library"),
+        (b"<html>", "Linux library"),
         (b"PK\x03\x04", "bad.so: "),
     ] {
         fs::write(built.path("bad.so"), bytes).unwrap();

@@ -182,17 +182,17 @@ fn join_explains_bad_tokens_and_unreachable_hosts() {
     let (mut first, token) = start_founder();
     assert_eq!((token.lines().count(), first.init()), (1, token.clone()));
     let second = SetupNode::new();
-    second.assert_join_fails(&token[..token.len() - 5], "cut or mistyped");
-    second.assert_join_fails(&token[3..], "cut or mistyped");
+    second.assert_join_fails(&token[..token.len() - 5], "truncated or mistyped");
+    second.assert_join_fails(&token[3..], "truncated or mistyped");
     let mut other = SetupNode::new();
     other.http.clone_from(&first.http);
     second.assert_join_fails(&other.init(), "not a member of the token's cluster");
-    other.assert_join_fails(&token, "set up for another cluster");
+    other.assert_join_fails(&token, "set up for a different cluster");
     first.kill();
     second.assert_join_fails(&token, "does not answer");
     assert!(!second.data().exists());
     let (code, _, err) = run_command(&mut second.set_up("init", &["-join", "a:1"]));
-    assert!(code == Some(1) && err.contains("-join is not for init"), "{err}");
+    assert!(code == Some(1) && err.contains("-join cannot be used with init"), "{err}");
 
     first.start();
     let file = second.temp_dir.path().join("token");
@@ -225,7 +225,7 @@ fn a_host_that_presents_the_right_ca_without_its_key_gets_no_secret() {
         }
         String::from_utf8(received).unwrap()
     });
-    second.assert_join_fails(&token, "was told no secret");
+    second.assert_join_fails(&token, "no secret was sent");
     let received = received.unwrap().join().unwrap();
     assert!(received.contains("/setup/ca") && !received.contains("/setup/join"), "{received}");
 }
@@ -452,13 +452,13 @@ fn a_node_restarts_only_with_a_socket_that_it_can_serve() {
     fs::write(socket.with_extension("sock.txt"), "precious").unwrap();
     let listening = format!("failed to listen on {}", socket.display());
     for (rest, reason) in [
-        ("\n-http-socket-mode=rw", "fatal: -http-socket-mode takes"),
-        ("\n-http-socket-user=nobody", "-http-socket-user: the file of -auth has no user"),
+        ("\n-http-socket-mode=rw", "fatal: -http-socket-mode must be"),
+        ("\n-http-socket-user=nobody", "-http-socket-user: there is no user"),
         ("/below", &format!("{listening}/below")),
         (".txt", &format!("{listening}.txt: it exists")),
     ] {
         offer(rest);
-        first.await_line(&format!("not taken up: {reason}"));
+        first.await_line(&format!("not applied: {reason}"));
     }
     offer("\n-http-socket-user=admin");
     eventually("the socket", TIMEOUT, || socket.exists().then_some(()));

@@ -80,9 +80,9 @@ fn a_point_in_time_is_honoured_or_refused_but_never_ignored() {
     for (moment, words) in [
         ("before=0", "no such entry"),
         ("before=9999", "ends at"),
-        ("at=", "no time"),
-        ("at=now&before=3", "one moment"),
-        ("at=now&watch", "does not change"),
+        ("at=", "not a valid time"),
+        ("at=now&before=3", "one point in time"),
+        ("at=now&watch", "never changes"),
     ] {
         assert_refused(&count(&replica, moment), 400, words);
     }
@@ -110,8 +110,8 @@ fn a_follower_without_a_leader_refuses_times_after_its_last_state() {
     replica.spawn();
     eventually("it listens", START_MAX, || replica.try_get("/status"));
     await_count(&replica, &format!("level=none&before={entry}"), "3\n");
-    assert_refused(&count(&replica, "level=none&at=now"), 503, "may lack writes");
-    assert_refused(&replica.get("/db/backup?noleader&at=now"), 503, "may lack writes");
+    assert_refused(&count(&replica, "level=none&at=now"), 503, "may be missing writes");
+    assert_refused(&replica.get("/db/backup?noleader&at=now"), 503, "may be missing writes");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn the_console_lists_compares_and_restores_without_an_archive() {
     assert_eq!(count(&node, "").text(), "3\n");
     assert_eq!(count(&node, &format!("before={}", entry + 1)).text(), "1\n");
     let problems = node.get("/doctor").json()["problems"].to_string();
-    assert!(problems.contains("none are taken"), "{problems}");
+    assert!(problems.contains("no scheduled backups"), "{problems}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn data_is_shown_as_text_and_is_exact_or_visibly_truncated() {
     scenario(|| {
         let mut server = Server::fresh();
         let Some(browser) = Browser::open(&format!("http://{}/", server.http())) else { return };
-        browser.await_text("Backups: none are taken");
+        browser.await_text("Backups: the cluster takes no");
         browser.view("Timeline");
         browser.await_text("No changes yet");
         browser.view("Query");

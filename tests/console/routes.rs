@@ -100,7 +100,7 @@ fn a_follower_queries_restores_and_undoes_a_historical_state() {
     };
     assert_eq!(read("/db/archive/query?at=latest"), 0);
     assert_eq!(read(&before("query")), 2);
-    for (moment, words) in [("", "one moment"), ("before=9999", "ends at"), ("at=soon", "no time")]
+    for (moment, words) in [("", "one point in time"), ("before=9999", "ends at"), ("at=soon", "not a valid time")]
     {
         assert_refused(
             &follower.post_bytes(&format!("/db/archive/restore?{moment}"), b""),
@@ -182,14 +182,14 @@ fn temporary_databases_are_deleted_when_space_is_low() {
     let (server, entry) =
         after_an_accident(Options::default().directory(&disk.path().join("node")));
     let huge = server.post_bytes("/db/inspect", b"CREATE TABLE t AS SELECT zeroblob(150000000);");
-    assert_refused(&huge, 507, "Make room in /");
+    assert_refused(&huge, 507, "Free some space in /");
     let state = || server.post_bytes(&format!("/db/archive/state?before={entry}"), b"");
     assert_eq!(state().status(), 200);
     // This leaves less free space than `-disk-free-min` plus a sixteenth of this disk.
     disk.fill(22 << 20);
     let temp_dir = server.directory().join("scratch");
     eventually("the state is removed", WAIT_MAX, || (!temp_dir.exists()).then_some(()));
-    assert_refused(&state(), 507, "Make room in /");
+    assert_refused(&state(), 507, "Free some space in /");
     server.execute(&["INSERT INTO customers VALUES ('ann')"]);
 }
 
@@ -209,7 +209,7 @@ fn a_restore_that_was_abandoned_while_it_waited_does_nothing() {
     let mut restorer = send("restore", b"");
     restorer.raw().shutdown(Shutdown::Write).unwrap();
     drop(reader);
-    assert_refused(&restorer.reply("POST").unwrap(), 503, "hung up");
+    assert_refused(&restorer.reply("POST").unwrap(), 503, "disconnected");
     assert_eq!(server.value(COUNT), 0);
 }
 
@@ -242,7 +242,7 @@ fn a_revert_keeps_later_writes_and_runs_once() {
         preview["changes"][0]["rows"]["added"] == 2 && preview["refusal"].is_null(),
         "{preview}"
     );
-    assert_refused(&post("revert"), 400, "name the entry");
+    assert_refused(&post("revert"), 400, "specify the entry");
     assert_refused(&post("revert?index=99999"), 400, "the archive ends at");
     let path = format!("/db/archive/revert?index={entry}");
     assert_refused(

@@ -129,7 +129,7 @@ pub(super) fn extend_undo_log(
             if oldest_state(api).is_none_or(|now| now.entry >= local_oldest.entry) {
                 let reason =
                     adopted.map_or_else(|error| error.to_string(), |_| "no room".to_owned());
-                log::info!("the older past of node {} is not taken: {reason}", lender.id);
+                log::info!("cannot copy the older undo log of node {}: {reason}", lender.id);
                 peers.holder = Some(lender.id);
                 break;
             }

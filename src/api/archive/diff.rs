@@ -91,7 +91,7 @@ fn parse_moment(name: &str) -> Result<Moment, ApiError> {
         None if name == "live" => Ok(Moment::Latest),
         Some(("at", time)) => Moment::parse(time),
         Some(("before", entry)) if let Ok(entry) = entry.parse() => Ok(Moment::Before(entry)),
-        _ => Err(format!("\"{name}\" is no moment: write at:TIME, before:ENTRY or live")),
+        _ => Err(format!("\"{name}\" is not a point in time: use at:TIME, before:ENTRY or live")),
     };
     moment.map_err(|error| ApiError::Text(400, error))
 }

@@ -27,13 +27,14 @@ use crate::engine::db::readers::{QueryOptions, Readers};
 use crate::node::Reading;
 use crate::recovery::restore::{MOMENT_HEADER, Moment};
 
-const NO_MOMENT: &str = "name one moment: before=ENTRY, at=TIME or at=latest";
+const NO_MOMENT: &str = "specify one point in time: before=ENTRY, at=TIME or at=latest";
 
-const OLD_LEADER: &str = "the leader is too old for at and before, and would answer with the \
-    present: upgrade it, or transfer the leadership";
+const OLD_LEADER: &str = "the leader is too old for at and before, and would return the current \
+    data: upgrade it, or transfer the leadership";
 
-const NEEDS_LEADER: &str = "leader not found, and this node alone cannot tell that moment: it may \
-    lack writes. Name an entry that it has with before, or start the other nodes";
+const NEEDS_LEADER: &str = "leader not found, and this node alone cannot resolve that point in \
+    time, because it may be missing writes. Use before with an entry that it has, or start the \
+    other nodes";
 
 /// The node that should serve a request for a historical state.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -44,18 +44,19 @@ use crate::recovery::revert::{
     RevertOptions, RevertRefusal, RevertReport, RevertSource, RevertStep, RevertTarget,
 };
 
-const NO_ENTRY: &str = "name the entry: index=ENTRY, or entries=FROM..TO without request. A \
-    preview also takes entries=last";
+const NO_ENTRY: &str = "specify the entry: index=ENTRY, or entries=FROM..TO without request. A \
+    preview also accepts entries=last";
 
-const SHARED_ENTRY: &str =
-    "several requests share it; the parameter request takes back one of them, and force all";
+const SHARED_ENTRY: &str = "several requests share it; use the parameter request to revert one of \
+    them, or force to revert all";
 
 const TIMELINE_CHANGED: &str = "this is not the entry that was shown, because the cluster has a new \
     timeline; nothing was done, so look at it again";
 
-const CONFLICTS_HINT: &str = "With the parameter conflicts, the revert takes back the proved rows, and \
-    answers with an SQLite file of the others";
-const CLIENT_DISCONNECTED: &str = "the client hung up before the revert began; nothing was done";
+const CONFLICTS_HINT: &str = "With the parameter conflicts, the revert changes only the \
+    conflict-free rows, and returns the others in an SQLite file";
+const CLIENT_DISCONNECTED: &str =
+    "the client disconnected before the revert began; nothing was done";
 
 type NodeResult<T> = Result<T, RevertFailure<ApiError>>;
 

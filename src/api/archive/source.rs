@@ -31,13 +31,14 @@ use crate::recovery::restore::{
     Archive, ArchiveError, Downloads, Moment, Point, SourceChoice, SourceFacts, Step, choose_source,
 };
 
-pub(super) const ARCHIVE_ENCRYPTED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
-    client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";
+pub(super) const ARCHIVE_ENCRYPTED: &str = "the archive is encrypted, and the leader does not have \
+    the key. Use the client with --identity, or give \"encrypt\" an \"identity_file\" with old and \
+    new keys";
 
-pub(super) const NO_UNDO_LOG: &str = "the local past is off, and the leader keeps no archive for \
-    this request. To keep the past from now on: quorlite settings set past-keep 7d";
+pub(super) const NO_UNDO_LOG: &str = "the undo log is disabled, and the leader keeps no archive \
+    for this request. To enable time travel from now on: quorlite settings set past-keep 7d";
 
-const UNDO_LOG_EMPTY: &str = "the local past is empty: it begins with the next write";
+const UNDO_LOG_EMPTY: &str = "the undo log is empty: it begins with the next write";
 
 /// The source from which the state at a point in time can be read.
 pub(in crate::api) enum StateSource {
@@ -84,7 +85,7 @@ impl OpenState {
 /// error occurred.
 pub(super) fn check(database: &VirtualDatabase) -> Result<(), ApiError> {
     let Some(error) = database.failure() else { return Ok(()) };
-    Err(ApiError::NotDone(format!("cannot read the past: {error}; ask again")))
+    Err(ApiError::NotDone(format!("cannot read the undo log: {error}; try again")))
 }
 
 /// Returns the backup targets, if one of them has an archive and the request does not forbid its
@@ -184,7 +185,10 @@ fn plan<'a>(
     archives: Option<&'a Board>,
 ) -> Result<ChosenSource<'a>, ApiError> {
     if moment == Moment::Before(0) {
-        return Err(ApiError::Text(400, "there is no such entry: they count from 1".to_owned()));
+        return Err(ApiError::Text(
+            400,
+            "there is no such entry: entries are numbered from 1".to_owned(),
+        ));
     }
     let leadership = if call.node.is_leader() {
         let wait_max = call.api.settings.apply_timeout;
@@ -258,8 +262,8 @@ fn undo_error_to_api(error: UndoError, peers: &PeerUndoLogs) -> ApiError {
             let oldest = peers.oldest.unwrap_or(oldest.into());
             let remedy = match (&peers.holder, peers.unreachable.join(", ")) {
                 (Some(id), _) => format!(
-                    "Node {id} has it, but the leader could not copy it, or has no room for it: \
-                     try again, or run {}",
+                    "Node {id} has it, but the leader could not copy it, or has too little free \
+                     space for it: try again, or run {}",
                     advice!("quorlite stepdown {}", id)
                 ),
                 (None, ids) if ids.is_empty() => {
@@ -268,8 +272,8 @@ fn undo_error_to_api(error: UndoError, peers: &PeerUndoLogs) -> ApiError {
                 (None, ids) => format!("Node {ids} has not answered, and may reach further back"),
             };
             let message = format!(
-                "that moment is before the local past. {remedy}. The oldest state is {oldest}: \
-                 get it with before={}",
+                "that point in time is older than the undo log. {remedy}. The oldest state is \
+                 {oldest}: get it with before={}",
                 oldest.entry + 1
             );
             ApiError::TooOld(oldest, message)

@@ -33,7 +33,8 @@ const STATE_CHANGED: &str = "this is not the state that was shown, because the h
 const LIVE_DATABASE_REPLACED: &str = "the live database is not the one that was shown, because of another \
     restore or a new leader; nothing was done, so look at this state again";
 
-const CLIENT_DISCONNECTED: &str = "the client hung up before the restore began; nothing was done";
+const CLIENT_DISCONNECTED: &str =
+    "the client disconnected before the restore began; nothing was done";
 
 /// Describes the requested historical state, and returns its tag.
 pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {

@@ -206,9 +206,9 @@ fn unapplied_message(count: u64, has_leader: bool) -> String {
          \"quorlited rescue DIR FILE\", which copies all that its data directory DIR holds"
     };
     format!(
-        "this node has not applied {count} {entries} that its log held at the start, and {they} may \
-         hold acknowledged writes, so it makes no backup. {remedy}. For a backup without them, ask with \
-         the parameter incomplete (quorlite backup --incomplete FILE)"
+        "this node has not applied {count} {entries} that its log held at the start, and {they} \
+         may hold acknowledged writes, so it cannot take a backup. {remedy}. For a backup without \
+         them, ask with the parameter incomplete (quorlite backup --incomplete FILE)"
     )
 }
 

@@ -54,7 +54,7 @@ pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let new = call.node.backup(&format, false)?;
         let old = Checksums::read(&mut call.request.body).map_err(|error| {
             let remedy = "use \"quorlite backup --delta FILE\"";
-            reply::text(400, &format!("the body is no list of checksums: {error}; {remedy}"))
+            reply::text(400, &format!("the body is not a list of checksums: {error}; {remedy}"))
         })?;
         backup::record_backup(call.api);
         let length = backup::known_length(&new);
@@ -100,7 +100,8 @@ pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (origin, options) = (load::origin(call), upload_options(call));
     let wait_max = call.api.settings.apply_timeout;
     let mut new = Patched::new(old, &mut call.request.body).map_err(|error| {
-        let text = format!("the body is no delta: {error}; use \"quorlite restore --delta FILE\"");
+        let text =
+            format!("the body is not a delta: {error}; use \"quorlite restore --delta FILE\"");
         reply::text(400, &text)
     })?;
     match call.node.load_from(&mut new, Accept::File, wait_max, origin, &options) {

@@ -108,8 +108,7 @@ impl Api {
     /// Builds this node's response to a probe.
     pub fn node_info(&self) -> Value {
         let (commit, applied) = self.node.progress();
-        let no_space =
-            || self.node.disk().is_short.then(|| "there is no room on its disk".to_owned());
+        let no_space = || self.node.disk().is_short.then(|| "its disk is full".to_owned());
         json!(ProbeResponse {
             priority: Some(self.node.priority().into()),
             pages_healed: self.node.pages_healed(),

@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn refused_requests_are_reported_as_not_done() {
-        let message = || "leadership is being handed over; try again".to_owned();
+        let message = || "leadership is being transferred; try again".to_owned();
         assert_eq!(ApiError::from(ProposeError::Refused(message())), ApiError::NotDone(message()));
         assert_eq!(ApiError::from(ReadError::Unavailable(message())), ApiError::NotDone(message()));
         let load = LoadError::Propose(ProposeError::Refused(message()));

@@ -12,7 +12,8 @@ use crate::api::encode::reply;
 use crate::common::http::{Handler, Reply, Request};
 use crate::common::memory;
 
-const BAD_SECRET: &str = "this node does not know you: the cluster secret is missing or wrong";
+const BAD_SECRET: &str =
+    "this node cannot authenticate the caller: the cluster secret is missing or wrong";
 
 /// Checks a request's cluster secret.
 pub type Admits = Arc<dyn Fn(&Request<'_>) -> bool + Send + Sync>;

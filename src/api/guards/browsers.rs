@@ -28,8 +28,8 @@ pub const REFUSAL: &str = "the name in the Host header is not allowed on a node 
 const PRIVATE_SUFFIXES: &[&str] = &["localhost", "local", "internal", "home.arpa"];
 
 /// Error returned for a rejected cross-site request.
-pub(in crate::api) const CROSS_SITE_REFUSAL: &str = "a browser has sent this for another web \
-    site: -http-allow-origin names the one whose pages may write here";
+pub(in crate::api) const CROSS_SITE_REFUSAL: &str = "a browser sent this request on behalf of \
+    another web site: to let that site's pages write here, set -http-allow-origin";
 
 /// The limit on refused host names that are logged, because an attacker can invent any number of
 /// them.

@@ -44,8 +44,8 @@ const JSON: &str = "application/json";
 /// The start of the `User-Agent` of `@libsql/sqlite3`, the driver that knex uses.
 const KNEX_AGENT: &str = "node-fetch";
 
-const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or hand the \
-                          lead to an upgraded node";
+const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or transfer \
+    leadership to an upgraded node";
 
 /// A path prefix that disables foreign keys. libSQL's clients cannot send a custom header, but they
 /// append their endpoints to the path of the configured URL.
@@ -331,7 +331,8 @@ fn with_outcome(failure: errors::ApiError, has_committed: bool) -> errors::ApiEr
         }
     };
     F::Unknown(format!(
-        "the outcome of this request is unknown, so look before you repeat it: {message}"
+        "the outcome of this request is unknown, so check whether it was applied before you repeat \
+         it: {message}"
     ))
 }
 

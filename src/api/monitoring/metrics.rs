@@ -260,7 +260,7 @@ fn undo_log_gauges(api: &Api) -> [(&'static str, &'static str, u64); 2] {
         .map_or(0, |oldest| api.node.sql_time().0.saturating_sub(oldest.time));
     [
         ("past_bytes", "Bytes of the undo log.", api.node.undo_log().bytes()),
-        ("past_seconds", "How far the local past reaches back.", age.max(0).cast_unsigned() / 1000),
+        ("past_seconds", "How far the undo log reaches back.", age.max(0).cast_unsigned() / 1000),
     ]
 }
 

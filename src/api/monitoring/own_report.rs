@@ -113,7 +113,7 @@ fn local_findings(api: &Api) -> Vec<Finding> {
     all.extend(api.blocked_writes());
     for (name, _) in api.node.setting_values().overridden() {
         let text = format!("the cluster's setting overrides its flag -{name}");
-        let fix = format!("take the flag out, or: {}", advice!("quorlite settings unset {}", name));
+        let fix = format!("remove the flag, or: {}", advice!("quorlite settings unset {}", name));
         all.push(Finding::new(FindingKind::FlagOverridden, &text, &fix));
     }
     all
@@ -159,7 +159,7 @@ fn file_errors(api: &Api) -> Vec<String> {
     let texts = pending.as_object().into_iter().flat_map(Map::values);
     let texts = texts.chain([&backup_status["file_error"]]).filter_map(Value::as_str);
     let refused = api.settings.users.as_ref().and_then(|users| users.state().refused);
-    let users_error = refused.map(|(_, error)| format!("its file of users is refused: {error}"));
+    let users_error = refused.map(|(_, error)| format!("its users file was rejected: {error}"));
     let unusable = board.and_then(|board| board.not_run(None)).map(|finding| finding.text);
     let outdated = os::lock(&api.local_facts.founder.warning).clone();
     texts.map(str::to_owned).chain(users_error).chain(unusable).chain(outdated).collect()

@@ -27,7 +27,7 @@ const LIST_WAIT_MAX: Duration = Duration::from_secs(2);
 const KILL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 const NO_ID: &str =
-    "nothing was ended: give an id such as 3fa9c41e-17. To list them, run: quorlite ps";
+    "nothing was killed: specify an id such as 3fa9c41e-17. To list them, run: quorlite ps";
 
 /// The timeout for asking what blocks a write. A leader that is merely busy responds immediately,
 /// and a frozen leader must not delay the error for long.
@@ -85,7 +85,7 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
             (409, "is already committing; its client gets the outcome")
         }
         Some(KillOutcome::Forbidden) => {
-            (403, "is not this user's, so it takes the permission kill")
+            (403, "belongs to another user, which requires the permission kill")
         }
         None if !unreachable.is_empty() => {
             let silent = unreachable.join("; ");
@@ -97,7 +97,7 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
             (410, "is not running: it has already ended or committed, or has never existed")
         }
     };
-    Ok(reply::text(status, &format!("nothing was ended, because {name} {reason}")))
+    Ok(reply::text(status, &format!("nothing was killed, because {name} {reason}")))
 }
 
 impl RouteCall<'_, '_> {
@@ -149,7 +149,9 @@ fn is_too_old(error: &NodeCallError) -> bool {
 
 fn explain(error: &NodeCallError) -> String {
     match error {
-        _ if is_too_old(error) => "its release cannot list or end work, so upgrade it".to_owned(),
+        _ if is_too_old(error) => {
+            "its release cannot list or kill requests, so upgrade it".to_owned()
+        }
         NodeCallError::Status(401) => "it does not accept this user".to_owned(),
         _ => error.to_string(),
     }

@@ -25,7 +25,7 @@ pub(in crate::api) fn accept(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Err(refusal(409, "no finding has that id now: quorlite doctor lists them").into());
     };
     if !finding.kind.can_be_accepted() {
-        let message = format!("this finding cannot be accepted. To mend it: {}", finding.fix);
+        let message = format!("this finding cannot be accepted. To fix it: {}", finding.fix);
         return Err(refusal(409, message).into());
     }
     let record = AcceptedFinding { check: finding.check, text: finding.text };

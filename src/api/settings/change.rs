@@ -29,12 +29,12 @@ use crate::node::{StateError, WriteOptions};
 /// of the forwarding member.
 const TICKET_HEADER: &str = "X-QUORLITE-TICKET";
 
-const ONLY_FROM_HOST: &str = "nothing was changed: without a login, users and settings change only \
-    from a member's own box, and not through a proxy or a browser. Run the command there, or \
-    log in as a user with the permission settings";
+const ONLY_FROM_HOST: &str = "nothing was changed: without a login, users and settings can only be \
+    changed from a member's own machine, and not through a proxy or a browser. Run the command \
+    there, or log in as a user with the permission settings";
 
 const UNCONFIRMED: &str = "nothing was changed: the leader cannot reach the member that has \
-    forwarded this request. Try again, or run the command on the leader's box";
+    forwarded this request. Try again, or run the command on the leader's machine";
 
 const OLD_LEADER: &str =
     "nothing was changed: the leader's release is too old for this request. Upgrade the leader";
@@ -166,7 +166,7 @@ impl From<StateError<Self>> for ApiError {
                 ids.join(", ")
             ),
             StateError::TooLarge => format!(
-                "users, targets and locks may take {STATE_BYTES_MAX} bytes together. Remove some"
+                "users, targets and locks may use {STATE_BYTES_MAX} bytes together. Remove some"
             ),
         };
         Self::Text(409, format!("nothing was changed: {message}"))

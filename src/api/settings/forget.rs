@@ -15,7 +15,7 @@ use crate::common::settings::UndoLogCutoff;
 use crate::node::Level;
 
 const IN_FREE_PAGES: &str = "the unused space of the database and its WAL, until it is written \
-    again. VACUUM clears the database, but its old pages go into the local past: forget after it";
+    again. VACUUM clears the database, but its old pages go into the undo log: forget after it";
 
 const IN_LOG: &str = "the Raft log of each member, until later writes push the entries out. No \
     command clears it: to erase at once, start a new cluster from quorlite backup --vacuum FILE";
@@ -25,7 +25,7 @@ const IN_PREVIOUS: &str = "the database from before the last load or restore, wh
 
 const IN_TARGETS: &str = "the backups and archives at the targets, until their retention ends";
 
-const IN_COPIES: &str = "downloaded backups, mirrors, receivers of CDC, the boxes of removed \
+const IN_COPIES: &str = "downloaded backups, mirrors, receivers of CDC, the machines of removed \
     members, and the free blocks of the disks";
 
 #[derive(Deserialize)]

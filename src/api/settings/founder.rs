@@ -123,7 +123,7 @@ impl Api {
             Ok(()) => files.warnings.iter().for_each(|warning| log::warn!("{warning}")),
             Err(StateError::Propose(_) | StateError::NotUpgraded(_)) => return false,
             Err(StateError::Refused(_) | StateError::TooLarge) => log::warn!(
-                "other boxes will not inherit the targets and flags of this one: quorlite settings \
+                "other nodes will not inherit the targets and flags of this one: quorlite settings \
                  import --dry-run says why"
             ),
         }
@@ -147,8 +147,9 @@ impl Api {
         let fixes = self.fixes_after_update(&mut progress)?;
         let warning = (!fixes.is_empty() && self.node.cluster().members.len() > 1).then(|| {
             format!(
-                "the other boxes still have the earlier targets or flags of this box of init. They \
-                 follow once a leader takes the change. If this stays, run: {}",
+                "the other nodes still have the earlier targets or flags of this node, on which \
+                 init was run. They are updated once a leader accepts the change. If this \
+                 persists, run: {}",
                 fixes.join("; ")
             )
         });
@@ -176,7 +177,7 @@ impl Api {
             fixes = files.fixes(&state);
             let copy = json!(files);
             if !fixes.is_empty() && progress.sent != copy && self.send_copy(&copy).is_some() {
-                log::info!("the cluster now follows the changed targets or flags of this box");
+                log::info!("the cluster now follows the changed targets or flags of this node");
                 files.warnings.iter().for_each(|warning| log::warn!("{warning}"));
                 progress.sent = copy;
                 return Some(Vec::new());

@@ -56,7 +56,7 @@ impl HostConfig {
             match target.check(api.node.folder()) {
                 Ok(()) => files.targets.push(target),
                 Err(error) => {
-                    unshared.push(format!("{} stays this box's: {error}", target.place()));
+                    unshared.push(format!("{} stays local to this node: {error}", target.place()));
                 }
             }
         }
@@ -67,7 +67,9 @@ impl HostConfig {
             match cdc::for_cluster(raw_value).and_then(|value| cdc::CdcConfig::from_setting(&value))
             {
                 Ok(config) => drop(files.values.insert(Setting::CDC.name.into(), config.json)),
-                Err(error) => unshared.push(format!("-cdc-config stays this box's: {error}")),
+                Err(error) => {
+                    unshared.push(format!("-cdc-config stays local to this node: {error}"))
+                }
             }
         }
         Ok(Self { warnings: [unshared, notices].concat(), ..files })
@@ -105,7 +107,7 @@ impl HostConfig {
                 .is_some_and(|record| record.value != setting.default_value())
             {
                 self.warnings.push(format!(
-                    "the cluster's {name} stays, although this box has no such flag. For the \
+                    "the cluster's {name} stays, although this node has no such flag. For the \
                      default, run {}",
                     advice!("quorlite settings unset {}", name)
                 ));
@@ -119,8 +121,8 @@ impl HostConfig {
         let mut record_outcome = |kind: &str, name: &str, value: Value, result: &str, fix: &str| {
             let conflict = (result == "differs").then(|| {
                 format!(
-                    "the cluster keeps its {kind} {name}, which differs from this box's. If the \
-                     box is right, run {fix}"
+                    "the cluster keeps its {kind} {name}, which differs from this node's. If the \
+                     node is right, run {fix}"
                 )
             });
             let [kind, name, result] = [kind, name, result].map(str::to_owned);
@@ -193,7 +195,7 @@ fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
     let behind = lagging(&settings);
     for id in members.keys() {
         if behind.contains(&id.as_str()) || settings.iter().all(|member| member.id != *id) {
-            messages.push(format!("node {id} is away or behind, so its files may differ"));
+            messages.push(format!("node {id} is unreachable or behind, so its files may differ"));
         }
     }
     let mut reported = settings.iter().filter_map(|member| member.in_effect.as_ref());
@@ -236,7 +238,7 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     if request.node.is_none() && !differences.is_empty() {
         let summary = differences.join("; ");
-        let message = format!("{summary}. If this box is right, send \"node\": {}", json!(id));
+        let message = format!("{summary}. If this node is right, send \"node\": {}", json!(id));
         return Err(refusal(409, message).into());
     }
     (request.node, request.files) = (Some(id), Some(files));

@@ -92,9 +92,9 @@ impl Api {
         match self.unencrypted_address() {
             Some(address) if self.node.cluster().members.len() > 1 => {
                 let message = format!(
-                    "nothing was changed: a secret would cross the network in the clear, because \
+                    "nothing was changed: a secret would cross the network unencrypted, because \
                      the Raft address {address} has no TLS. Set -node-cert and -node-key, or \
-                     insist with --allow-cleartext"
+                     override this check with --allow-cleartext"
                 );
                 Err(ApiError::Text(409, message))
             }

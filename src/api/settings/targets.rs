@@ -182,7 +182,7 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let what = match BackupsReport::deserialize(response).ok().and_then(|report| report.targets)
         {
             Some(member_targets) if !member_targets.iter().any(is_in_file) => return None,
-            Some(_) => "still backs up there when it leads: take the target out of its file",
+            Some(_) => "still backs up there when it leads: remove the target from its file",
             None => {
                 "does not answer. It drops the target when it is back, unless it is in its file"
             }

@@ -83,7 +83,8 @@ pub(super) fn try_on_members(
         return Ok([problems.refusals, problems.warnings].concat());
     }
     let reasons = problems.refusals.join("\n");
-    let advice = "Backups would fail while such a node leads. Mend that, or insist with --force";
+    let advice = "Backups would fail while such a node is the leader. Fix the problem, or override \
+                  this check with --force";
     Err(ApiError::Text(409, format!("nothing was changed: {reasons}\n{advice}")))
 }
 
@@ -91,8 +92,8 @@ impl TrialProblems {
     fn add(&mut self, member: &Member, trial: Option<TargetTrial>) {
         let name = |phrase: String| format!("node {} {phrase}", member.id);
         let Some(trial) = trial else {
-            let off = "does not answer, so it has not tried the target. It gets it when it is \
-                       back: repeat the command then";
+            let off = "does not answer, so it has not tested the target. It will receive the \
+                       target when it is back: repeat the command then";
             return self.warnings.push(name(off.to_owned()));
         };
         // A failure on a read replica is only a warning, because a replica takes no backups.
@@ -119,14 +120,15 @@ impl TrialProblems {
         let is_separate = all.len() > 1 && voter_dirs.len() == voters;
         if is_separate {
             self.warnings.push(format!(
-                "{location} is another disk on each box. A disk gets backups only while its box \
-                 leads, so restore from the box that led last, and add a target that all share"
+                "{location} is a different disk on each machine. A disk receives backups only \
+                 while its node is the leader, so restore from the node that led last, and add a \
+                 target that all nodes share"
             ));
         } else if all.len() > 1 {
             let list = if voter_dirs.len() > 1 { &mut self.refusals } else { &mut self.warnings };
             list.push(format!(
-                "only some boxes share {location}: there is one folder for node {}. Mount the shared \
-                 disk on all",
+                "only some machines share {location}: there is one directory for node {}. Mount \
+                 the shared disk on all of them",
                 all.join(", and another for node ")
             ));
         }

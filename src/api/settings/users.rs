@@ -147,7 +147,8 @@ fn check_members(
     let message = if let Some((member, _)) = members.iter().find(is_stopped) {
         format!(
             "node {} joins as {name:?} with the password in its file, and could no longer join or \
-             announce a new address. Give it another -join-as first, or insist with --force",
+             announce a new address. Give it another -join-as first, or override this check with \
+             --force",
             member.id
         )
     } else if matches!(change, UserChange::Remove)
@@ -155,8 +156,8 @@ fn check_members(
         && !members.iter().any(|(_, response)| response.knows)
     {
         format!(
-            "no member that answers has a user {name:?}. If the file of a box that is off has it, \
-             insist with --force"
+            "no member that answers has a user {name:?}. If it is in the users file of a node that \
+             is down, use --force"
         )
     } else {
         return Ok(());
@@ -192,7 +193,8 @@ fn warnings(
     }
     if route == UserRoute::Password && api.all_users.token_count(name) > 0 {
         all.push(format!(
-            "the tokens of {name:?} still work. To end them: quorlite users token NAME --revoke all"
+            "the tokens of {name:?} still work. To revoke them: quorlite users token NAME --revoke \
+             all"
         ));
     }
     all

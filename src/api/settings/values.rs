@@ -125,7 +125,7 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     for (member, ValueAnswer { value }) in call.api.ask_about_settings(&question) {
         if value.is_some_and(|value| value != default) {
             warnings.push(format!(
-                "node {} uses its flag -{name}: take that out, or run {}",
+                "node {} uses its flag -{name}: remove that flag, or run {}",
                 member.id,
                 advice!("quorlite settings set {} VALUE", name)
             ));

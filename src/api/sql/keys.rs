@@ -27,8 +27,8 @@ pub(in crate::api) const REPLAYED: &str = "Idempotent-Replayed";
 /// The prefix of the paths that require a key.
 const PREFIX: &str = "/db/once/";
 
-const KEY_UNSUPPORTED: &str = "only /db/execute and /db/request take an Idempotency-Key, and not with \
-                         queue; nothing was done";
+const KEY_UNSUPPORTED: &str = "only /db/execute and /db/request accept an Idempotency-Key, and not \
+    with queue; nothing was done";
 
 const OLD_LEADER: &str = "the leader is of an older release, which has no Idempotency-Key; nothing \
                           was done: upgrade it, or let another node lead";
@@ -103,12 +103,12 @@ pub(super) fn read_key(
 pub(super) fn refused(skip_reason: &SkipReason) -> Reply {
     let (status, message) = match skip_reason {
         SkipReason::Repeat(_) | SkipReason::OtherRequest => {
-            (422, "this key was used for another request: take a new key for each".to_owned())
+            (422, "this key was used for another request: use a new key for each".to_owned())
         }
         SkipReason::TableFull => {
             let message = format!(
-                "the {SLOTS_MAX} places for keys were all taken within {} hours: try later, or \
-                 forget the keys that no client will repeat, as in DELETE FROM {PLAIN} WHERE at < \
+                "the {SLOTS_MAX} slots for keys were all used within {} hours: try later, or \
+                 delete the keys that no client will repeat, as in DELETE FROM {PLAIN} WHERE at < \
                  unixepoch('now', '-1 hour')",
                 AGE_SECONDS / 3600
             );

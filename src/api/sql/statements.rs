@@ -80,7 +80,10 @@ pub(super) fn read_historical(call: &mut RouteCall<'_, '_>, mode: RequestMode) -
     // A historical state contains deleted data, as a backup does, so it needs the same permission.
     call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
     if call.params.watch.is_some() {
-        return Ok(reply::text(400, "the past does not change: leave out watch, or at and before"));
+        return Ok(reply::text(
+            400,
+            "an earlier state never changes: omit either watch, or at and before",
+        ));
     }
     let here = RequestMode { level: Level::None, ..mode };
     let submission = submission(call, body::BodyFormat::JsonOrText, here)?;

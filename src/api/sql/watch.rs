@@ -126,7 +126,8 @@ fn read_statements(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Result<Su
     } else {
         let body = call.body()?;
         if body.bytes.len() > BODY_BYTES_MAX {
-            let text = format!("watch takes up to {} KiB of SQL: use a view", BODY_BYTES_MAX >> 10);
+            let text =
+                format!("watch accepts up to {} KiB of SQL: use a view", BODY_BYTES_MAX >> 10);
             return Err(reply::text(413, &text));
         }
         call.parse(body, body::BodyFormat::JsonOrText)?
@@ -200,7 +201,7 @@ impl ResponseSink for BufferedResponse {
     fn send(&mut self, part: &[u8], _: &dyn Fn() -> bool) -> io::Result<()> {
         let refused = if self.bytes.len() + part.len() > RESULT_BYTES_MAX {
             let mib = RESULT_BYTES_MAX >> 20;
-            reply::text(413, &format!("watch takes a result of up to {mib} MiB: select less"))
+            reply::text(413, &format!("watch supports a result of up to {mib} MiB: select less"))
         } else if let Err(shortage) = memory::charge(part.len()) {
             refusal(shortage)
         } else {

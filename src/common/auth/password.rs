@@ -63,10 +63,10 @@ pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
     match scheme {
         Scheme::Argon2id => argon2id_text(Params::DEFAULT, password),
         Scheme::Bcrypt if password.len() > BCRYPT_BYTES_MAX => {
-            Err(HashError("bcrypt passwords are limited to 71 bytes: take argon2id"))
+            Err(HashError("bcrypt passwords are limited to 71 bytes: use argon2id"))
         }
         Scheme::Bcrypt if password.contains('\0') => {
-            Err(HashError("bcrypt passwords cannot contain a zero byte: take argon2id"))
+            Err(HashError("bcrypt passwords cannot contain a zero byte: use argon2id"))
         }
         Scheme::Bcrypt => bcrypt::hash_with_salt(password, BCRYPT_COST, new_salt())
             .map(|parts| parts.to_string())
@@ -78,7 +78,7 @@ pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
 /// memory budget can verify.
 pub(crate) fn hash_chosen(password: &str) -> Result<String, HashError> {
     if password.is_empty() {
-        return Err(HashError("an empty password lets everybody in: give one"));
+        return Err(HashError("an empty password would let anybody log in: specify a password"));
     }
     // Fall back to a small Argon2 hash, because bcrypt rejects long passwords.
     hash(password, Scheme::Bcrypt).or_else(|_| {
@@ -141,8 +141,8 @@ pub(super) enum BadPassword {
     #[error("it is empty")]
     Empty,
     #[error(
-        "it looks like a hash of another kind than argon2id ($argon2id$) or bcrypt ($2a$, $2b$, \
-         $2y$): make one by `quorlite hash-password`"
+        "it looks like a hash, but is not argon2id ($argon2id$) or bcrypt ($2a$, $2b$, $2y$): \
+         create one with `quorlite hash-password`"
     )]
     OtherScheme,
     #[error("its {0} hash is damaged")]

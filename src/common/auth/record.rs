@@ -41,8 +41,8 @@ impl Record for ClusterUser {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UserError {
     #[error(
-        "a user's name has 1 to {NAME_BYTES_MAX} bytes, no colon, no control character and no \
-         blanks around it"
+        "a user name must have 1 to {NAME_BYTES_MAX} bytes, with no colon, control character or \
+         surrounding spaces"
     )]
     BadName,
     #[error("there is no permission {0:?}: valid ones are {all}", all = Permissions::listed())]

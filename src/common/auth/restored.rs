@@ -74,7 +74,7 @@ impl Users {
             // that.
             if local.is_none() && !is_record && self.has_handwritten_file() {
                 lines.push(format!(
-                    "user {name:?}: left out, because this node's -auth file lacks it"
+                    "user {name:?}: left out, because it is not in this node's -auth file"
                 ));
                 continue;
             }

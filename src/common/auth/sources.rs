@@ -95,8 +95,8 @@ impl Users {
                 sources.ignored_edits.insert(name.clone());
             }
             log::warn!(
-                "{}: the edit of user {name:?} has no effect, because a command has made that \
-                 name the cluster's: change it with quorlite users",
+                "{}: the edit of user {name:?} has no effect, because that user is now managed by \
+                 the cluster: change it with quorlite users",
                 self.path.display()
             );
         }
@@ -140,7 +140,9 @@ impl Users {
         for name in sources.records.keys().filter(|name| !before.contains_key(*name)) {
             if self.has_file() && sources.file.permissions_of(name).is_some() {
                 let path = self.path.display();
-                log::info!("the name {name:?} is the cluster's: its entry in {path} has no effect");
+                log::info!(
+                    "the user {name:?} is managed by the cluster: its entry in {path} has no effect"
+                );
             }
             if let Some((_, user)) = users.find(name.as_bytes())
                 && user.password.memory_bytes() > memory::shares().block_bytes_max

@@ -387,7 +387,9 @@ impl Users {
                 self.replace_file(users_file);
             }
             Err(error) => {
-                log::error!("the new file of users is refused, the previous users remain: {error}");
+                log::error!(
+                    "the new users file was rejected, so the previous users remain: {error}"
+                );
                 watch.refused = Some((os::wall_clock(), error.to_string()));
             }
         }
@@ -401,12 +403,13 @@ impl Users {
         // not reveal.
         if !file.notices.is_empty() || file.hash_bytes() > memory::shares().block_bytes_max {
             let text = format!("{path} has no user, or one who may be unable to log in");
-            let fix = "mend that on the box; its log has the details: journalctl -u quorlite";
+            let fix = "fix the file on that machine; the node's log has the details: journalctl -u \
+                       quorlite";
             findings.push(Finding::new(FindingKind::OddUser, &text, fix));
         }
         if std::fs::metadata(&self.path).is_ok_and(|metadata| reveals_passwords(&file, &metadata)) {
             let text = format!("other users of its machine can read the passwords in {path}");
-            let fix = format!("on that box: {}", advice!("chmod 600 {}", path));
+            let fix = format!("on that machine: {}", advice!("chmod 600 {}", path));
             findings.push(Finding::new(FindingKind::ReadableFile, &text, &fix));
         }
         findings
@@ -444,8 +447,8 @@ fn announce(path: &Path, users_file: &UsersFile, metadata: &Metadata) {
     }
     if reveals_passwords(users_file, metadata) {
         log::warn!(
-            "{path} holds passwords and can be read by others than its owner: chmod 600 it, or hash \
-             them by `quorlite hash-password`"
+            "{path} contains passwords and is readable by other users: chmod 600 it, or hash them \
+             with `quorlite hash-password`"
         );
     }
 }

@@ -72,7 +72,7 @@ pub(super) enum InvalidUsers {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidUser {
-    #[error("it is no object")]
+    #[error("it is not an object")]
     NoObject,
     #[error("it is not JSON")]
     NotJson,
@@ -83,11 +83,11 @@ pub(super) enum InvalidUser {
     #[error("it has no {0}")]
     Missing(&'static str),
     /// The field is not a string.
-    #[error("its {0} is not a text")]
+    #[error("its {0} is not a string")]
     NoText(&'static str),
     #[error("its username is empty")]
     EmptyName,
-    #[error("an entry before it has the same user")]
+    #[error("an earlier entry has the same user")]
     SameUser,
     #[error("its password cannot be used: {0}")]
     Password(#[from] BadPassword),
@@ -405,17 +405,17 @@ mod tests {
             (r#"{"username":"b"}"#, "entry 2 (user \"b\"): it has no password"),
             (r#"{"username":"b","password":""}"#, "(user \"b\"): its password cannot be used"),
             (r#"{"username":"b","password":"$2b$x"}"#, "bcrypt hash is damaged"),
-            (r#"{"username":"b","password":7}"#, "entry 2: its password is not a text"),
-            (r#"{"username":"a","password":"hunter2"}"#, "an entry before it has the same user"),
+            (r#"{"username":"b","password":7}"#, "entry 2: its password is not a string"),
+            (r#"{"username":"a","password":"hunter2"}"#, "an earlier entry has the same user"),
             (r#"{"username":"","password":"hunter2"}"#, "entry 2: its username is empty"),
             (r#"{"password":"hunter2"}"#, "entry 2: it has no username"),
             (r#"{"username":"b","password":"hunter2","perms":["exec"]}"#, "no permission \"exec\""),
             (r#"{"username":"b","password":"hunter2","perms":"all"}"#, "not an array of names"),
-            (r#"{"username":"b","password":"hunter2","perms":[1]}"#, "permission is not a text"),
+            (r#"{"username":"b","password":"hunter2","perms":[1]}"#, "permission is not a string"),
             (r#"{"username":"b","password":"hunter2","roles":[]}"#, "there is no field \"roles\""),
             (r#"{"username":"b","password":"hunter2","Password":"x"}"#, "\"Password\" twice"),
             (r#"{"username":"*"},{"username":"*","perms":[]}"#, "entry 3 (user \"*\")"),
-            ("\"hunter2\"", "entry 2: it is no object"),
+            ("\"hunter2\"", "entry 2: it is not an object"),
             ("{", "it is not JSON"),
         ] {
             let message =

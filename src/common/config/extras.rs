@@ -46,7 +46,7 @@ impl ExtraConfig {
         let mode = u32::from_str_radix(values.text("http-socket-mode"), 8).ok();
         let mode = mode.filter(|mode| *mode <= 0o777);
         let mode =
-            mode.ok_or_else(|| fatal("-http-socket-mode takes three octal digits, as 660"))?;
+            mode.ok_or_else(|| fatal("-http-socket-mode must be three octal digits, such as 660"))?;
         if path.is_none() && (user.is_some() || values.is_given("http-socket-mode")) {
             return Err(fatal("-http-socket-mode and -http-socket-user need -http-socket"));
         }

@@ -33,7 +33,7 @@ impl Flag {
     pub(super) fn ignored_reason(&self) -> Option<&'static str> {
         match self.0 {
             "raft-leader-lease-timeout" => {
-                Some("a quorum confirms reads, and a leader without a quorum steps down")
+                Some("reads are confirmed by a quorum, and a leader without one steps down")
             }
             "raft-commit-timeout" => Some("commits are announced at once"),
             "compress-snap-transport" => Some("snapshots are sent uncompressed"),
@@ -63,18 +63,42 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         title: "The node",
         page: None,
         flags: &[
-            Flag("node-id", Text(""), "Permanent ID of this node; defaults to -raft-adv-addr"),
-            Flag("http-addr", Text("localhost:4001"), "Address the HTTP API binds to"),
-            Flag("http-adv-addr", Text(""), "Advertised HTTP address; defaults to -http-addr"),
-            Flag("http-socket", Text(""), "Path of a Unix socket that serves the HTTP API too"),
-            Flag("http-socket-mode", Text("660"), "File mode of that socket, in octal"),
-            Flag("http-socket-user", Text(""), "User that its clients are, unless they log in"),
-            Flag("raft-addr", Text("localhost:4002"), "Address the Raft listener binds to"),
-            Flag("raft-adv-addr", Text(""), "Advertised Raft address; defaults to -raft-addr"),
+            Flag(
+                "node-id",
+                Text(""),
+                "Unique ID of this node, which can never change; defaults to -raft-adv-addr",
+            ),
+            Flag("http-addr", Text("localhost:4001"), "Address on which the HTTP API listens"),
+            Flag(
+                "http-adv-addr",
+                Text(""),
+                "HTTP address advertised to clients and other nodes; defaults to -http-addr",
+            ),
+            Flag(
+                "http-socket",
+                Text(""),
+                "Path of a Unix socket on which the HTTP API also listens",
+            ),
+            Flag("http-socket-mode", Text("660"), "File mode of the Unix socket, in octal"),
+            Flag(
+                "http-socket-user",
+                Text(""),
+                "User that clients of the Unix socket act as if they send no credentials",
+            ),
+            Flag(
+                "raft-addr",
+                Text("localhost:4002"),
+                "Address on which this node listens for other nodes",
+            ),
+            Flag(
+                "raft-adv-addr",
+                Text(""),
+                "Raft address advertised to other nodes; defaults to -raft-addr",
+            ),
             Flag(
                 "raft-log-level",
                 Text("WARN"),
-                "Level of Raft log lines: ERROR, WARN, INFO, DEBUG",
+                "Minimum level of Raft log messages: ERROR, WARN, INFO or DEBUG",
             ),
             Flag("version", Switch(false), "Print version information and exit"),
         ],
@@ -87,10 +111,18 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag(
                 "recursive-triggers",
                 Switch(false),
-                "Turn PRAGMA recursive_triggers on for all SQL",
+                "Enable PRAGMA recursive_triggers for all statements",
             ),
-            Flag("auto-vacuum-int", Span("0s"), "Time between automatic VACUUMs; 0: never"),
-            Flag("auto-optimize-int", Span("24h"), "Time between PRAGMA optimize runs; 0: never"),
+            Flag(
+                "auto-vacuum-int",
+                Span("0s"),
+                "Interval between automatic VACUUMs; 0 disables them",
+            ),
+            Flag(
+                "auto-optimize-int",
+                Span("24h"),
+                "Interval between automatic runs of PRAGMA optimize; 0 disables them",
+            ),
         ],
     },
     FlagGroup {
@@ -99,35 +131,49 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         flags: &[
             Flag("join", Text(""), "Comma-separated Raft addresses of nodes to join"),
             Flag("join-attempts", Int(5), "Number of join attempts per address"),
-            Flag("join-interval", Span("3s"), "Time between attempts to join"),
+            Flag("join-interval", Span("3s"), "Delay between join attempts"),
             Flag(
                 "bootstrap-expect",
                 Int(0),
-                "Nodes needed to form a new cluster; 1: this node alone",
+                "Number of nodes required to form a new cluster; with 1, this node forms it alone",
             ),
             Flag(
                 "bootstrap-expect-timeout",
                 Span("120s"),
-                "Maximum wait for the -bootstrap-expect nodes; 0: no limit",
+                "Maximum time to wait for the -bootstrap-expect nodes; 0 means no limit",
             ),
             Flag("raft-non-voter", Switch(false), "Join as a non-voting read replica"),
             Flag(
                 "raft-priority",
                 Int(1),
-                "The voter with the highest leads; 0: only if no other can",
+                "Preference for this node as leader. The voter with the highest priority leads, \
+                 and one with 0 leads only if no other can",
             ),
-            Flag("raft-shutdown-stepdown", Switch(true), "Hand over leadership before stopping"),
-            Flag("raft-remove-shutdown", Switch(false), "Stop when removed from the cluster"),
-            Flag("raft-cluster-remove-shutdown", Switch(false), "Leave the cluster when stopping"),
+            Flag(
+                "raft-shutdown-stepdown",
+                Switch(true),
+                "Transfer leadership before shutting down",
+            ),
+            Flag(
+                "raft-remove-shutdown",
+                Switch(false),
+                "Shut down if this node is removed from the cluster",
+            ),
+            Flag(
+                "raft-cluster-remove-shutdown",
+                Switch(false),
+                "Remove this node from the cluster when it shuts down",
+            ),
             Flag(
                 "raft-reap-node-timeout",
                 Span("0h"),
-                "Time until an unreachable voter is removed; 0: never",
+                "Time after which an unreachable voter is removed from the cluster; 0 means never",
             ),
             Flag(
                 "raft-reap-read-only-node-timeout",
                 Span("0h"),
-                "Time until an unreachable read replica is removed; 0: never",
+                "Time after which an unreachable read replica is removed from the cluster; 0 means \
+                 never",
             ),
         ],
     },
@@ -135,13 +181,21 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         title: "Discovery",
         page: Some("discovery"),
         flags: &[
-            Flag("disco-mode", Text(""), "Find nodes by lan, dns, dns-srv, consul-kv or etcd-kv"),
-            Flag("disco-key", Text("rqlite"), "Prefix of keys in the discovery service"),
-            Flag("disco-config", Text(""), "Settings of discovery: JSON, or a file with it"),
+            Flag(
+                "disco-mode",
+                Text(""),
+                "Method of discovering other nodes: lan, dns, dns-srv, consul-kv or etcd-kv",
+            ),
+            Flag("disco-key", Text("rqlite"), "Key prefix in the discovery service"),
+            Flag(
+                "disco-config",
+                Text(""),
+                "Discovery configuration, as JSON or as the path of a JSON file",
+            ),
         ],
     },
     FlagGroup {
-        title: "Timeouts of Raft",
+        title: "Raft timeouts",
         page: None,
         flags: &[
             Flag(
@@ -160,23 +214,36 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag(
                 "raft-apply-timeout",
                 Span("10s"),
-                "Time a write waits while the node cannot apply entries; 0: no limit",
+                "Maximum time that a write waits while the node cannot apply log entries; 0 means \
+                 no limit",
             ),
-            Flag("cluster-connect-timeout", Span("30s"), "Timeout for another node to respond"),
+            Flag(
+                "cluster-connect-timeout",
+                Span("30s"),
+                "Maximum time to wait for another node to respond",
+            ),
         ],
     },
     FlagGroup {
         title: "Backups",
         page: Some("targets"),
         flags: &[
-            Flag("auto-backup", File, "URL or JSON file for automatic backups"),
-            Flag("auto-restore", File, "URL or JSON file for restoring a backup at first start"),
+            Flag(
+                "auto-backup",
+                File,
+                "Target for scheduled backups, as a URL or a JSON configuration file",
+            ),
+            Flag(
+                "auto-restore",
+                File,
+                "Backup to restore at the first start, as a URL or a JSON configuration file",
+            ),
             Flag(
                 "history-no-parameters",
                 Switch(false),
-                "Keep no parameters of statements in the log and the archive",
+                "Omit statement parameters from the Raft log and the archived log",
             ),
-            Flag("backup-max", Count(16), "Maximum concurrent backup downloads"),
+            Flag("backup-max", Count(16), "Maximum number of concurrent backup downloads"),
             Flag(
                 "backup-wal-max",
                 Bytes(1 << 30),
@@ -185,7 +252,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag(
                 "backup-age-max",
                 Span("1h"),
-                "Time after which a running backup is aborted; 0: no limit",
+                "Time after which a running backup is aborted; 0 means no limit",
             ),
             Flag(
                 "backup-free-min",
@@ -198,8 +265,16 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         title: "Change data capture",
         page: Some("cdc"),
         flags: &[
-            Flag("cdc-config", Text(""), "Endpoint or file for change data capture"),
-            Flag("cdc-as", Text(""), "User in the -auth file for the calls of CDC between nodes"),
+            Flag(
+                "cdc-config",
+                Text(""),
+                "Endpoint URL or JSON configuration file for change data capture (CDC)",
+            ),
+            Flag(
+                "cdc-as",
+                Text(""),
+                "User in the -auth file to authenticate as for CDC requests to other nodes",
+            ),
         ],
     },
     FlagGroup {
@@ -208,26 +283,30 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         flags: &[Flag(
             "extensions-path",
             Text(""),
-            "Comma-separated extensions: files, folders, archives",
+            "Comma-separated SQLite extensions to load: files, directories or archives",
         )],
     },
     FlagGroup {
         title: "Users and HTTPS",
         page: Some("users"),
         flags: &[
-            Flag("auth", File, "File of users, passwords and permissions"),
-            Flag("http-allow-origin", Text(""), "Value of Access-Control-Allow-Origin, if any"),
+            Flag("auth", File, "JSON file of users, passwords and permissions"),
+            Flag(
+                "http-allow-origin",
+                Text(""),
+                "Value of the Access-Control-Allow-Origin header, for CORS",
+            ),
             Flag(
                 "http-allow-host",
                 Text(""),
-                "Comma-separated extra names accepted in the Host header, which is checked \
-                 unless -auth or -http-cert is set; *: any. After init or join, the certificate \
-                 gets these names",
+                "Comma-separated additional names to accept in the Host header, or * for any. The \
+                 header is checked unless -auth or -http-cert is set. After init or join, these \
+                 names are also added to the certificate",
             ),
             Flag("http-cert", File, "HTTPS certificate"),
             Flag("http-key", File, "HTTPS private key"),
             Flag("http-ca-cert", File, "CA certificate for verifying HTTPS clients"),
-            Flag("http-verify-client", Switch(false), "Require client certificates"),
+            Flag("http-verify-client", Switch(false), "Require certificates from HTTPS clients"),
             Flag(
                 "http-verify-common-name",
                 Text(""),
@@ -250,7 +329,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag("node-cert", File, "Certificate for TLS between nodes"),
             Flag("node-key", File, "Private key for TLS between nodes"),
             Flag("node-ca-cert", File, "CA certificate for verifying other nodes"),
-            Flag("node-no-verify", Switch(false), "Do not check certificates of other nodes"),
+            Flag("node-no-verify", Switch(false), "Do not verify the certificates of other nodes"),
             Flag(
                 "node-verify-client",
                 Switch(false),
@@ -275,44 +354,66 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag(
                 "memory-max",
                 Bytes(0),
-                "Peak resident memory of the process, which also bounds the limits below; \
-                 0: three quarters of the machine's memory, cgroup limit or ulimit",
+                "Limit on the resident memory of the process, which also caps the limits below; 0 \
+                 means three quarters of the machine's memory, cgroup limit or ulimit",
             ),
-            Flag("http-max-conns", Count(1024), "Maximum concurrent client connections"),
-            Flag("http-max-conns-per-addr", Count(768), "Maximum connections per client address"),
+            Flag("http-max-conns", Count(1024), "Maximum number of concurrent client connections"),
+            Flag(
+                "http-max-conns-per-addr",
+                Count(768),
+                "Maximum number of connections from one client address",
+            ),
             Flag("http-max-body", Bytes(256 << 20), "Maximum size of an SQL request body"),
             Flag(
                 "http-max-bodies",
                 Bytes(0),
-                "Maximum total size of concurrent SQL request bodies; 0: as -memory-max allows",
+                "Maximum total size of concurrent SQL request bodies; 0 derives it from \
+                 -memory-max",
             ),
-            Flag("http-max-statements", Count(1_000_000), "Maximum statements per request"),
-            Flag("db-max-ro-conns", Int(256), "Maximum SQLite read connections; 0: no limit"),
-            Flag("db-query-timeout", Span("10m"), "Time limit for a read statement; 0: no limit"),
+            Flag(
+                "http-max-statements",
+                Count(1_000_000),
+                "Maximum number of statements in a request",
+            ),
+            Flag(
+                "db-max-ro-conns",
+                Int(256),
+                "Maximum number of SQLite read connections; 0 means no limit",
+            ),
+            Flag(
+                "db-query-timeout",
+                Span("10m"),
+                "Time limit for a read statement; 0 means no limit",
+            ),
             Flag(
                 "db-write-timeout",
                 Span("0s"),
-                "Approximate time limit for a write statement, counted in SQLite instructions; \
-                 0: the built-in limit of some minutes",
+                "Approximate time limit for a write statement, counted in SQLite instructions; 0 \
+                 selects the built-in limit of several minutes",
             ),
             Flag(
                 "tx-idle-timeout",
                 Span("10m"),
-                "Time that an open transaction or a temporary table outlives its last request; \
-                 0: no limit",
+                "Idle time after which an open transaction is rolled back or a temporary table is \
+                 dropped; 0 means no limit",
             ),
             Flag(
                 "tx-blocking-idle-timeout",
                 Span("5s"),
-                "Time that a transaction may be idle while another write waits; 0: no limit",
+                "Maximum time that a transaction may be idle while it blocks another write; 0 \
+                 means no limit",
             ),
             Flag(
                 "tx-blocking-timeout",
                 Span("20s"),
-                "Time that other writes wait for one transaction, after which it may only end; \
-                 0: no limit",
+                "Maximum time that a transaction may block other writes, after which it can only \
+                 commit or roll back; 0 means no limit",
             ),
-            Flag("db-max-result", Bytes(0), "Maximum result size of a read statement; 0: no limit"),
+            Flag(
+                "db-max-result",
+                Bytes(0),
+                "Maximum result size of a read statement; 0 means no limit",
+            ),
         ],
     },
     FlagGroup {
@@ -327,21 +428,29 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag(
                 "disk-reserve",
                 Bytes(super::limits::DEFAULT_BYTES),
-                "Disk space reserved for recovering from a full disk; 0: none",
+                "Disk space reserved for recovering from a full disk; 0 reserves none",
             ),
             Flag(
                 "scrub-interval",
                 Span("168h"),
-                "Time between scrubs, which check the database for corruption; 0: never",
+                "Interval between scrubs, which check the database for corruption; 0 disables them",
             ),
-            Flag("scrub-rate", Bytes(8 << 20), "Bytes per second that a scrub reads; 0: no limit"),
-            Flag("raft-snap", Count(8192), "Log entries that trigger a checkpoint; 0: default"),
+            Flag(
+                "scrub-rate",
+                Bytes(8 << 20),
+                "Maximum bytes per second that a scrub reads; 0 means no limit",
+            ),
+            Flag(
+                "raft-snap",
+                Count(8192),
+                "Number of log entries that triggers a checkpoint; 0 selects the default",
+            ),
             Flag(
                 "raft-snap-wal-size",
                 Bytes(4 << 20),
-                "WAL size that triggers a checkpoint; 0: off",
+                "WAL size that triggers a checkpoint; 0 disables this trigger",
             ),
-            Flag("raft-snap-int", Span("10s"), "Interval of the checks for a due snapshot"),
+            Flag("raft-snap-int", Span("10s"), "How often to check whether a checkpoint is due"),
         ],
     },
     FlagGroup {
@@ -351,12 +460,24 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag(
                 "write-queue-capacity",
                 Int(1024),
-                "Requests the write queue holds before clients must wait",
+                "Number of requests that the write queue holds before clients must wait",
             ),
-            Flag("write-queue-batch-size", Int(128), "Queued statements per batch"),
-            Flag("write-queue-timeout", Span("50ms"), "Maximum wait for a queued batch to fill"),
-            Flag("write-queue-tx", Switch(false), "Write each batch of the queue in a transaction"),
-            Flag("write-queue-retry", Int(-1), "Retries before a batch is dropped; -1: no limit"),
+            Flag("write-queue-batch-size", Int(128), "Number of queued statements per batch"),
+            Flag(
+                "write-queue-timeout",
+                Span("50ms"),
+                "Maximum time to wait for a batch of queued writes to fill",
+            ),
+            Flag(
+                "write-queue-tx",
+                Switch(false),
+                "Run each batch of queued writes in a transaction",
+            ),
+            Flag(
+                "write-queue-retry",
+                Int(-1),
+                "Number of retries before a batch is dropped; -1 means no limit",
+            ),
         ],
     },
     FlagGroup {
@@ -365,24 +486,29 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         flags: &[Flag(
             "query-log",
             Text(""),
-            "Log statements: a least duration, stderr for all, or a JSON file",
+            "Log slow statements. The value is a minimum duration such as 200ms, the word stderr \
+             to log all statements, or a JSON configuration file",
         )],
     },
     FlagGroup {
         title: "OpenTelemetry",
-        page: Some("operations"),
+        page: Some("monitoring"),
         flags: &[
-            Flag("otlp-endpoint", Text(""), "OpenTelemetry collector (gRPC or HTTP), host:port"),
-            Flag("otlp-interval", Span("30s"), "Time between exports"),
-            Flag("otlp-insecure", Switch(false), "Export without TLS"),
-            Flag("otlp-no-verify", Switch(false), "Do not check the collector's certificate"),
-            Flag("otlp-ca-cert", File, "CA certificate of the collector"),
-            Flag("otlp-cert", File, "Client certificate for the collector"),
-            Flag("otlp-key", File, "Private key for the collector"),
+            Flag(
+                "otlp-endpoint",
+                Text(""),
+                "Address (host:port) of an OpenTelemetry collector, using gRPC or HTTP",
+            ),
+            Flag("otlp-interval", Span("30s"), "Interval between metric exports"),
+            Flag("otlp-insecure", Switch(false), "Export metrics without TLS"),
+            Flag("otlp-no-verify", Switch(false), "Do not verify the collector's certificate"),
+            Flag("otlp-ca-cert", File, "CA certificate for verifying the collector"),
+            Flag("otlp-cert", File, "Client certificate to present to the collector"),
+            Flag("otlp-key", File, "Private key for -otlp-cert"),
         ],
     },
     FlagGroup {
-        title: "Accepted for rqlite's command lines",
+        title: "Accepted for compatibility with rqlite",
         page: Some("rqlite"),
         flags: &[
             Flag("raft-leader-lease-timeout", Span("0s"), "Duration of the leader's lease"),

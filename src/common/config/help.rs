@@ -19,21 +19,22 @@ Usage: quorlited [flags] DIR
 Without a command, quorlited runs a node whose data is in the directory DIR.
 
 Commands:
-  init     Set DIR up as the first box of a secure cluster, remember the flags, and print the token
-           for the other boxes. With -new-token, replace the token.
-  join     Set DIR up as another box of that cluster. TOKEN may be a file, or - for standard input.
-  rekey    After a theft, give the members in -keep a new authority, token and passwords, and
-           remove all others. See quorlited help rescue.
+  init     Set up DIR as the first node of a cluster with TLS and passwords, save the flags for
+           later starts, and print the join token. With -new-token, replace the token.
+  join     Set up DIR as another node of that cluster. TOKEN is the join token, a file that
+           contains it, or - to read it from standard input.
+  rekey    Replace the certificates, join token and passwords of the members listed in -keep, and
+           remove all other members. Use it after a machine is stolen: see quorlited help rescue.
   log      Print a node's Raft log.
   forget   Move a stopped node's data aside, so that a node that cannot start can rejoin.
   rescue   Copy all of a stopped node's data, including unacknowledged writes, to the new SQLite
-           file FILE. Leaves DIR unchanged. Exits with 3 if FILE lacks part of the log.
-  adopt    Take over the database in the data directory of a stopped rqlite node. Leaves rqlite's
-           files unchanged. Exits with 3 if it may lack the last writes, and says why.
+           file FILE. DIR is not changed. Exits with status 3 if FILE is missing part of the log.
+  adopt    Import the database from the data directory of a stopped rqlite node. rqlite's files are
+           not changed. Exits with status 3, and explains why, if the last writes may be missing.
   help     Print a page of the manual, or this text and the list of pages.
 
-A node exits with 0 after a requested shutdown, 1 if it could not start, 70 if it could not safely
-continue, and 74 if its disk failed. Its last log lines give the reason.
+A node exits with status 0 after a requested shutdown, 1 if it could not start, 70 if it could not
+safely continue, and 74 if its disk failed. The last lines of its log give the reason.
 ";
 
 /// Returns the usage text, with all flags by topic.
@@ -57,7 +58,7 @@ pub(super) fn usage_and_topics() -> String {
 }
 
 pub(super) fn no_such_page(topic: &str) -> String {
-    format!("no page is called {topic:?}; the pages are:\n{}", manual::topics())
+    format!("there is no manual page named {topic:?}; the pages are:\n{}", manual::topics())
 }
 
 /// Returns the flag as it is typed, such as `-auth path`.
@@ -132,14 +133,14 @@ mod tests {
         let names: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("  -")).collect();
         assert_eq!(names.len(), flags::all().count(), "one entry a flag");
         for golden in [
-            "\nUsers and HTTPS (quorlited help users):\n  -auth path\n    \tFile of users, \
+            "\nUsers and HTTPS (quorlited help users):\n  -auth path\n    \tJSON file of users, \
              passwords and permissions\n",
             "  -cpu-profile string\n    \tFile for a CPU profile\n    \tHas no effect: quorlited \
              writes no profiles; use perf record -g -p PID\n",
             "  -fk\n    \tEnforce foreign keys\n",
-            "  -raft-snap-int duration\n    \tInterval of the checks for a due snapshot (default \
-             10s)\n",
-            "  -raft-shutdown-stepdown\n    \tHand over leadership before stopping (default \
+            "  -raft-snap-int duration\n    \tHow often to check whether a checkpoint is due \
+             (default 10s)\n",
+            "  -raft-shutdown-stepdown\n    \tTransfer leadership before shutting down (default \
              true)\n",
             "  -raft-commit-timeout duration\n    \tTime before a commit is announced (default \
              50ms)\n    \tHas no effect: commits are announced at once\n",

@@ -30,8 +30,8 @@ impl QueryLogConfig {
             .and_then(|json| Self::parse(&json));
         parsed.map_err(|error| {
             fatal(format!(
-                "-query-log {flag}: {error}; give a duration such as 200ms, the word stderr, or a \
-                 JSON file with min_duration and no_expanded_sql"
+                "-query-log {flag}: {error}; specify a duration such as 200ms, the word stderr, or \
+                 a JSON file with min_duration and no_expanded_sql"
             ))
         })
     }

@@ -54,8 +54,8 @@ const SEPARATORS: [char; 3] = ['=', ' ', '\t'];
 const ONE_FLAG: &str =
     "each line must be one flag, -name=value or -name value, without quotes or a comment";
 
-const REPAIR: &str = "Run quorlited init DIR again, with this node's own flags: \
-    that keeps the data, the keys and the cluster";
+const REPAIR: &str = "Run quorlited init DIR again with this node's own flags, which keeps the \
+    data, the keys and the cluster membership";
 
 /// Inserts the flags that the data directory remembers before the given ones, so that the given
 /// ones override them. Also adds `-join` for the known members.
@@ -71,8 +71,8 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     };
     if let Some(flag) = missing_security_flags(&text).iter().find(|flag| !values.is_given(flag)) {
         return Err(fatal(format!(
-            "{} lacks -{flag}, so it may have been cut short, and the node would be open to \
-             others. {REPAIR}. To do without that flag, add it with an empty value or false",
+            "{} is missing -{flag}, so it may have been truncated, and the node would be \
+             unprotected. {REPAIR}. To run without that flag, add it with an empty value or false",
             setup_dir.join(FLAGS).display()
         )));
     }
@@ -128,8 +128,8 @@ fn check_never_set_up(setup_dir: &Path, given: &FlagValues) -> Result<(), Failur
         return Ok(());
     }
     Err(fatal(format!(
-        "{} is missing, so the node would run without TLS and passwords. Put that folder back, or \
-         run quorlited join TOKEN DIR. If the node shall be open, remove {}",
+        "{} is missing, so the node would run without TLS and passwords. Restore that directory, \
+         or run quorlited join TOKEN DIR. To run the node unprotected, remove {}",
         setup_dir.display(),
         client.display()
     )))

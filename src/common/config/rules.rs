@@ -200,7 +200,7 @@ fn check_cluster(values: &FlagValues) -> Checked<()> {
         )?,
         "lan" => ensure(
             values.has("cluster-secret"),
-            "-disco-mode lan requires -cluster-secret, by which nodes know each other",
+            "-disco-mode lan requires -cluster-secret, which nodes use to recognise each other",
         )?,
         _ => {
             return Err(fatal(

@@ -96,7 +96,7 @@ pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> V
     }
     if !raft.is_loopback() && values.has("http-cert") && !values.has("node-cert") {
         warnings.push(format!(
-            "HTTPS requests, including passwords, are forwarded to other nodes IN CLEAR (Raft \
+            "HTTPS requests, including passwords, are forwarded to other nodes UNENCRYPTED (Raft \
              address {raft}): set -node-cert and -node-key"
         ));
     }
@@ -160,7 +160,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         return Ok(secret.to_owned());
     }
     Err(fatal(format!(
-        "{} holds {} bytes: a cluster secret must have from {BYTES_MIN} to {BYTES_MAX}",
+        "{} contains {} bytes: a cluster secret must have from {BYTES_MIN} to {BYTES_MAX}",
         path.display(),
         secret.len()
     )))

@@ -110,7 +110,7 @@ fn inconsistent_cluster_flags_are_rejected() {
         ("-disco-mode dns", "bootstrap-expect value required when using dns with a voting node"),
         (
             "-disco-mode lan",
-            "-disco-mode lan requires -cluster-secret, by which nodes know each other",
+            "-disco-mode lan requires -cluster-secret, which nodes use to recognise each other",
         ),
         ("-disco-mode x", "disco mode must be one of consul-kv, etcd-kv, dns, or dns-srv (or lan)"),
     ] {
@@ -179,8 +179,8 @@ fn unprotected_addresses_cause_a_warning() {
         ("10.0.0.1:4002", &format!("{users} {secret}"), &[]),
         ("10.0.0.1:4002", &format!("{users} {nodes}"), &["ANYBODY"]),
         ("10.0.0.1:4002", &format!("{users} {nodes} -node-verify-client"), &[]),
-        ("10.0.0.1:4002", https, &["IN CLEAR", "-cluster-secret"]),
-        ("10.0.0.1:4002", &format!("{https} {users}"), &["ANYBODY", "IN CLEAR"]),
+        ("10.0.0.1:4002", https, &["UNENCRYPTED", "-cluster-secret"]),
+        ("10.0.0.1:4002", &format!("{https} {users}"), &["ANYBODY", "UNENCRYPTED"]),
         ("10.0.0.1:4002", &format!("{https} {nodes}"), &["-cluster-secret"]),
         ("localhost:4002", https, &[]),
     ] {

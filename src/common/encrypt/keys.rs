@@ -35,8 +35,8 @@ pub(crate) enum KeyError {
     #[error("there is no recipient: give a public key, which quorlite keygen prints")]
     NoRecipient,
     #[error(
-        "{0} is no public key of age, or has a typing error. Give a whole key that begins with \
-         age1, as quorlite keygen prints it"
+        "{0} is not an age public key, or is mistyped. Specify the whole key, beginning with age1, \
+         as printed by quorlite keygen"
     )]
     BadRecipient(String),
     #[error(
@@ -45,8 +45,8 @@ pub(crate) enum KeyError {
     )]
     Foreign(String, &'static str),
     #[error(
-        "a secret key is given as a recipient. Give its public key, which begins with age1 and \
-         stands in the same file"
+        "a secret key was given as a recipient. Specify its public key, which begins with age1 and \
+         is in the same file"
     )]
     SecretAsRecipient,
     #[error(
@@ -54,17 +54,19 @@ pub(crate) enum KeyError {
          would open the file. Use one kind"
     )]
     Mixed,
-    #[error("a secret key is given in place of a file. Save it in a file, and name that")]
+    #[error(
+        "a secret key was given instead of a file name. Save the key in a file, and specify that \
+         file"
+    )]
     SecretAsPath,
     #[error(
-        "{} holds no secret key. Name the file that quorlite keygen or age-keygen wrote, with a \
+        "{} holds no secret key. Specify the file that quorlite keygen or age-keygen wrote, with a \
          line that begins with {SECRET_PREFIX}. If a passphrase protects it, open it with age -d",
         .0.display()
     )]
     NoIdentity(PathBuf),
     #[error(
-        "the secret key on line {line} of {} is cut short or has a typing error. Take another \
-         copy of it",
+        "the secret key on line {line} of {} is truncated or mistyped. Use another copy of it",
         path.display()
     )]
     BadIdentity { path: PathBuf, line: usize },
@@ -91,8 +93,8 @@ pub(crate) struct EncryptionKeys {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the newest files at this target are encrypted, so nothing is sent in clear. Add \"encrypt\" \
-     to the file of -auto-backup on this node, or set \"encrypt\": false"
+    "the newest files at this target are encrypted, so nothing is uploaded unencrypted. Add \
+     \"encrypt\" to the -auto-backup file on this node, or set \"encrypt\": false"
 )]
 pub(crate) struct WasEncrypted;
 

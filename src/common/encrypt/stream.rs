@@ -36,17 +36,17 @@ pub(crate) fn is_encrypted(start: &[u8]) -> bool {
 /// name.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DecryptionError {
-    #[error("is encrypted. Name the file of its secret key with --identity")]
+    #[error("is encrypted. Specify its secret key file with --identity")]
     NoIdentity,
     #[error(
-        "is encrypted to another key. Name the file of that key with --identity. One file can \
-         hold old and new keys"
+        "is encrypted to another key. Specify that key's file with --identity. One file can hold \
+         old and new keys"
     )]
     WrongIdentity,
     /// The file uses a passphrase or age's text form, which only the program `age` can open.
     #[error("is encrypted with a passphrase, or as text. Open it with age -d first")]
     Foreign,
-    #[error("is damaged or cut short")]
+    #[error("is damaged or truncated")]
     Damaged,
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),
@@ -60,7 +60,7 @@ impl DecryptionError {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the encrypted file is damaged or cut short")]
+#[error("the encrypted file is damaged or truncated")]
 struct CorruptCiphertext;
 
 impl Recipients {

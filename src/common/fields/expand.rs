@@ -44,7 +44,7 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
     let cause = if ["//", "/*", "#"].iter().any(|prefix| line.starts_with(prefix)) {
         "; remove the comment: JSON has none"
     } else if line.starts_with("```") {
-        "; remove this line, which is no JSON"
+        "; remove this line, which is not JSON"
     } else {
         ""
     };
@@ -175,7 +175,7 @@ mod tests {
             ("", "it is empty"),
             ("# mine\n{}", "at line 1 column 1; remove the comment: JSON has none"),
             ("{\n  // mine\n}", "at line 2 column 3; remove the comment: JSON has none"),
-            ("```json\n{}\n```", "at line 1 column 1; remove this line, which is no JSON"),
+            ("```json\n{}\n```", "at line 1 column 1; remove this line, which is not JSON"),
             ("{\"a\": 1,\n}", "trailing comma at line 2 column 1"),
         ] {
             let error = parse(text, &lookup).unwrap_err().to_string();

@@ -76,11 +76,7 @@ const TABLE: [Row; 18] = [
         "connections_refused",
         "Connections rejected at a connection or thread limit.",
     ),
-    row(
-        Count::Evicted,
-        "connections_evicted",
-        "Idle connections closed to make room for new ones.",
-    ),
+    row(Count::Evicted, "connections_evicted", "Idle connections closed to admit new ones."),
     row(Count::Open, "connections_open", "Connections open now."),
     row(Count::Threads, "threads", "Connection threads, busy or idle."),
     row(

@@ -96,7 +96,7 @@ pub(crate) fn space_advice(dir: &Path, alternative: &str) -> String {
         path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".quorlite-"))
     };
     let dir = dir.ancestors().find(|path| !is_temporary(path)).unwrap_or(dir);
-    format!("Make room in {}, or {alternative}{}", dir.display(), undo_log_advice(dir))
+    format!("Free some space in {}, or {alternative}{}", dir.display(), undo_log_advice(dir))
 }
 
 /// Returns a sentence to append to an error if the undo log uses space on the disk of `path`, and

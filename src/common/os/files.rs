@@ -139,7 +139,7 @@ pub fn is_no_room(error: &io::Error) -> bool {
 
 /// Advice on moving a node's work to another disk. `SET_TMPDIR` is the equivalent for the client.
 pub(crate) const MOVE_DATA: &str = "move the node's data directory to a larger disk";
-pub(crate) const SET_TMPDIR: &str = "set TMPDIR to a folder with room";
+pub(crate) const SET_TMPDIR: &str = "set TMPDIR to a directory with enough free space";
 
 /// Catches SIGXFSZ, so that a write past the file size limit fails instead of killing the process.
 pub fn outlive_file_limits() -> io::Result<()> {

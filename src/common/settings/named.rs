@@ -84,8 +84,8 @@ pub(crate) enum SettingError {
     )]
     Unknown,
     #[error(
-        "foreign keys have two switches. For rqlite's API, run quorlite execute 'PRAGMA \
-         foreign_keys=ON' or OFF. For libSQL's clients, set session-foreign-keys"
+        "foreign keys are configured separately for each API. For rqlite's API, run quorlite \
+         execute 'PRAGMA foreign_keys=ON' or OFF. For libSQL's clients, set session-foreign-keys"
     )]
     ForeignKeys,
     #[error("{0} takes {1}")]
@@ -235,7 +235,7 @@ impl SettingValues {
         };
         self.flags.iter().filter(differs).map(|(name, _)| {
             let warning = format!(
-                "the cluster's setting overrides -{name} of this box: to use the flag, run {}",
+                "the cluster's setting overrides -{name} on this machine: to use the flag, run {}",
                 advice!("quorlite settings unset {}", name)
             );
             (name.clone(), warning)

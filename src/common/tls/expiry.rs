@@ -36,7 +36,7 @@ pub(super) fn finding(chain: &[CertificateDer<'_>], path: &Path, now: Duration) 
         Some(_) => return None,
     };
     let text = format!("a certificate of {} {verb} at {end}", absolute(path));
-    let fix = "put a new certificate and its key in place of the old files, which needs no restart";
+    let fix = "replace the certificate and key files; no restart is needed";
     Some(Finding::new(kind, &text, fix))
 }
 

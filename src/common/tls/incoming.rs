@@ -116,7 +116,7 @@ impl Doorkeeper {
     /// world-readable key. `now` is the time since 1970.
     pub(crate) fn findings(&self, now: Duration) -> Vec<Finding> {
         let expiry = expiry::finding(&self.config.get().chain, &self.demands.certificate, now);
-        let fix = "mend that file, or the node will not start again";
+        let fix = "fix that file, or the node will not start again";
         let reload_failure = self
             .config
             .reload_error()
@@ -188,7 +188,7 @@ fn system_roots() -> Result<RootCertStore, Unusable> {
 fn readable_key(key: &Path) -> Option<Finding> {
     key.metadata().ok().filter(|metadata| metadata.mode() & 0o004 != 0)?;
     let text = format!("everybody on this machine may read {}", key.display());
-    let fix = format!("on that box: {}", advice!("chmod o-r {}", absolute(key)));
+    let fix = format!("on that machine: {}", advice!("chmod o-r {}", absolute(key)));
     Some(Finding::new(FindingKind::ReadableFile, &text, &fix))
 }
 

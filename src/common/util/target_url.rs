@@ -74,15 +74,21 @@ pub(crate) struct TargetUrl<'a> {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UrlError {
-    #[error("a URL must be like s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or file:///FOLDER")]
+    #[error("a URL must be like s3://BUCKET/PATH, gs://BUCKET/PATH or file:///PATH")]
     Malformed,
-    #[error("a URL takes no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")]
+    #[error(
+        "a URL must not contain credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY \
+         instead"
+    )]
     Secret,
-    #[error("a URL names the bucket, not its host: write s3://BUCKET/FOLDER?endpoint=HOST:PORT")]
+    #[error("a URL names the bucket, not its host: write s3://BUCKET/PATH?endpoint=HOST:PORT")]
     Host,
     #[error("a URL must be UTF-8 without control characters, \"#\" or \"..\"; write # as %23")]
     InvalidCharacters,
-    #[error("the URL has the unknown parameter \"{0}\"; it takes {all}", all = PARAMETERS.concat().join(", "))]
+    #[error(
+        "the URL has the unknown parameter \"{0}\"; it accepts {all}",
+        all = PARAMETERS.concat().join(", ")
+    )]
     Unknown(String),
     #[error("{0} is given twice: keep one")]
     Duplicate(String),
@@ -138,7 +144,9 @@ impl<'a> TargetUrl<'a> {
             }
             _ if value.is_empty() => "given a value",
             _ if value.starts_with("AGE-SECRET-KEY-") => "no secret key",
-            _ if self.kind == "file" && BACKEND_PARAMS.contains(&name) => "left out for a folder",
+            _ if self.kind == "file" && BACKEND_PARAMS.contains(&name) => {
+                "left out for a directory"
+            }
             "keep" if !value.ends_with(char::is_alphabetic) => "a duration, such as 30d",
             "keep" if bare_minutes(&value).is_some() => {
                 "like 180d for six months, or 0h6m for six minutes"
@@ -329,8 +337,8 @@ mod tests {
             ("ftp://b/a", "must be like"),
             ("file://mnt/a", "must be like"),
             ("s3:///a", "must be like"),
-            ("s3://id:hush/hush@b/a", "takes no keys"),
-            ("s3://b?secret_access_key=hush", "takes no keys"),
+            ("s3://id:hush/hush@b/a", "not contain credentials"),
+            ("s3://b?secret_access_key=hush", "not contain credentials"),
             ("s3://b?recipient=AGE-SECRET-KEY-hush", "no secret key"),
             ("s3://host:9000/b", "?endpoint="),
             ("s3://b/a/%2e%2e", "\"..\""),
@@ -339,7 +347,7 @@ mod tests {
             ("s3://b?keep=6m", "six months"),
             ("s3://b?keep=1d&keep=2d", "twice"),
             ("s3://b?recipient=", "given a value"),
-            ("file:///a?region=r", "for a folder"),
+            ("file:///a?region=r", "for a directory"),
         ] {
             let message = TargetUrl::parse(url).err().expect(url).to_string();
             assert!(message.contains(words) && !message.contains("hush"), "{url}: {message}");

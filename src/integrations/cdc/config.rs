@@ -55,7 +55,7 @@ pub(super) struct DeliveryRetries {
 pub(crate) enum CdcConfigError {
     #[error(transparent)]
     Url(ConfigError),
-    #[error("cannot read {0}: {1}; -cdc-config takes a URL, \"stdout\" or a JSON file")]
+    #[error("cannot read {0}: {1}; -cdc-config accepts a URL, \"stdout\" or a JSON file")]
     Unreadable(String, io::Error),
     #[error("{0}: {1}")]
     File(String, ConfigError),
@@ -155,7 +155,10 @@ pub(crate) fn for_cluster(mut value: Value) -> Result<Value, ConfigError> {
     {
         let pem = text::read(Path::new(path))
             .map_err(|error| ConfigError::rule(format!("cannot read {path}: {error}")))?;
-        forbid(pem.contains("PRIVATE KEY"), "ca_cert_file holds a private key: take that out")?;
+        forbid(
+            pem.contains("PRIVATE KEY"),
+            "ca_cert_file contains a private key: remove the key from that file",
+        )?;
         section.remove("ca_cert_file");
         section.insert("ca_cert".to_owned(), pem.into());
     }
@@ -229,7 +232,7 @@ fn filter(text: &str) -> Result<Regex, ConfigError> {
         Regex::new(r"(^|[^\\\[])\$[A-Za-z]").is_ok_and(|pattern| pattern.is_match(text));
     forbid(has_variable, &format!("table_filter {text:?} names a variable that is not set"))?;
     Regex::new(text).map_err(|error| {
-        ConfigError::rule(format!("table_filter is no regular expression: {error}"))
+        ConfigError::rule(format!("table_filter is not a valid regular expression: {error}"))
     })
 }
 
@@ -250,7 +253,7 @@ fn endpoint(fields: &mut Fields, source: ConfigSource) -> Result<CdcEndpoint, Co
         .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
     let endpoint = fields.required_text("endpoint")?;
     let uses_host = has_files || matches!(endpoint.as_str(), "exec" | "stdout");
-    let rule = "exec, stdout and the files in tls are only for a box's own flag -cdc-config";
+    let rule = "exec, stdout and the files in tls are only for a node's own -cdc-config flag";
     forbid(uses_host && source == ConfigSource::Cluster, rule)?;
     let has_options = has_files || trust.trusts_any || trust.server_name.is_some();
     forbid(pem.is_some() && has_options, "shared CA certificates go with no other field in tls")?;

@@ -54,8 +54,8 @@ enum NoBatch {
     /// The events up to entry `index` are missing here, and the node `id`, which has not responded
     /// or is behind, may have them.
     #[error(
-        "this node lacks the events up to entry {index}, and node {id} may have them: start that \
-         node with this version, or remove it from the cluster"
+        "this node is missing the events up to entry {index}, and node {id} may have them: start \
+         that node with this version, or remove it from the cluster"
     )]
     Awaited { index: u64, id: String },
 }

@@ -141,7 +141,10 @@ impl List for Lan {
         match failure {
             _ if !addresses.is_empty() => Ok(addresses),
             Some(error) => Err(error.to_string()),
-            None => Err("this node does not even hear itself: allow UDP port 5353".to_owned()),
+            None => {
+                Err("this node does not receive its own multicast packets: allow UDP port 5353"
+                    .to_owned())
+            }
         }
     }
 }

@@ -75,7 +75,7 @@ impl KvEndpoint {
         tls: &KvTls,
         timeout: Duration,
     ) -> Result<Self, ConfigError> {
-        let rule = "an address holds a user: use the fields username and password";
+        let rule = "an address contains a user name: use the fields username and password";
         forbid(address.contains('@'), rule)?;
         let (scheme, rest) = address.split_once("://").unwrap_or((scheme, address));
         let url = format!("{scheme}://{}", rest.trim_end_matches('/'));

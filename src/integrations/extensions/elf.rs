@@ -14,9 +14,9 @@ const MACHINES: [(u64, &str); 5] =
 /// Why a library cannot run here.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadLibrary {
-    #[error("it is no library for Linux: get the build for Linux")]
+    #[error("it is not a Linux library: get the build for Linux")]
     NotElf,
-    #[error("it is cut short: copy it again")]
+    #[error("it is truncated: copy it again")]
     Truncated,
     #[error("it is built for the processor {other}: get the build for {own}")]
     Processor { other: &'static str, own: &'static str },

@@ -42,8 +42,8 @@ impl ExtensionMonitor {
                 let mut known = os::lock(&shared);
                 for (id, names) in current.iter().filter(|(id, _)| !known.contains_key(*id)) {
                     log::warn!(
-                        "node {id} has other extensions than this node, namely {names}: give all \
-                         nodes the same -extensions-path"
+                        "node {id} has different extensions from this node, namely {names}: give \
+                         all nodes the same -extensions-path"
                     );
                 }
                 *known = current;

@@ -19,7 +19,7 @@ use crate::common::os::fs::{self, File};
 /// The size limit of an unpacked library. ICU with all its data is about a sixth of this.
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;
 
-const UNKNOWN_COMPRESSION: &str = "its compression is unknown: unpack it into a folder";
+const UNKNOWN_COMPRESSION: &str = "its compression is unknown: unpack it into a directory";
 
 /// The reason why a path yields no usable libraries.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub(crate) enum BadSource {
     #[error("{0}: {1}")]
     Read(PathBuf, io::Error),
     #[error(
-        "{0} holds no library for Linux: name a .so file, or a folder, .zip or .tar.gz of them"
+        "{0} contains no Linux library: specify a .so file, or a directory, .zip or .tar.gz of them"
     )]
     Empty(PathBuf),
     #[error("{name} from {path}: {reason}")]
@@ -50,7 +50,7 @@ pub(super) fn libraries(
             find(path, unpacked).map_err(|error| BadSource::Read(path.clone(), error))?;
         in_path.sort();
         if is_empty_dir(path) {
-            log::warn!("the folder {} has no extensions", path.display());
+            log::warn!("the directory {} has no extensions", path.display());
         } else if in_path.is_empty() {
             return Err(BadSource::Empty(path.clone()));
         }
@@ -86,7 +86,7 @@ fn find(path: &Path, unpacked: Option<&Path>) -> io::Result<Vec<PathBuf>> {
     if path.is_dir() {
         return from_dir(&path);
     }
-    let unpacked = unpacked.ok_or_else(|| io::Error::other("unpack it and name the folder"));
+    let unpacked = unpacked.ok_or_else(|| io::Error::other("unpack it and specify the directory"));
     match header(File::open(&path)?)?.as_slice() {
         [b'P', b'K', ..] => from_zip(&fs::read(&path)?, unpacked?),
         [0x1f, 0x8b, ..] => from_tar(File::open(&path)?, unpacked?),

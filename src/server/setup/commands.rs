@@ -43,7 +43,8 @@ const USAGE: &str = "\
 Usage: quorlited init [-new-token] [flags] DIR
        quorlited join [flags] TOKEN DIR
        quorlited rekey -keep ID,ID... [-off ID,ID...] DIR
-Flags come first. TOKEN is what init prints, a file that holds it, or - for standard input.
+Flags come first. TOKEN is the join token that init prints, a file that contains it, or - to read it
+from standard input.
 quorlited help three-boxes explains init and join, and quorlited help rescue explains rekey.
 ";
 
@@ -153,7 +154,7 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
             Err(error) => {
                 notes += &format!(
                     "warning: this token may be out of date: {error}\n\
-                     warning: the node has not confirmed its settings; repeat this command then\n"
+                     warning: the node has not confirmed its settings; repeat this command later\n"
                 );
             }
         }
@@ -165,17 +166,18 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     let token = JoinToken { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
     writeln!(io::stdout(), "{}", token.text())?;
     if !setup.members().is_empty() && flags.iter().any(|flag| flag == "-fk=true") {
-        notes += "-fk counts once this node leads; to enforce foreign keys now, run: quorlite \
-                  execute 'PRAGMA foreign_keys=ON'\n";
+        notes += "-fk takes effect when this node becomes the leader; to enforce foreign keys now, \
+                  run: quorlite execute 'PRAGMA foreign_keys=ON'\n";
     }
     if job.config.http_address.is_loopback() || job.config.raft_address.is_loopback() {
-        notes += "warning: this node listens on loopback, so no other box can join it\n";
+        notes += "warning: this node listens on loopback, so no other machine can join it\n";
     } else if os::network::LocalAddress::all().is_empty() {
-        notes += "warning: this box has no network; connect it, and repeat this for a token\n";
+        notes += "warning: this machine has no network; connect it, and repeat this command to get \
+                  a token\n";
     }
     Ok(format!(
-        "{notes}{}On each other box, run: quorlited join TOKEN DIR\n\
-         Whoever has the token can read and change all data.\n",
+        "{notes}{}On each of the other machines, run: quorlited join TOKEN DIR\n\
+         Anyone who has the token can read and change all data.\n",
         job.report(&setup)
     ))
 }
@@ -272,8 +274,8 @@ fn install_if_stopped(directory: &Path) -> Result<(), SetupError> {
 /// about any other settings that are not in effect.
 fn pending_notes(grant: &SetupGrant, given: &[String]) -> Result<String, SetupError> {
     let Some(pending) = &grant.pending else {
-        let note = "warning: the node runs an older release, which reads an edited file of \
-                    -auto-backup only at its start: restart it\n";
+        let note = "warning: the node runs an older release, which reads an edited -auto-backup \
+                    file only at startup: restart it\n";
         return Ok(note.to_owned());
     };
     match given.iter().find_map(|line| pending.get(remembered::name_of(line))) {
@@ -495,8 +497,8 @@ impl SetupJob {
             return String::new();
         }
         format!(
-            "warning: {SETUP}/{FLAGS} was incomplete, and has the flags for TLS and passwords again. \
-             Check it for your own, such as -auto-backup\n"
+            "warning: {SETUP}/{FLAGS} was incomplete, so the flags for TLS and passwords were \
+             restored. Check that it still has your own flags, such as -auto-backup\n"
         )
     }
 

@@ -102,7 +102,7 @@ impl Handler for SetupHandler {
         };
         match answer {
             Ok(answer) if path == JOIN_PATH => {
-                log::info!("{} has shown the token, and has got the keys", request.peer.ip());
+                log::info!("{} presented the join token and received the keys", request.peer.ip());
                 text(200, &answer)
             }
             Ok(answer) => text(200, &answer),
@@ -232,7 +232,7 @@ impl SetupHandler {
         Box::new(move || {
             if let Err(error) = self.setup.update_spare() {
                 warned.call_once(|| {
-                    log::warn!("the files of the set-up have no spare copy: {error}");
+                    log::warn!("the setup files have no spare copy: {error}");
                 });
             }
             self.finish_founding();

@@ -81,7 +81,8 @@ impl KeySteps {
             ("-http-key", has_key(&config.http_tls)),
             ("-otlp-key", config.otlp.iter().flat_map(|otlp| &otlp.tls).any(has_key)),
         ];
-        let line = |(flag, _)| format!("the secrets of {flag}, if the lost box had that flag too");
+        let line =
+            |(flag, _)| format!("the secrets of {flag}, if the lost machine had that flag too");
         let flag_secrets = flags.into_iter().filter(|(_, has)| *has).map(line).collect();
         Self { setup, node, api, is_guarded, flag_secrets, storing: Mutex::default() }
     }
@@ -164,7 +165,7 @@ impl KeySteps {
             )
         }));
         if self.node.setting_values().get(Setting::CDC) != CDC_OFF {
-            lines.insert("the login at the endpoint of cdc-config".to_owned());
+            lines.insert("the credentials for the cdc-config endpoint".to_owned());
         }
         lines
     }

@@ -32,7 +32,7 @@ pub(in crate::server) fn watch_keys(
     let state = Mutex::new((0, None::<JoinHandle<()>>));
     Some(Box::new(move || {
         if setup.has_next_keys() {
-            log::info!("this box has got new keys: restarting");
+            log::info!("this node has received new keys: restarting");
             return restart();
         }
         let (cluster, (polls, asking)) = (node.cluster(), &mut *os::lock(&state));
@@ -60,9 +60,9 @@ fn advise(setup: &SetupDir, cluster: &Cluster) -> Option<String> {
     let other =
         others.find(|member| requests::authority_at(&member.http_address).is_ok_and(is_unknown))?;
     let advice = format!(
-        "the box at {} has other keys. If this one has missed quorlited rekey, print the new token \
-         there with quorlited init DIR, and run here: quorlited join TOKEN DIR. If that box has \
-         lost its data, see quorlite help two-boxes",
+        "the node at {} has different keys. If this node missed quorlited rekey, print the new \
+         token there with quorlited init DIR, and run here: quorlited join TOKEN DIR. If that node \
+         has lost its data, see quorlite help two-boxes",
         other.http_address
     );
     log::error!("{advice}");

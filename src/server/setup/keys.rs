@@ -115,7 +115,7 @@ impl SetupDir {
         // Write the CA certificate last, because `join` uses it to decide whether a host still
         // needs the keys.
         setup.write(AUTHORITY, &authority)?;
-        log::info!("this box has installed the cluster's new keys");
+        log::info!("this node has installed the cluster's new keys");
         Ok(durable::remove(&path)?)
     }
 }

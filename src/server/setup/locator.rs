@@ -236,7 +236,7 @@ impl Search {
         if std::mem::replace(&mut self.is_restarting, true) {
             return false;
         }
-        log::warn!("this box has the address {new} in place of {old}: restarting");
+        log::warn!("this machine's address is now {new} instead of {old}: restarting");
         if !is_alone && !is_lost && node.is_leader() {
             // If this fails, the others elect a leader.
             node.step_down(None).ok();

@@ -124,7 +124,7 @@ impl SetupDir {
         }
         if contents::is_unused(directory)? {
             node::forget(directory)?;
-            log::info!("this node was never written to, so it begins anew with its set-up");
+            log::info!("this node was never written to, so it starts afresh with its setup");
         }
         Ok(durable::remove(&fresh)?)
     }
@@ -272,77 +272,77 @@ pub(in crate::server) enum SetupError {
     #[error("{}", .0.text.trim_end())]
     Flags(Failure),
     #[error(
-        "{0} is not for init and join, which arrange users, certificates and joining themselves. \
-         To change those, edit the files in DIR/setup afterwards"
+        "{0} cannot be used with init and join, which configure users, certificates and joining \
+         themselves. To change those, edit the files in DIR/setup afterwards"
     )]
     Reserved(String),
-    #[error("a value of {0} has a line break, so it cannot be remembered: give it at each start")]
+    #[error("a value of {0} has a line break, so it cannot be remembered: pass it at each start")]
     Lines(String),
     #[error(
-        "the token is cut or mistyped: copy all of the line that quorlited init prints, or give a \
-         file that holds it"
+        "the token is truncated or mistyped: copy the whole line that quorlited init prints, or \
+         specify a file that contains it"
     )]
     MalformedToken,
-    #[error("the token is from a newer release: upgrade this box")]
+    #[error("the token is from a newer release: upgrade this machine")]
     Newer,
-    #[error("cannot read the file of the token: {0}")]
+    #[error("cannot read the token file: {0}")]
     TokenFile(io::Error),
     #[error(
-        "{0} holds data, and joining would replace it. To keep it, run {init} and \
-         let the other boxes join. To join anyway, stop the node and run {forget}, \
-         which moves the data aside",
+        "{0} holds data, and joining would replace it. To keep it, run {init} and let the other \
+         machines join. To join anyway, stop the node and run {forget}, which moves the data aside",
         init = advice!("quorlited init {}", .0.display()),
         forget = advice!("quorlited forget {}", .0.display())
     )]
     HasData(PathBuf),
     #[error(
-        "{0} belongs to a cluster of several nodes that init has not made, and this node would \
-         lose contact with them. To secure that cluster, see: quorlited help users"
+        "{0} belongs to a cluster of several nodes that was not created by init, and this node \
+         would lose contact with them. To secure that cluster, see: quorlited help users"
     )]
     HasPeers(PathBuf),
     #[error(
-        "{0} is set up for another cluster than the token's. To leave that cluster, stop the node, \
-         run {forget} if it has ever started, and rename {0}/setup",
+        "{0} is set up for a different cluster from the token's. To leave that cluster, stop the \
+         node, run {forget} if it has ever started, and rename {0}/setup",
         forget = advice!("quorlited forget {}", .0.display())
     )]
     OtherCluster(PathBuf),
     #[error(
-        "{0} has the same keys as the token's cluster, but is a cluster of its own: a card or \
+        "{0} has the same keys as the token's cluster, but is a cluster of its own: an SD card or \
          directory was cloned after init. Nothing was changed. To join, stop this node, run \
-         {forget} if it has ever started, remove {0}/setup, and repeat this command. \
-         forget moves this box's data aside, and the cluster does not get it",
+         {forget} if it has ever started, remove {0}/setup, and repeat this command. forget moves \
+         this node's data aside; it is not merged into the cluster",
         forget = advice!("quorlited forget {}", .0.display())
     )]
     Cloned(PathBuf),
     #[error(
-        "the token leads to this box itself: run join on the other boxes. If this card was cloned \
-         after init, take the token that quorlited init DIR prints on the original now"
+        "the token points to this machine itself: run join on the other machines. If this SD card \
+         was cloned after init, run quorlited init DIR on the original to get a current token"
     )]
     OwnToken,
-    #[error("{0:?} in -http-allow-host is no host name or IP address: write it like box2.lan")]
+    #[error("{0:?} in -http-allow-host is not a host name or IP address, such as node2.lan")]
     BadName(String),
     #[error(
-        "no member has admitted this box, and nothing was changed:\n{0}\nquorlited init DIR on a \
-         running member prints the present token"
+        "no member has admitted this machine, and nothing was changed:\n\
+         {0}\n\
+         quorlited init DIR on a running member prints the current token"
     )]
     NotAdmitted(String),
     #[error(
-        "this box was removed from its cluster. To make it a member again, stop its node, run \
-         quorlited forget DIR, which moves its data aside, and then quorlited join TOKEN DIR"
+        "this node was removed from its cluster. To make it a member again, stop it, run quorlited \
+         forget DIR, which moves its data aside, and then quorlited join TOKEN DIR"
     )]
     Removed,
-    #[error("the token is from before quorlited rekey: quorlited init DIR prints the present one")]
+    #[error("the token is from before quorlited rekey: quorlited init DIR prints the current one")]
     RetiredToken,
     /// The node has already stored new keys, and has not yet restarted with them.
     #[error("it is restarting with other new keys")]
     KeysWait,
-    #[error("{0} is damaged: remove it, and run quorlited join TOKEN DIR with the present token")]
+    #[error("{0} is damaged: remove it, and run quorlited join TOKEN DIR with the current token")]
     DamagedKeys(PathBuf),
     #[error("it runs an older release: upgrade and restart it")]
     OlderRelease,
     #[error("it does not answer ({0}): is its node running?")]
     Unreachable(ureq::Error),
-    #[error("it is not a member of the token's cluster, and was told no secret")]
+    #[error("it is not a member of the token's cluster, so no secret was sent to it")]
     NotAMember,
     /// A member has refused the request with this message.
     #[error("{0}")]
@@ -353,13 +353,13 @@ pub(in crate::server) enum SetupError {
         "only {0} of {1} voters answer, and a majority must confirm the token: start the others"
     )]
     NoMajority(usize, usize),
-    #[error("the token was not replaced on a majority; the node on this box says: {0}")]
+    #[error("the token was not replaced on a majority; the local node reports: {0}")]
     NotReplaced(Box<SetupError>),
     #[error("only a running node can replace the token: start the one in {0}")]
     NotRunning(PathBuf),
     #[error(
-        "{0} is set up, but its running node does not serve with the set-up yet. Read its log, \
-         and restart it (systemctl restart quorlite). The reason: {1}"
+        "{0} is set up, but its running node is not using the new setup yet. Read its log, and \
+         restart it (systemctl restart quorlite). The reason: {1}"
     )]
     NotApplied(PathBuf, Box<SetupError>),
     #[error("the flags are remembered, but not in effect: {0}")]
@@ -373,24 +373,24 @@ pub(in crate::server) enum SetupError {
     FlagsRolledBack(PathBuf),
     #[error("a node could not start with these flags, so nothing was changed: {0}")]
     NoStart(String),
-    #[error("{0} is not set up, so it has no token to replace: is the name right?")]
+    #[error("{0} is not set up, so it has no token to replace: is the path correct?")]
     NotSetUp(PathBuf),
     #[error("{0}: run this with sudo, and give all files to the node's user: chown -R USER: DIR")]
     Denied(io::Error),
     #[error("it has not joined the others; can they reach its -raft-addr?")]
     Alone,
-    #[error("this node has the id {0}, and an id never changes: leave -node-id out")]
+    #[error("this node has the id {0}, and an id never changes: omit -node-id")]
     OtherId(String),
     #[error(transparent)]
     Node(#[from] node::StartError),
     #[error(
         "{0} is damaged or missing. Run quorlited join TOKEN DIR, which keeps the data; quorlited \
-         init DIR on another member prints the token. If the others are no majority, copy ca.*, \
-         users.json, *.password and token.secret from one, and run quorlited init DIR. A single box \
-         needs new keys: rename DIR/setup, and run quorlited init DIR"
+         init DIR on another member prints the token. If the other members are not a majority, \
+         copy ca.*, users.json, *.password and token.secret from one of them, and run quorlited \
+         init DIR. A single node needs new keys: rename DIR/setup, and run quorlited init DIR"
     )]
     Damaged(PathBuf),
-    #[error("{0} is no list of users: correct it, or copy it from another member")]
+    #[error("{0} is not a valid list of users: correct it, or copy it from another member")]
     BadUsers(PathBuf),
     #[error(transparent)]
     Certificate(#[from] tls::CannotIssue),

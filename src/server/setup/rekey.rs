@@ -46,12 +46,13 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RekeyError {
-    #[error("nothing was changed: rekey needs the running node of this box, but {0}")]
+    #[error("nothing was changed: rekey needs a running node on this machine, but {0}")]
     OwnNode(SetupError),
     #[error(
-        "nothing was changed: -keep must name the members that you still have, with commas, and \
-         this box ({own}) among them. -off names those that are switched off. All others are \
-         removed. The members are:\n{members}"
+        "nothing was changed: -keep must list the members that you still have, separated by commas \
+         and including this node ({own}). -off lists those that are switched off. All others are \
+         removed. The members are:\n\
+         {members}"
     )]
     Kept { own: String, members: String },
     #[error(
@@ -61,7 +62,7 @@ pub(super) enum RekeyError {
     Older(String),
     #[error(
         "nothing was changed: the flags of node {0} admit nodes without a certificate of \
-         setup/ca.pem, so new keys would shut nobody out. Give it -node-ca-cert=ca.pem and \
+         setup/ca.pem, so new keys would not lock anybody out. Give it -node-ca-cert=ca.pem and \
          -node-verify-client=true in setup/flags, without -node-no-verify"
     )]
     Unguarded(String),
@@ -71,14 +72,15 @@ pub(super) enum RekeyError {
     )]
     NoRestart(String, String),
     #[error(
-        "nothing was changed: the kept members that answer are no majority of the voters.\n{0}\
-         Start all boxes that you still have, and name them in -keep. If they are too few, first \
-         run quorlite remove ID for the lost box, or quorlite takeover if there is no leader. If \
-         rekey was interrupted on another box, repeat it there"
+        "nothing was changed: the kept members that answer are not a majority of the voters.\n\
+         {0}Start all nodes that you still have, and list them in -keep. If they are too few, \
+         first run quorlite remove ID for the lost node, or quorlite takeover if there is no \
+         leader. If rekey was interrupted on another machine, repeat it there"
     )]
     NoMajority(String),
     #[error(
-        "the keys are not replaced everywhere yet: repeat this command on this box. Node {0}: {1}"
+        "the keys are not replaced everywhere yet: repeat this command on this machine. Node {0}: \
+         {1}"
     )]
     Unfinished(String, SetupError),
     #[error("{0} is damaged: remove it, and repeat this command")]
@@ -156,7 +158,7 @@ pub(super) fn replace_keys(setup: &SetupDir, kept: &KeptIds) -> Result<String, R
         reachable.iter().map(|member| format!("  {} at {}\n", member.report.id, member.address));
     let dir = setup.0.display();
     let sections = [
-        ("These members have a new authority, token and passwords:", renewed.collect()),
+        ("These members have a new CA certificate, token and passwords:", renewed.collect()),
         ("These are removed:", removed),
         (
             "warning: these members still accept the old keys, and are cut off. On each, run \
@@ -167,15 +169,16 @@ pub(super) fn replace_keys(setup: &SetupDir, kept: &KeptIds) -> Result<String, R
         (
             "Clients must renew:",
             format!(
-                "  the authority: {dir}/{AUTHORITY}, or lan-ca.pem. Delete the old one \
-                 everywhere\n  the password of admin: {dir}/{PASSWORD}\n"
+                "  the CA certificate: {dir}/{AUTHORITY}, or lan-ca.pem. Delete the old one \
+                 everywhere\n  \
+                 the password of admin: {dir}/{PASSWORD}\n"
             ),
         ),
-        ("The lost card also holds these secrets, which are not replaced:", secrets),
+        ("The lost machine also holds these secrets, which were not replaced:", secrets),
     ];
     let sections = sections.iter().filter(|(_, lines)| !lines.is_empty());
     Ok(sections.flat_map(|(head, lines)| [*head, "\n", lines]).collect::<String>()
-        + "The card has all data up to its loss. See: quorlited help rescue\n")
+        + "The lost machine has all data up to the time of its loss. See: quorlited help rescue\n")
 }
 
 /// Contacts the kept members. Returns those that respond, and a line of text for each that does
@@ -218,7 +221,7 @@ fn survey(
                 continue;
             }
             Err(SetupError::OlderRelease) => return Err(RekeyError::Older(id.clone())),
-            Err(SetupError::NotAMember) => "it has other keys".to_owned(),
+            Err(SetupError::NotAMember) => "it has different keys".to_owned(),
             Err(error) => error.to_string(),
         };
         absent += &format!("  {id} at {http_address}: {reason}\n");

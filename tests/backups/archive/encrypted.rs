@@ -76,7 +76,7 @@ fn a_node_with_only_the_public_key_stores_no_data_unencrypted() {
         (&backup_status["log"]["timeline"], &backup_status["log"]["gaps"]),
         (&timeline, &json!([]))
     );
-    assert!(backup_status["encrypt"]["off_without_identity"].as_str().unwrap().contains("proof"));
+    assert!(backup_status["encrypt"]["off_without_identity"].as_str().unwrap().contains("verification"));
     assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 200);
     assert_eq!(server.post_bytes(&format!("/db/archive/state?before={first}"), b"").status(), 409);
 
@@ -159,7 +159,7 @@ fn keys_can_change_and_encryption_is_never_dropped_by_mistake() {
     let files = log_files(&target);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archive_status(&server, "a refusal", |log| {
-        log["alarm"].to_string().contains("nothing is sent in")
+        log["alarm"].to_string().contains("nothing is uploaded")
     });
     assert_eq!((log_files(&target), target.catalogue()["sequence"].take()), (files, json!(3)));
     target.config(&archive_fields_with(&json!({ "encrypt": false })));
@@ -213,8 +213,8 @@ fn a_node_does_not_start_with_unusable_keys() {
         (json!(true), "must be like"),
         (json!({ "identity_file": key }), "recipients"),
         (json!({ "recipients": [] }), "no recipient"),
-        (json!({ "recipients": [&public[..50]] }), "typing error"),
-        (json!({ "recipients": [key] }), "secret key is given as a recipient"),
+        (json!({ "recipients": [&public[..50]] }), "is mistyped"),
+        (json!({ "recipients": [key] }), "secret key was given as a recipient"),
         (json!({ "recipients": [public], "identity_file": other }), "belongs to"),
         (json!({ "recipients": [public], "identity_file": "/no/key" }), "cannot read"),
     ] {
@@ -235,7 +235,7 @@ fn a_fetch_that_does_not_undo_the_command_stops_the_archive() {
     for _ in 0..10 {
         server.execute(&["CREATE TABLE IF NOT EXISTS t (v)", "INSERT INTO t VALUES(1)"]);
         await_archive_status(&server, "an alarm", |log| {
-            log["alarm"].to_string().contains("must undo that")
+            log["alarm"].to_string().contains("must reverse that")
         });
         assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 503);
         std::thread::sleep(std::time::Duration::from_millis(60));

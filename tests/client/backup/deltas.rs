@@ -109,8 +109,8 @@ fn any_old_file_yields_a_correct_backup_and_databases_are_kept() {
     other.execute(&["CREATE TABLE other (a)"]);
     let half = server.get("/db/backup").body[..500_001].to_vec();
     for (old, words, is_kept) in [
-        (Vec::new(), "a.db is no plain SQLite file, so the whole", false),
-        (server.get("/db/backup?compress").body, "a.db is no plain SQLite file", true),
+        (Vec::new(), "a.db is not a plain SQLite file, so the whole", false),
+        (server.get("/db/backup?compress").body, "a.db is not a plain SQLite file", true),
         (other.get("/db/backup").body, "a.db has nothing in common with the database", true),
         (half, " kB transferred, ", true),
     ] {
@@ -131,10 +131,10 @@ fn a_backup_survives_a_server_without_deltas_and_a_wrong_delta() {
     let mut wrong = delta_to(&server, &whole);
     *wrong.last_mut().unwrap() ^= 1;
     for (answer, words) in [
-        (sized("404 Not Found", b""), "the server has no deltas, so the whole database"),
+        (sized("404 Not Found", b""), "the server does not support deltas, so the whole database"),
         (sized("200 OK", &wrong), "does not have the announced SHA-256), so the whole"),
         (sized("200 OK", b"<html>Welcome</html>"), "does not begin with QLDELT01"),
-        (sized("200 OK", &delta_to(&server, b"text")), "gives no complete SQLite file"),
+        (sized("200 OK", &delta_to(&server, b"text")), "does not produce a complete SQLite file"),
     ] {
         let copy = sized("200 OK", &whole);
         let fake =
@@ -155,7 +155,7 @@ fn a_restore_sends_the_whole_file_only_if_the_delta_did_nothing() {
     quorlite(&server, &BACKUP).run().expect();
     let sums = server.get("/db/checksums").body;
     for (sums_status, patch_status, words, loads) in [
-        ("404 Not Found", "", "the server has no deltas, so the whole file is sent", 1),
+        ("404 Not Found", "", "the server does not support deltas, so the whole file is sent", 1),
         ("401 Unauthorized", "", "a delta also needs the permission backup", 1),
         ("200 OK", "409 Conflict", "the database changes while a delta is made", 1),
         ("200 OK", "502 Bad Gateway", "restore --dry-run", 0),
@@ -175,7 +175,7 @@ fn a_restore_sends_the_whole_file_only_if_the_delta_did_nothing() {
     report(restore(path.to_str().unwrap()).run(), "has nothing in common with the database");
     report(restore("-").input(fs::read(path).unwrap()).run(), "can be read only once");
     fs::write(other.temp_dir().join("a.gz"), server.get("/db/backup?compress").body).unwrap();
-    report(restore("a.gz").run(), "a.gz is no plain SQLite file");
+    report(restore("a.gz").run(), "a.gz is not a plain SQLite file");
     assert!(dump(&other) == dump(&server), "the restores are exact");
 }
 
@@ -195,7 +195,7 @@ fn a_stale_or_damaged_delta_changes_nothing() {
         ("/db/patch", [&valid[..], b"x"].concat(), 400, "more bytes follow"),
         ("/db/patch", delta_to(&server, &file), 400, "damaged"),
         ("/db/patch", delta_to(&server, b"DROP TABLE big;"), 400, "invalid SQLite data"),
-        ("/db/patch", Vec::new(), 400, "the body is no delta"),
+        ("/db/patch", Vec::new(), 400, "the body is not a delta"),
         ("/db/delta", [*b"QLSUMS01", [0xff; 8]].concat(), 400, "cut short"),
         ("/db/delta?compress", Vec::new(), 400, "ask without"),
     ] {

@@ -98,7 +98,7 @@ fn a_key_is_private_and_never_overwritten() {
     assert_eq!(fs::read_to_string(&path).unwrap(), saved);
     let ran = run(&["keygen", "--post-quantum"]);
     assert!(ran.stderr.starts_with("Public key: age1pq1"), "{}", ran.stderr);
-    assert!(ran.stderr.contains("beside the backups"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("next to the backups"), "{}", ran.stderr);
     assert!(ran.expect().contains("\nAGE-SECRET-KEY-PQ-1"), "the key is printed");
 }
 
@@ -150,7 +150,7 @@ fn the_target_reveals_nothing_and_retention_needs_no_secret_key() {
     assert_sidecar_matches(&fixture.path("out/a"), "encrypted");
     assert_eq!(sidecar(&fixture.path("out/a")).unwrap()["verified"], true);
     let before = fixture.read("out/a");
-    fixture.run(dump).fails(2, "a clear backup would replace it");
+    fixture.run(dump).fails(2, "an unencrypted backup would replace it");
     assert!(fixture.read("out/a") == before, "it stays");
 
     let stranger = Server::fresh();
@@ -208,22 +208,22 @@ fn every_reading_command_accepts_an_identity() {
 fn bad_keys_and_damaged_files_change_nothing() {
     let fixture = EncryptionFixture::new();
     for (line, status, words) in [
-        ("--recipient KEYx", 2, "typing error"),
-        ("--recipient key", 2, "a secret key is given"),
+        ("--recipient KEYx", 2, "is mistyped"),
+        ("--recipient key", 2, "a secret key was given"),
         ("--recipient missing", 8, "cannot read the keys"),
-        ("--recipient KEY --delta", 2, "omit --delta"),
+        ("--recipient KEY --delta", 2, "cannot be used with --recipient"),
     ] {
         fixture.run(&format!("backup out/a {line}")).fails(status, words);
     }
     let inside = fixture.call("backup --recipient KEY out/a").environment("TMPDIR", "out");
-    inside.run().fails(2, "set TMPDIR to a folder outside");
+    inside.run().fails(2, "set TMPDIR to a directory outside");
     assert_eq!(file_names(&fixture.path("out")), [""; 0]);
 
     fixture.run("backup --recipient KEY out/a").expect();
     fixture.run("backup --recipient KEY out/b").expect();
     fixture.server.execute(&["DELETE FROM vault"]);
     keygen(fixture.server.temp_dir(), "other");
-    fixture.run("restore out/a").fails(2, "out/a is encrypted. Name the file");
+    fixture.run("restore out/a").fails(2, "out/a is encrypted. Specify its secret");
     fixture.run("restore out/a --identity other").fails(2, "encrypted to another key");
     fixture.run("restore out/a --identity missing").fails(8, "cannot read the keys");
     fixture.run("restore out/a --identity out/a.json").fails(2, "holds no secret key");
@@ -234,7 +234,7 @@ fn bad_keys_and_damaged_files_change_nothing() {
         fs::write(fixture.path("bad"), bad).unwrap();
         for line in ["restore bad", "restore --no-verify -", "boot bad", "diff bad live"] {
             let ran = fixture.call(&format!("{line} --identity key")).input(bad).run();
-            ran.fails(7, "is damaged or cut short");
+            ran.fails(7, "is damaged or truncated");
         }
     }
     fs::copy(fixture.path("out/a"), fixture.path("out/b")).unwrap();

@@ -34,7 +34,7 @@ fn a_node_with_incomplete_flags_does_not_start_until_init_has_repaired_them() {
     }
     let (dir, aside) = (first.data().join("setup"), first.data().join("aside"));
     fs::rename(&dir, &aside).unwrap();
-    assert!(failed_start_log(&mut first).contains("Put that folder back"));
+    assert!(failed_start_log(&mut first).contains("Restore that directory"));
     fs::rename(&aside, &dir).unwrap();
     fs::remove_file(&file).unwrap();
     assert!(failed_start_log(&mut first).contains("Run quorlited init"));
@@ -53,7 +53,7 @@ fn init_fails_for_a_flag_that_the_running_node_cannot_apply() {
     node.spawn(&["-raft-priority", "1"]);
     node.client(&["ready", "--wait", "2m"]);
     fs::write(&file, r#"{"endpoint": "stdout", "row_ids_only": true}"#).unwrap();
-    node.await_line("only a start reads the file of -cdc-config");
+    node.await_line("the -cdc-config file is only read at startup");
     assert!(node.client(&["status", "restart_needed"]).contains("cdc.json has changed"));
     let priority = ["-raft-priority", "2"];
     for (flag, reason) in [(cdc, "cdc.json has changed"), (priority, "command line overrides")] {

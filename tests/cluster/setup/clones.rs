@@ -38,7 +38,7 @@ fn clones_from_any_stage_are_detected_and_can_become_members() {
     first.kill();
     let mut started = clone_of(&first);
     first.start();
-    first.assert_join_fails(&token, "leads to this box itself");
+    first.assert_join_fails(&token, "points to this machine itself");
     for clone in [&mut unstarted, &mut started] {
         clone.assert_join_fails(&token, "cloned after init");
         clone.start();

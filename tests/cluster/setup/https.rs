@@ -124,7 +124,7 @@ fn a_wrong_certificate_or_name_sets_nothing_up() {
     for (flags, reason) in [
         (&["-http-cert", custom][..], "-http-key"),
         (&["-http-cert", custom, "-http-key", foreign], "is not the key of"),
-        (&["-http-allow-host", "https://box2.lan"], "no host name"),
+        (&["-http-allow-host", "https://box2.lan"], "not a host name"),
     ] {
         let (code, _, err) = run_command(&mut node.set_up("init", flags));
         assert!(code == Some(1) && err.contains(reason) && !node.data().exists(), "{err}");

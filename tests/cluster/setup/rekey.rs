@@ -101,9 +101,9 @@ fn rekey_locks_out_a_lost_leader_and_a_stopped_member_can_return() {
     off.kill();
     eventually("the old keys", TIMEOUT, || (lost.statuses_at(&first) == ["200"; 5]).then_some(()));
     let (old, first_keys) = (lost.keys(), first.keys());
-    assert_fails(run_command(&mut first.rekey("0")), "this box (1) among them");
+    assert_fails(run_command(&mut first.rekey("0")), "including this node (1)");
     assert_fails(run_command(&mut first.rekey("1,two")), "The members are");
-    assert_fails(run_command(&mut first.rekey("1,3")), "no majority");
+    assert_fails(run_command(&mut first.rekey("1,3")), "not a majority");
     assert_fails(
         run_command(&mut first.rekey("1")),
         &format!("2 at {}: it is not named in -keep", second.http),
@@ -130,7 +130,7 @@ fn rekey_locks_out_a_lost_leader_and_a_stopped_member_can_return() {
         let advice = eventually(command, TIMEOUT, || {
             let (_, out, err) = off.try_client(&[command]);
             Some(out + &err)
-                .filter(|text| text.contains("other keys") && !text.contains("takeover"))
+                .filter(|text| text.contains("different keys") && !text.contains("takeover"))
         });
         assert!(advice.contains("quorlited join TOKEN DIR"), "{advice}");
     }
@@ -241,7 +241,7 @@ fn a_member_declared_off_gets_no_keys_even_if_its_address_answers() {
     let ([first, second], _) = start_hosts(1);
     let (old, rekey) =
         (second.keys(), |off| run_command(&mut first.server(&["rekey", "-keep=0", "-off", off])));
-    assert_fails(rekey("0"), "this box (0) among them");
+    assert_fails(rekey("0"), "including this node (0)");
     assert_fails(rekey("one"), "The members are");
     let (code, token, stderr) = rekey("1");
     assert!(code == Some(0) && stderr.contains("its data:\n  1 at"), "{stderr}");

@@ -213,7 +213,7 @@ fn an_unencrypted_target_has_no_settings_and_the_restore_reports_it() {
     let site = Offsite::new();
     drop(site.production("label=clear"));
     assert_eq!(site.settings_files().len(), 0);
-    assert!(site.restored(&plain_node(), &[]).contains("did not come back"));
+    assert!(site.restored(&plain_node(), &[]).contains("were not restored, because"));
     // An unattended start must restore the foreign key setting, because nobody would read a
     // warning.
     let rebuilt = diskless(&site, &[]);

@@ -48,7 +48,7 @@ fn a_refusal_and_doctor_offer_a_smaller_past() {
     for line in ["doctor", "backup --vacuum copy.db"] {
         let output = enter(server, &format!("quorlite {line} 2>&1")).stdout;
         assert!(
-            output.contains("The local past takes") && output.contains("past-size-max"),
+            output.contains("The undo log uses") && output.contains("past-size-max"),
             "{output}"
         );
     }

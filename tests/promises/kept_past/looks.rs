@@ -25,7 +25,7 @@ fn until_done(attempt: impl Fn(&Server, &str) -> Result<(), String>) -> Option<S
         assert_eq!(overwrites_before(server, *mistake), "0", "{percent_free} % free: {result:?}");
         assert_eq!(oldest(server), before, "{percent_free} % free: {result:?}");
         let Err(error) = result else { return Some(node) };
-        assert!(percent_free < 50 && error.contains("Make room"), "{percent_free} % free: {error}");
+        assert!(percent_free < 50 && error.contains("Free some space"), "{percent_free} % free: {error}");
         assert_eq!(server.value("SELECT min(n) FROM t"), 1, "{error}");
     }
     None
@@ -107,7 +107,7 @@ fn post_db_query_that_fills_the_disk() {
     let Some(node) = SmallDiskNode::start(8, MEGABYTES) else { return };
     leave_free(&node.server, &node.disk, 4 * MIB);
     let text = node.server.post("/db/query", &json!([HUGE_SORT])).text();
-    assert!(text.contains("Make room"), "{text}");
+    assert!(text.contains("Free some space"), "{text}");
     assert_eq!(overwrites_before(&node.server, node.mistake), "0");
 }
 
@@ -118,7 +118,7 @@ fn get_db_query_while_another_program_has_every_byte() {
     node.server.execute(&["PRAGMA user_version = 1"]);
     node.disk.fill(0);
     let result = overwrites_before(&node.server, node.mistake);
-    assert!(result == "0" || result.contains("Make room"), "{result}");
+    assert!(result == "0" || result.contains("Free some space"), "{result}");
     node.disk.release();
     assert_eq!(overwrites_before(&node.server, node.mistake), "0");
 }

@@ -58,5 +58,5 @@ fn client_doctor_says_how_far_back_it_reaches() {
         |unit| report.contains(&format!("{unit}, to before entry {}.", oldest(&server) + 1));
     assert!(["second", "seconds", "minute", "minutes"].into_iter().any(ends_span), "{report}");
     let report = enter(&server, "quorlite settings set past-keep off; quorlite doctor").stdout;
-    assert!(report.contains("It keeps no past."), "{report}");
+    assert!(report.contains("Its undo log is disabled."), "{report}");
 }

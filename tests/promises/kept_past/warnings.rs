@@ -27,7 +27,7 @@ fn warns(lines: &[&str]) {
     for node in [&nodes.0, &nodes.1] {
         for line in lines {
             let output = enter(node, &line.replace("SQL", OVERWRITE));
-            let is_warned = output.stderr.contains("its local past now begins after it");
+            let is_warned = output.stderr.contains("the leader's undo log now begins after it");
             assert!(output.status == Some(0) && is_warned, "{line}: {}", output.stderr);
         }
     }
@@ -36,7 +36,7 @@ fn warns(lines: &[&str]) {
 fn has_header(target: &str, body: &str) {
     let (_leader, follower) = cluster();
     let reply = follower.post_bytes(target, body.replace("SQL", OVERWRITE).as_bytes());
-    let is_warned = reply.header("X-QUORLITE-PAST-LOST").contains("local past");
+    let is_warned = reply.header("X-QUORLITE-PAST-LOST").contains("undo log");
     assert!(
         reply.status() == 200 && is_warned && !reply.text().contains("past"),
         "{}",

@@ -61,7 +61,7 @@ fn post_db_load_with_keep_past_fails_instead() {
     let Some(SmallDiskNode { server, disk, mistake }) = &after_three_mistakes() else { return };
     leave_free(server, disk, 5 * MIB);
     let reply = server.post_bytes("/db/load?keep_past", OVERWRITE.as_bytes());
-    assert!(reply.status() == 507 && reply.text().contains("Make room"), "{}", reply.text());
+    assert!(reply.status() == 507 && reply.text().contains("Free some space"), "{}", reply.text());
     assert_eq!(overwrites_before(server, *mistake), "0");
     assert!(server.post_bytes("/db/load", OVERWRITE.as_bytes()).is_success());
 }
@@ -71,7 +71,7 @@ fn client_execute_says_that_a_write_fits_only_without_its_record() {
     let Some(SmallDiskNode { server, disk, .. }) = &SmallDiskNode::start(20, 32) else { return };
     leave_free(server, disk, 3 * MIB);
     let output = enter(server, &format!("quorlite -q execute '{OVERWRITE}'"));
-    assert!(output.status == Some(0) && output.stderr.contains("local past"), "{}", output.stderr);
+    assert!(output.status == Some(0) && output.stderr.contains("undo log"), "{}", output.stderr);
     assert_eq!(overwrites_before(server, write(server, "DELETE FROM t WHERE id = 1")), "2");
 }
 

@@ -152,7 +152,7 @@ fn without_a_login_only_the_local_host_changes_users() {
         (leader.raft(), "/forward/users", &[ticket]),
     ] {
         let reply = from_new_address(address).request("POST", path, headers, body).unwrap();
-        assert!(reply.status() == 403 && reply.text().contains("own box"), "{}", reply.text());
+        assert!(reply.status() == 403 && reply.text().contains("own machine"), "{}", reply.text());
     }
     let made = replica.post_bytes("/users", body).json();
     let login = basic("x", made["password"].as_str().unwrap());

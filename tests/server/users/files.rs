@@ -62,7 +62,7 @@ fn the_file_is_reloaded_on_a_change_or_a_signal_unless_it_is_invalid() {
     let error = eventually("it is refused", SOON, refused);
     assert!(error.contains("it is not JSON") && !error.contains("hunter2"), "{error}");
     assert_eq!(status_of(&server, "new", "n"), 200, "the previous users remain");
-    server.await_line("the new file of users is refused, the previous users remain");
+    server.await_line("the new users file was rejected, so the previous users remain");
 
     write(&path, &[root(), user("newer", "n", &["status"])]);
     server.signal(Signal::HUP);
@@ -115,7 +115,7 @@ fn no_password_is_ever_shown() {
     assert_eq!(status_of(&server, "a", "a wrong guess"), 401);
     assert_eq!(status_of(&server, "unknown name", secret), 401);
     let mut shown = server.log();
-    assert!(shown.contains("can be read by others than its owner: chmod 600 it"), "{shown}");
+    assert!(shown.contains("is readable by other users: chmod 600 it"), "{shown}");
     for target in ["/status", "/nodes", "/metrics", "/debug/vars"] {
         shown.push_str(&server.get(target).text());
     }

@@ -94,7 +94,7 @@ fn joining_needs_the_permission_for_the_requested_role() {
             assert!(!server.wait(SOON).success(), "{flags:?}");
             let output = server.log();
             assert!(
-                output.contains(refused) && output.contains("not authorized: this takes"),
+                output.contains(refused) && output.contains("not authorized: this requires"),
                 "{output}"
             );
             assert!(!members(&leader).iter().any(|(other, _)| *other == id), "{flags:?}");

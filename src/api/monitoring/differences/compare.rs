@@ -13,14 +13,15 @@ use serde::{Deserialize, Serialize};
 use crate::common::findings::{Finding, FindingKind};
 use crate::recovery::backup::{TargetSource, TargetSummary, shortfalls};
 
-const FIX_IMPORT: &str = "make the files and flags of the boxes equal, or, on the box that is right: \
-    quorlite settings import";
+const FIX_IMPORT: &str = "make the files and flags the same on all machines, or run this on the \
+    machine that is correct: quorlite settings import";
 
 /// The fix for differing user names. An import alone is not enough, because it does not remove a
 /// user that exists only in another host's file.
-const FIX_REMOVE_OR_IMPORT: &str = "compare quorlite users on those boxes; for an unwanted one, run \
-    quorlite users remove NAME; for a missing one, first on the box whose flags and passwords are \
-    right, and then on a box that has it: quorlite settings import";
+const FIX_REMOVE_OR_IMPORT: &str = "compare quorlite users on those machines. To remove an \
+    unwanted user, run quorlite users remove NAME. To add a missing one, run this first on the \
+    machine whose flags and passwords are correct, and then on one that has the user: quorlite \
+    settings import";
 
 /// A summary of a node's effective settings. It is sent to other members, but never to clients.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -193,14 +194,14 @@ fn shortfall_fix(
     let has_no_file = member.targets().iter().all(|target| target.source == TargetSource::Cluster);
     let (id, other) = (&member.id, &other.id);
     if member.targets().iter().any(|target| target.error.is_some()) {
-        format!("mend that cause on the box of node {id}; then: quorlite doctor")
+        format!("fix the cause on node {id}; then: quorlite doctor")
     } else if let Some((MemberSettings { id, .. }, _)) = overriding {
         format!(
-            "the -auto-backup file of node {id} overrides the cluster's target: correct that \
-             file, or, if it is right, on that box: quorlite backups add FILE"
+            "the -auto-backup file of node {id} overrides the cluster's target: correct that file, \
+             or, if it is right, run on that machine: quorlite backups add FILE"
         )
     } else if has_no_file && all.iter().all(|member| member.in_effect.is_some()) {
-        format!("on the box of node {other}: quorlite settings import")
+        format!("on the machine of node {other}: quorlite settings import")
     } else {
         format!("give node {id} the -auto-backup file of node {other}; then: quorlite doctor")
     }
@@ -235,7 +236,7 @@ fn option_differences(voters: &[Reported<'_>]) -> Vec<Finding> {
         })?;
         let text =
             format!("the options of the backups to {} differ between {groups}", target.place);
-        let fix = "give the boxes the same -auto-backup file; then: quorlite backups add FILE";
+        let fix = "give all nodes the same -auto-backup file; then: quorlite backups add FILE";
         Some(Finding::new(FindingKind::SettingsDiffer, &text, fix))
     };
     from_files.into_values().filter_map(describe).collect()

@@ -28,7 +28,8 @@ pub(super) fn unexpected_disks<'a>(
                 "node {node} has another disk at {location} than expected, so the backups would \
                  stay on its box while it leads"
             );
-            let fix = format!("mount the disk on the box of node {node}; then: quorlite doctor");
+            let fix =
+                format!("mount the disk on the machine of node {node}; then: quorlite doctor");
             findings.push(Finding::new(FindingKind::OtherDisk, &text, &fix));
         }
     }

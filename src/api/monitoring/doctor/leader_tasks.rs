@@ -21,8 +21,8 @@ const LOSSES_SHOWN_MAX: usize = 3;
 /// longer than the previous backup.
 const LATE_MAX: i64 = 300_000;
 
-const NO_TARGET: &str =
-    "none are taken by the cluster. If a cron job takes them with the client, accept this finding";
+const NO_TARGET: &str = "the cluster takes no scheduled backups. If a cron job takes them with the \
+    client, accept this finding";
 
 const ADD_TARGET: &str =
     "choose a URL such as s3://BUCKET/app or file:///mnt/nas/app; then: quorlite backups add URL";
@@ -46,11 +46,13 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<H
         all.push(backups(&format!("Backups{label}"), target, now).about(subject));
     }
     if !leader.has_backups {
-        let detail = "The leader has no target. The local past is no backup.";
+        let detail = "The leader has no backup target. The undo log is not a backup.";
         let mut check = HealthCheck::new("Backups", Tone::Neutral, "", detail);
         if facts.voters().any(|node| node.report.has_backups) {
-            let text = "none are taken, because the leader lacks the targets of other voters";
-            let fix = "give it their -auto-backup, or, on their box: quorlite settings import";
+            let text = "none are taken, because the leader does not have the backup targets of the \
+                        other voters";
+            let fix = "give the leader the same -auto-backup, or run on one of those voters: \
+                       quorlite settings import";
             check.add(FindingKind::BackupsStopped, text, fix);
         } else {
             // The empty value keeps the id that this finding had before it could be accepted, which
@@ -62,7 +64,12 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<H
         all.push(check);
     }
     if archives.is_empty() {
-        all.push(HealthCheck::new("Archive", Tone::Neutral, "off", "No backup target has a log."));
+        all.push(HealthCheck::new(
+            "Archive",
+            Tone::Neutral,
+            "off",
+            "No backup target archives the log.",
+        ));
     }
     all.extend(archives);
     all.push(cdc(facts, leader.cdc.as_ref()));
@@ -82,7 +89,7 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<H
 fn unknown_check(leader: &MemberReport) -> HealthCheck {
     let age = leader.verified_age_ms;
     let age = age.map(|age| format!(" The last verified backup is {} old.", format_span(age)));
-    let detail = format!("Only the leader knows.{}", age.unwrap_or_default());
+    let detail = format!("Only the leader can report these.{}", age.unwrap_or_default());
     let mut check = HealthCheck::new("Backups, archive and CDC", Tone::Neutral, "", &detail);
     let fix = "ask again when a leader answers, or read a target: quorlite verify --from FILE";
     match &leader.alarm {
@@ -101,7 +108,7 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
         detail.push(format!("The newest is {} old.", format_span(age)));
     }
     if let others @ 1.. = target.others {
-        detail.push(format!("Backups of other timelines, which stay: {others}."));
+        detail.push(format!("Backups kept from other timelines: {others}."));
     }
     let late = if let Some(running) = running {
         detail.push("One is running.".to_owned());
@@ -134,7 +141,7 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
 /// milliseconds by which the next backup is overdue, or `None` if that is unknown.
 fn shortcoming(target: &TargetReport, late: Option<i64>) -> Option<(FindingKind, &'static str)> {
     Some(if late > Some(LATE_MAX) {
-        (FindingKind::BackupLate, "the next one is late, so the target may hang")
+        (FindingKind::BackupLate, "the next backup is overdue, so the target may be unresponsive")
     } else if late.is_none() {
         (FindingKind::Unknown, "the leader has not read the target yet")
     } else if target.kept == 0 {
@@ -156,7 +163,7 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
     // This is not a problem, because the manual recommends keeping the key off the nodes.
     let lacks_key = target.encrypt.off_without_identity.is_some();
     if lacks_key {
-        detail.push("Only quorlite verify with the key can prove it.".to_owned());
+        detail.push("Only quorlite verify with the key can verify it.".to_owned());
     }
     let mut check = HealthCheck::new(name, Tone::Good, "ok", &detail.join(" "));
     let mut findings = target.findings();
@@ -170,7 +177,7 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
         // acceptance survives changes in that number.
         let reason = explanation.replace(|c: char| c.is_ascii_digit(), "");
         let finding =
-            target_finding(FindingKind::NotProven, &format!("it is not proven: {explanation}"));
+            target_finding(FindingKind::NotProven, &format!("it is not verified: {explanation}"));
         check.push(finding.identified_by(reason));
     }
     check
@@ -183,7 +190,7 @@ fn cdc(facts: &ClusterFacts<'_>, status: Option<&CdcReport>) -> HealthCheck {
         let endpoint = status.endpoint.as_deref().unwrap_or_default();
         let detail = format!("To {endpoint}, with {waiting} waiting.");
         check = HealthCheck::new("CDC", Tone::Good, "ok", &detail);
-        let fix = "mend the endpoint; then watch the queue on the leader: quorlite status cdc";
+        let fix = "fix the endpoint; then watch the queue on the leader: quorlite status cdc";
         if let Some(reason) = &status.dropping {
             check.add(FindingKind::CdcDropping, &format!("events are dropped: {reason}"), fix);
         } else if let Some(error) = &status.error {
@@ -194,12 +201,12 @@ fn cdc(facts: &ClusterFacts<'_>, status: Option<&CdcReport>) -> HealthCheck {
     let (with, without): (Vec<_>, Vec<_>) = known.partition(|node| node.report.cdc.is_some());
     if !with.is_empty() && !without.is_empty() {
         let ids = without.iter().map(|node| node.id.as_str()).collect::<Vec<_>>().join(", ");
-        let fix = format!("on the box of node {}: quorlite settings import", with[0].id);
+        let fix = format!("on the machine of node {}: quorlite settings import", with[0].id);
         if status.is_some() {
             let text = format!("some voters lack -cdc-config: {ids}");
             check.add(FindingKind::CdcPartial, &text, &fix);
         } else {
-            check.add(FindingKind::CdcStopped, "the leader lacks -cdc-config", &fix);
+            check.add(FindingKind::CdcStopped, "the leader has no -cdc-config", &fix);
         }
     }
     check

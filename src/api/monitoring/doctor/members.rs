@@ -30,18 +30,19 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
     let kind = if node.voter { FindingKind::Unreachable } else { FindingKind::ReplicaAway };
     if report.is_removed {
         let text = "it runs from a data directory that the cluster has removed or replaced";
-        let fix = "on that box: stop the node, run quorlited forget DIR, and start it; if there is \
-                   no leader, first on a member: quorlite takeover";
+        let fix = "on that machine, stop the node, run quorlited forget DIR, and start it again; \
+                   if there is no leader, first run on a member: quorlite takeover";
         check.add(kind, text, fix);
         return check;
     } else if !node.reachable {
         let remove = advice!("quorlite remove {}", id);
         let first = if node.error.contains("its certificate cannot be trusted") {
-            "it has other keys; if it has missed a rekey, on that box: quorlited join TOKEN DIR"
+            "it has different keys; if it has missed a rekey, run on that machine: quorlited join \
+             TOKEN DIR"
         } else {
             "start it"
         };
-        let fix = format!("{first}; only if it is gone for good: {remove}");
+        let fix = format!("{first}; only if it is permanently lost: {remove}");
         check.push(
             Finding::new(kind, &format!("it is unreachable: {}", node.error), &fix)
                 .identified_by(""),
@@ -49,7 +50,8 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
         return check;
     }
     if let Some(text) = &node.lost_writes {
-        let fix = "bring back what you need, then move that file away: quorlite diff FILE live";
+        let fix =
+            "recover the rows that you need, then move that file away: quorlite diff FILE live";
         check.add(FindingKind::RescuedWrites, text, fix);
     }
     if report.id.is_none() {
@@ -57,21 +59,21 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
             text if text.contains("status 409") => {
                 ("it needs an upgrade", "quorlite help upgrading")
             }
-            text => (text, "on that box: quorlite doctor"),
+            text => (text, "on that machine: quorlite doctor"),
         };
         check.add(FindingKind::Unknown, &format!("it does not report its health: {text}"), fix);
     }
-    let wait = "on that box: quorlite ready --sync --wait 1m";
+    let wait = "on that machine: quorlite ready --sync --wait 1m";
     if let Some(text) = &report.not_ready {
         let fix = match facts.nodes.len() {
-            _ if !report.is_damaged => &format!("mend that cause; then, {wait}"),
+            _ if !report.is_damaged => &format!("fix the cause; then, {wait}"),
             1 => "quorlite repair --from BACKUP",
-            _ => "on that box: quorlite repair",
+            _ => "on that machine: quorlite repair",
         };
         check.add(FindingKind::NotReady, text, fix);
     }
     if node.behind > BEHIND_MAX {
-        let fix = format!("check its disk and its link; then, {wait}");
+        let fix = format!("check its disk and its network connection; then, {wait}");
         check.add(FindingKind::Behind, "it is far behind the leader", &fix);
     }
     check_disk(&mut check, node);
@@ -83,7 +85,7 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
         let fix = if report.has_users {
             "quorlite users remove '*'"
         } else {
-            "on that box: quorlite users add admin --perms all && quorlite users remove '*'"
+            "on that machine: quorlite users add admin --perms all && quorlite users remove '*'"
         };
         check.add(FindingKind::OpenHttp, &text, fix);
     }
@@ -102,10 +104,10 @@ fn describe_undo_log(report: &MemberReport) -> String {
     match (undo_log.oldest_entry, undo_log.oldest_unix_ms.zip(report.clock())) {
         (Some(entry), Some((then, now))) => {
             let age = format_span(now.saturating_sub(then));
-            format!("Its past reaches back {age}, to before entry {}.", entry.saturating_add(1))
+            format!("Its undo log reaches back {age}, to before entry {}.", entry.saturating_add(1))
         }
-        _ if undo_log.enabled => "Its past begins with the next write.".to_owned(),
-        _ => "It keeps no past.".to_owned(),
+        _ if undo_log.enabled => "Its undo log begins with the next write.".to_owned(),
+        _ => "Its undo log is disabled.".to_owned(),
     }
 }
 
@@ -117,12 +119,13 @@ fn check_files(check: &mut HealthCheck, report: &MemberReport) {
         .iter()
         .filter(|text| report.findings.iter().all(|finding| finding.text != **text))
     {
-        let fix = "mend that on the box; its log has the details: journalctl -u quorlite";
+        let fix =
+            "fix this on that machine; the node's log has the details: journalctl -u quorlite";
         check.add(FindingKind::NotInEffect, text, fix);
     }
     if report.has_ignored_edits {
-        let text = "an edit of its file of users has no effect, because that user is the \
-                   cluster's; its log has the name";
+        let text = "an edit of its users file has no effect, because that user is managed by the \
+                    cluster; its log has the name";
         let fix = "if the cluster's user is right, restart the node; otherwise use quorlite users \
                    password or perms, or: quorlite users remove NAME";
         check.add(FindingKind::NotInEffect, text, fix);
@@ -130,7 +133,7 @@ fn check_files(check: &mut HealthCheck, report: &MemberReport) {
     if report.is_join_user_refused {
         let text = "a command has removed or changed its user of -join-as, so no box can join as \
                    that user";
-        let fix = "give that user the permission join and the password in the box's file of users; \
+        let fix = "give that user the permission join and the password in the node's users file; \
                    for a removed one: quorlite users add NAME join --new-password-file - --force";
         check.add(FindingKind::CannotJoin, text, fix);
     }
@@ -147,22 +150,23 @@ fn check_disk(check: &mut HealthCheck, node: &ProbedMember) {
         // acceptance.
         let (magnitude, free, wanted) =
             (free.leading_zeros(), format_size(free), format_size(wanted));
-        let text = format!("its disk fills up: {free} are free, and {wanted} should be");
+        let text =
+            format!("its disk is filling up: {free} are free, and at least {wanted} should be");
         let undo_advice = node.report.past.as_ref().and_then(|undo_log| undo_log.advice.as_ref());
         let undo_advice = undo_advice.map_or_else(String::new, |advice| format!(". {advice}"));
         let fix = format!(
-            "remove other files from that disk, or enlarge it{undo_advice}; to make room for new rows: \
-             quorlite execute --use-reserve 'DELETE FROM ...'"
+            "remove other files from that disk, or enlarge it{undo_advice}; to free space for new \
+             rows: quorlite execute --use-reserve 'DELETE FROM ...'"
         );
         check.push(Finding::new(FindingKind::DiskFillsUp, &text, &fix).identified_by(magnitude));
     }
-    let fix =
-        "replace the card or disk if the count grows; to test it, on that box: quorlite scrub";
+    let fix = "replace the SD card or disk if the count grows; to test it, run on that machine: \
+               quorlite scrub";
     let text = match (node.pages_healed, disk.read_faults) {
         (0, 0) => return,
         (0, failed) => format!("its disk has failed {} since its start", pluralise(failed, "read")),
         (healed, _) => {
-            format!("it has healed {} since its start", pluralise(healed, "damaged page"))
+            format!("it has repaired {} since its start", pluralise(healed, "damaged page"))
         }
     };
     let errors = format!("{} {} {}", node.report.started, node.pages_healed, disk.read_faults);
@@ -171,7 +175,8 @@ fn check_disk(check: &mut HealthCheck, node: &ProbedMember) {
 
 /// Compares a member's clock with the median of the members' clocks that have been set.
 fn clock_fault(facts: &ClusterFacts<'_>, report: &MemberReport) -> Option<Finding> {
-    let fix = "set the clock of the box that is wrong, such as by: timedatectl set-ntp true";
+    let fix = "correct the clock on the machine where it is wrong, for example with: timedatectl \
+               set-ntp true";
     let finding = |text: &str, variant| {
         Finding::new(FindingKind::WrongClock, text, fix).identified_by(variant)
     };

@@ -129,7 +129,7 @@ pub(super) fn diagnose(
 
 fn cluster_checks(facts: &ClusterFacts<'_>) -> Vec<HealthCheck> {
     if let Some(reason) = facts.superseded {
-        let detail = "The members are those from before it.";
+        let detail = "The members shown are those from before the takeover.";
         let mut check = HealthCheck::new("Takeover", Tone::Neutral, "", detail);
         check.add(FindingKind::Superseded, reason, "quorlite rejoin");
         return vec![check];
@@ -157,7 +157,8 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
         check.add(FindingKind::NoLeader, "this node was removed, so it knows of no leader", fix);
     } else if up < needed {
         let fix = facts.network_fault.unwrap_or(
-            "start or reconnect the missing voters; only if they are gone for good: quorlite takeover",
+            "start or reconnect the missing voters; only if they are permanently lost: quorlite \
+             takeover",
         );
         check.add(FindingKind::NoMajority, "too few voters answer", fix);
     } else if facts.leader.is_none() {
@@ -181,7 +182,7 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
 
 /// Returns the finding for a cluster in which the failure of one more voter would stop writes.
 fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
-    let text = "the cluster survives no failure: writes stop if a voter fails";
+    let text = "the cluster has no fault tolerance: writes stop if a voter fails";
     if facts.voters().any(|node| !node.reachable) {
         let fix = "start the missing voters, or replace them: quorlite help three-boxes";
         return Finding::new(FindingKind::VoterMissing, text, fix);
@@ -190,8 +191,8 @@ fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
     let fix = if facts.voters().count() + spare.len() >= 3 {
         &advice!("quorlite promote {}", spare[0].id).to_string()
     } else {
-        "on two boxes, make one a replica (see quorlite help two-boxes); or start a third voter \
-         with -join or, in a cluster of init, after: quorlited join TOKEN DIR"
+        "with two machines, make one a read replica (see quorlite help two-boxes); or add a third \
+         voter with -join or, if the cluster was created by init, with: quorlited join TOKEN DIR"
     };
     // Tie an acceptance to the last removed member, because the same two voters remain after a
     // third has joined, failed and been removed automatically.
@@ -219,7 +220,7 @@ fn settings(facts: &ClusterFacts<'_>) -> HealthCheck {
     let silent = facts.nodes.iter().filter(is_silent).map(|node| node.id.as_str());
     for id in silent.chain(lagging(facts.settings)) {
         let text = format!("node {id} has not confirmed the newest settings");
-        check.add(FindingKind::Unknown, &text, "on that box: quorlite ready --sync --wait 1m");
+        check.add(FindingKind::Unknown, &text, "on that machine: quorlite ready --sync --wait 1m");
     }
     check
 }
@@ -239,7 +240,7 @@ fn separate_disks(facts: &ClusterFacts<'_>) -> Option<Finding> {
         seen.extend(disk_ids);
     }
     let text = "each box backs up to a disk of its own, so only the leader's has the newest writes";
-    let fix = "add a target that all boxes share: quorlite backups add URL";
+    let fix = "add a target that all machines share: quorlite backups add URL";
     (voters > 1).then(|| Finding::new(FindingKind::SeparateDisks, text, fix))
 }
 

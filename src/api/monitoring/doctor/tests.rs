@@ -85,7 +85,7 @@ fn only_a_known_healthy_state_is_good() {
         ("/members/b/backups/0/last_error", json!("as a former leader"), "good", "is up"),
         ("/superseded", json!("run rejoin"), "bad", "has taken over | Takeover: run rejoin"),
         ("/leader", Value::Null, "bad", "no leader"),
-        ("/nodes/2/reachable", json!(false), "warn", "survives no failure"),
+        ("/nodes/2/reachable", json!(false), "warn", "has no fault tolerance"),
         ("/nodes/2/voter", json!(false), "warn", "voter fails: quorlite promote c"),
         ("/nodes/2/behind", json!(20_000), "warn", "c: it is far behind"),
         ("/nodes/2/pages_healed", json!(2), "warn", "healed 2 damaged pages"),
@@ -93,7 +93,7 @@ fn only_a_known_healthy_state_is_good() {
         ("/nodes/2/quorlite_version", json!("2"), "warn", "node c runs 2"),
         ("/members/d", json!({"id": "d"}), "warn", "d is not a member"),
         ("/members/c/not_ready", json!("no room"), "warn", "c: no room"),
-        ("/members/c/disk/free_bytes", json!(1 << 20), "warn", "c: its disk fills up"),
+        ("/members/c/disk/free_bytes", json!(1 << 20), "warn", "c: its disk is filling up"),
         ("/members/c/disk/database_bytes", json!(1_u64 << 31), "warn", "2 GB should be"),
         ("/members/c/time", json!(EARLIER), "warn", "c: its clock is 1 hour behind"),
         ("/members/c/time", json!("1970-01-01T00:00:09Z"), "warn", "never set"),
@@ -101,8 +101,8 @@ fn only_a_known_healthy_state_is_good() {
         ("/members/c", old.clone(), "warn", "needs an upgrade"),
         ("/members/a", old, "warn", "state is unknown"),
         ("/members/a/leads", json!(false), "warn", "state is unknown"),
-        ("/members/a/has_backups", json!(false), "bad", "the leader lacks the targets"),
-        ("/members/a/cdc", Value::Null, "bad", "the leader lacks -cdc-config"),
+        ("/members/a/has_backups", json!(false), "bad", "not have the backup targets"),
+        ("/members/a/cdc", Value::Null, "bad", "the leader has no -cdc-config"),
         ("/members/b/cdc", Value::Null, "warn", "some voters lack -cdc-config"),
         ("/members/a/cdc/error", json!("refused"), "bad", "events wait: refused"),
         ("/members/a/cdc/dropping", json!("refused"), "bad", "events are dropped"),
@@ -110,12 +110,12 @@ fn only_a_known_healthy_state_is_good() {
         ("/members/a/backups/0/doubt", json!("removed"), "bad", "Backups: removed"),
         ("/members/a/backups/0/warning", json!("shrunk"), "warn", "Backups: shrunk"),
         ("/members/a/backups/0/log/alarm", json!("slow"), "bad", "Archive: slow"),
-        ("/members/a/backups/0/log/not_proven_because", json!("full"), "warn", "not proven: full"),
+        ("/members/a/backups/0/log/not_proven_because", json!("full"), "warn", "not verified: full"),
         ("/members/a/backups/0/kept", json!(0), "warn", "none yet"),
         ("/members/a/backups/0/verifies", json!(false), "warn", "without a verification"),
         ("/members/a/backups/0/last_verified", json!(false), "warn", "verification"),
-        ("/members/a/backups/0/running_since", json!(EARLIER), "warn", "may hang"),
-        ("/members/a/backups/0/next_due", json!(EARLIER), "warn", "may hang"),
+        ("/members/a/backups/0/running_since", json!(EARLIER), "warn", "is overdue"),
+        ("/members/a/backups/0/next_due", json!(EARLIER), "warn", "is overdue"),
         ("/members/a/backups/0/next_due", Value::Null, "warn", "not read the target"),
     ];
     cases.into_iter().for_each(expect);
@@ -127,7 +127,7 @@ fn a_replaced_data_directory_does_not_count_for_the_majority() {
         diagnosis(&healthy_except("/members/c/is_removed", json!(true)), &[]).0["problems"]
             .to_string();
     assert!(
-        problems.contains("survives no failure") && problems.contains("quorlited forget"),
+        problems.contains("has no fault tolerance") && problems.contains("quorlited forget"),
         "{problems}"
     );
 }

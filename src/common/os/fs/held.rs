@@ -129,7 +129,7 @@ fn stop(problem: &str, handle: &File, held: &Metadata) -> ! {
     let moved =
         moved.filter(|path| fs::metadata(path).is_ok_and(|current| is_same(&current, held)));
     let location = match moved {
-        Some(path) => format!("is at {}. To go on with them, put it back", path.display()),
+        Some(path) => format!("is at {}. To keep them, move it back", path.display()),
         None if held.nlink() == 0 => "is deleted. Only other members and backups have them".into(),
         None => "is hidden under a new mount, or is on a disk that was unmounted. To reach them, \
                  undo that"
@@ -137,7 +137,7 @@ fn stop(problem: &str, handle: &File, held: &Metadata) -> ! {
     };
     die_of_directory(&format!(
         "{problem}: stopping, so that nothing is written there. The writes that this node has \
-         acknowledged went to its own directory, which {location}. To go on with what is at the path \
+         acknowledged went to its own directory, which {location}. To use what is now at the path \
          instead, start this node again"
     ))
 }
