@@ -166,7 +166,7 @@ impl UploadStore {
             for warning in
                 load::check(&staged.body.path, running::not_killed_check()).map_err(upload_error)?
             {
-                log::warn!("the database that is loaded is sound, but: {warning}");
+                log::warn!("the loaded database is intact, but: {warning}");
             }
             if let Some(large) = load::large_schema(&staged.body.path).map_err(upload_error)? {
                 return Err(LoadError::Propose(ProposeError::Refused(large.to_string())));

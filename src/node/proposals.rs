@@ -364,7 +364,7 @@ impl NewEntry {
         if let Some(waiting) = self.waiting {
             waiting.answer(Err(if shared.consensus.replication.get().has_others {
                 let text =
-                    format!("{reason}; other nodes may have written it, so it may be done yet");
+                    format!("{reason}; other nodes may have written it, so the outcome is unknown");
                 ProposeError::OutcomeUnknown(text)
             } else {
                 ProposeError::NoRoom(reason.to_owned())

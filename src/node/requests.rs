@@ -13,7 +13,7 @@ use crate::engine::db::snapshot::Snapshot;
 use crate::replication::command::Statement;
 use crate::replication::raft::{EntryId, Index};
 
-pub(super) const TRANSFERRING_LEADERSHIP: &str = "leadership is being handed over; try again";
+pub(super) const TRANSFERRING_LEADERSHIP: &str = "leadership is being transferred; try again";
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -255,7 +255,7 @@ impl MemberError {
     /// Returns the error for a leadership transfer whose successor did not begin its election
     /// within an election timeout.
     pub(super) fn transfer_timeout() -> Self {
-        Self::Refused("leadership was not taken over in time; this node goes on leading".to_owned())
+        Self::Refused("leadership was not taken over in time; this node remains the leader".to_owned())
     }
 
     pub(crate) fn is_transfer_timeout(&self) -> bool {

@@ -39,11 +39,11 @@ const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 
 /// Advice that is printed if data was lost.
 const DAMAGED_PAGES: &str = "A backup or an archive may have what is lost. If the node starts, \
-     `quorlite repair --from BACKUP` puts damaged pages back and keeps all writes";
+     `quorlite repair --from BACKUP` restores damaged pages and keeps all writes";
 
-const UNVERIFIED_FRAMES: &str = "The WAL has transactions that no checksum in db/mark.spare proves, \
-     and they are left out. They may be older or newer. To compare, copy the folder db, and open the \
-     copy with sqlite3";
+const UNVERIFIED_FRAMES: &str = "The WAL has transactions that no checksum in db/mark.spare \
+     confirms, and they are left out. They may be older or newer. To compare, copy the directory \
+     db, and open the copy with sqlite3";
 
 /// Maximum number of page numbers in a report. More would fill the screen.
 const LISTED_PAGES_MAX: usize = 10;
@@ -197,11 +197,11 @@ fn salvage_damaged(
     losses.extend(salvage::copy_rows(&state, &database, Box::new(|| true)).map_err(start_error)?);
     match integrity_warnings(&database) {
         Ok(warnings) => notes.extend(warnings),
-        Err(error) => losses.push(format!("Mend the file with sqlite3 before a restore: {error}")),
+        Err(error) => losses.push(format!("Repair the file with sqlite3 before a restore: {error}")),
     }
     if losses.is_empty() {
         notes.push(
-            "The database was damaged, but that has cost no row. The indexes are built anew"
+            "The database was damaged, but no row was lost. The indexes were rebuilt"
                 .to_owned(),
         );
     } else {
@@ -245,7 +245,7 @@ fn describe_pages(remains: &DatabaseRemains) -> (Vec<String>, Vec<String>) {
         Vec::from_iter((count > 0).then(|| format!("Pages {what}: {count} (page {listed})")))
     };
     let unverified =
-        "whose checksums are lost or in doubt, so that their rows may be wrong or outdated";
+        "whose checksums are lost or unreliable, so that their rows may be wrong or outdated";
     let mut warnings = describe(PageStatus::Unverified, unverified);
     if !remains.is_consistent {
         let what = if remains.standing.is_some() { "The WAL" } else { "db/mark" };
@@ -307,7 +307,7 @@ fn integrity_warnings(database: &Path) -> Result<Vec<String>, load::LoadError> {
     // rescue.
     let broken = verdict.index_damage.as_deref().map(load::broken_index_message);
     let warnings = verdict.warnings.into_iter().chain(broken);
-    Ok(warnings.map(|warning| format!("The database is sound, but: {warning}")).collect())
+    Ok(warnings.map(|warning| format!("The database is intact, but: {warning}")).collect())
 }
 
 /// Syncs the database, then renames it to `file`.
@@ -341,8 +341,8 @@ fn report(directory: &Path, file: &Path, state: &RescuedState) -> String {
     }
     lines.extend(state.notes.iter().chain(&state.losses).map(|line| format!("{line}.")));
     lines.push(format!(
-        "{directory} is as it was. To go on from {file}, start a node with a new data directory and \
-         run: {}",
+        "{directory} is unchanged. To continue from {file}, start a node with a new data directory \
+         and run: {}",
  advice!("quorlite restore {}", file)
     ));
     lines.join("\n") + "\n"

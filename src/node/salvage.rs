@@ -94,7 +94,7 @@ impl<'r> RemainsReplay<'r> {
                 self.start = ReplayStart::Exact;
             }
             Work::Batch(_) | Work::Script { .. } => {
-                return Err(Unapplied::Entry("its SQL cannot run beside lost pages".to_owned()));
+                return Err(Unapplied::Entry("its SQL cannot run while pages are lost".to_owned()));
             }
             // The entry does not start from the current checksum, so every node has skipped it.
             Work::Pages(pages) if self.chain.is_some_and(|chain| chain != pages.from) => {}

@@ -126,7 +126,7 @@ impl SnapshotTransfers {
 
     pub(super) fn set_refusal(&self, reason: &str) {
         if self.refusal().is_none() {
-            log::error!("this node cannot take the leader's data, and falls behind: {reason}");
+            log::error!("this node cannot accept the leader's data, and falls behind: {reason}");
         }
         *lock(&self.refusal) = Some((os::now(), reason.to_owned()));
     }
@@ -135,7 +135,7 @@ impl SnapshotTransfers {
     pub(super) fn refusal(&self) -> Option<String> {
         let mut refusal = lock(&self.refusal);
         refusal.take_if(|(at, _)| os::since(*at) >= REFUSAL_SHOWN);
-        refusal.as_ref().map(|(_, reason)| format!("cannot take the leader's data: {reason}"))
+        refusal.as_ref().map(|(_, reason)| format!("cannot accept the leader's data: {reason}"))
     }
 
     pub(super) fn has(&self, id: &NodeId) -> bool {

@@ -194,8 +194,8 @@ impl Node {
             if error.is_transfer_timeout() { self.handle.step_down(None) } else { Err(error) }
         });
         match result {
-            Ok(()) => log::info!("leadership was handed over before stopping"),
-            Err(error) => log::warn!("leadership was not handed over before stopping: {error}"),
+            Ok(()) => log::info!("leadership was transferred before stopping"),
+            Err(error) => log::warn!("leadership was not transferred before stopping: {error}"),
         }
     }
 

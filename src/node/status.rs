@@ -168,8 +168,9 @@ impl DiskStatus {
         (self.is_short || (self.free_bytes_min > 0 && self.free_bytes < needed)).then(|| {
             format!(
                 "no room: {} bytes are free on the disk, and writes need {needed} (see \
-                 -disk-free-min); writing goes on by itself when there is room (to delete rows on \
-                 a full disk: the parameter use_reserve, or quorlite execute --use-reserve)",
+                 -disk-free-min); writes resume automatically when there is enough free space (to \
+                 delete rows on a full disk: the parameter use_reserve, or quorlite execute \
+                 --use-reserve)",
                 self.free_bytes
             )
         })

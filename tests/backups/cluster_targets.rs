@@ -71,7 +71,7 @@ fn a_node_that_was_down_when_a_target_was_added_continues_the_archive() {
 
     let (bad, inside) = (TestTarget::new(), second.directory().join("copies"));
     let bad = bad.config(&json!({ "sub": { "dir": inside, "name": "b.gz" } }));
-    assert!(!retry_until_output(&third, &["backups", "add", &bad], "lies in the data directory"));
+    assert!(!retry_until_output(&third, &["backups", "add", &bad], "is inside the data directory"));
     assert_eq!(listed(&first, "label"), json!([]));
 
     let earlier = TestTarget::new();
@@ -171,8 +171,8 @@ fn the_api_gives_no_access_to_the_host() {
     };
     for (given, words) in [
         (json!({ "TYPE": " Exec", "sub": { "command": "cat" } }), "runs a command"),
-        (bucket("s3", "path"), "credentials of each box"),
-        (bucket("gcs", "Credentials_Path"), "names a file"),
+        (bucket("s3", "path"), "credentials of each machine"),
+        (bucket("gcs", "Credentials_Path"), "refers to a local file"),
         (bucket("gcs", "ca_cert"), "certificates themselves"),
         (keyed(json!({ "identity_file": key })), "secret key"),
         (keyed(json!({ "recipients": [key] })), "public keys themselves"),

@@ -53,7 +53,7 @@ fn failures_are_retried_with_pauses_that_grow() {
 fn a_missing_directory_is_a_failure_until_it_returns() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({})));
-    server.await_line("the folder for backups was not there and is made");
+    server.await_line("the backup directory did not exist and was created");
     await_backup(&server);
     // Simulate an unmounted disk. If the server recreated the directory, it would write to the
     // wrong disk.
@@ -61,7 +61,7 @@ fn a_missing_directory_is_a_failure_until_it_returns() {
     let error = eventually("a failure", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)
     });
-    assert!(error.contains("is not there: mount its disk"), "{error}");
+    assert!(error.contains("does not exist: mount its disk, or create"), "{error}");
     assert!(!target.dir().exists(), "it is not made anew");
     fs::create_dir(target.dir()).expect("it can be made");
     await_backup(&server);
@@ -90,7 +90,7 @@ fn a_full_disk_leaves_the_old_backup_and_no_partial_file() {
         (report["failures"].as_u64() >= Some(2)).then_some(report)
     });
     let error = report["last_error"].as_str().expect("a sentence");
-    assert!(error.contains("no room at the target"), "{error}");
+    assert!(error.contains("not enough free space at the target"), "{error}");
     assert!(fs::read(dir.join("b")).is_ok_and(|bytes| bytes == large), "the old copy stays");
     assert!(!dir.join(".upload-b").exists());
     disk.release();
@@ -119,7 +119,7 @@ fn keeping_fewer_backups_frees_space_on_a_full_disk() {
     let error = eventually("it is full", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)
     });
-    assert!(error.contains("no room at the target"), "{error}");
+    assert!(error.contains("not enough free space at the target"), "{error}");
     config(1);
     server.restart();
     await_backup(&server);
@@ -149,7 +149,7 @@ fn a_lack_of_space_for_staging_is_reported_before_any_work() {
         (report["failures"].as_u64() >= Some(1)).then_some(report)
     });
     let error = report["last_error"].as_str().expect("a sentence");
-    assert!(error.contains("no room for the backup in"), "{error}");
+    assert!(error.contains("not enough free space for the backup in"), "{error}");
     assert!(!server.directory().join("auto-backup.tmp").exists());
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
 }

@@ -167,7 +167,7 @@ fn an_unusable_backup_aborts_startup_and_leaves_no_files() {
     wrong["secret_access_key"] = json!("WRONGWRONG");
     for (kind, sub, word) in [
         ("file", json!({"path": "/nowhere/db"}), "there is no backup at /nowhere/db"),
-        ("file", at("text", b"SELECT 1;"), "it is no SQLite database"),
+        ("file", at("text", b"SELECT 1;"), "it is not a SQLite database"),
         ("file", at("short", &plain[..plain.len() / 2]), "bytes"),
         ("file", at("gz", &pack("gzip", &good)[..50_000]), "gzip stream has no end"),
         ("file", at("damaged", &damaged), "damaged"),
@@ -217,7 +217,7 @@ fn writes_are_refused_until_the_restore_and_a_crash_only_delays_it() {
             let body = b"[\"CREATE TABLE t(x)\"]";
             let mut client = crate::support::client::Client::connect(server.http()).ok()?;
             let reply = client.request("POST", "/db/execute", &[], body).ok()?;
-            (reply.status() == 503 && reply.text().contains("restores")).then_some(reply)
+            (reply.status() == 503 && reply.text().contains("is restoring")).then_some(reply)
         });
         assert!(refusal.text().contains("/readyz"), "{}", refusal.text());
         eventually("it knows that it leads", WAIT_MAX, || {

@@ -28,7 +28,7 @@ fn an_empty_node_never_overwrites_the_only_backup() {
     let new = Options::default().flags(&["-auto-backup", &config]).start();
     await_failure(
         &new,
-        "this database holds nothing, and there is a backup of another one at dir:",
+        "this database is empty, and there is a backup of another database at dir:",
     );
     // Backups made by rqlite have no catalogue.
     fs::remove_file(target.dir().join("b.gz.catalogue.json")).expect("it is there");

@@ -119,7 +119,7 @@ fn conflict_free_rows_are_restored_with_their_share_of_sums() {
         let entry = run_scenario(&server, SHOP, mistake, later);
         let (wrong, file) = (server.value(STATE), file_for(&server, &entry));
         let refused = run(&server, &["revert", &entry]);
-        let count = format!("proved, {} in doubt", listed.matches('[').count());
+        let count = format!("conflict-free, {} conflicting", listed.matches('[').count());
         assert!(
             refused.status == Some(1) && refused.stderr.contains(&count),
             "{later}: {refused:?}"

@@ -63,7 +63,7 @@ fn without_users_a_write_of_the_application_is_not_the_last_one() {
     assert_refused(&run(&server, &["revert", "last", "--yes"]), "VALUES (3)");
     let host = server.http().to_string();
     let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "revert", "last"]);
-    terminal.expect("Go on?");
+    terminal.expect("Continue?");
     run(&server, &["execute", "INSERT INTO sales VALUES (4)"]).expect();
     terminal.press("y\n");
     terminal.assert_exits(0);
@@ -90,7 +90,7 @@ fn revert_distinguishes_the_writes_of_different_users() {
     assert_eq!(state(&server), "10,20,30,50/0");
     assert_eq!(server.get("/db/history").json()["changes"][0]["user"], "ann");
     ann(["revert", &last]).expect();
-    run(&server, &["-u", "app:secret", "revert", "last"]).fails(1, "has taken back");
+    run(&server, &["-u", "app:secret", "revert", "last"]).fails(1, "has already reverted");
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn only_what_was_shown_is_applied() {
     let (entry, host) = (write(&server, "UPDATE t SET n = 0"), server.http().to_string());
     let words = ["-H", &host, "revert", &entry, "--keep-columns"];
     let mut terminal = Pty::start(server.temp_dir(), &words);
-    terminal.expect("Go on?");
+    terminal.expect("Continue?");
     write(&server, "UPDATE t SET n = 5 WHERE id = 2");
     terminal.press("y\n");
     terminal.expect("since the preview");
@@ -216,7 +216,7 @@ fn an_old_leader_and_a_lost_answer_are_no_success() {
     for (answer, status, reverted, words) in [
         (old, 1, json!(false), "Upgrade it"),
         (Vec::new(), 6, Value::Null, "quorlite revert 7 --dry-run"),
-        (reply("200 OK", &[], b"{}"), 6, Value::Null, "nobody knows"),
+        (reply("200 OK", &[], b"{}"), 6, Value::Null, "the outcome is unknown, so check"),
     ] {
         let fake = Fake::start(move |_| answer.clone());
         let host = fake.address.to_string();

@@ -112,9 +112,9 @@ fn vacuum_shrinks_files_of_busy_nodes_and_its_advice_trims_the_undo_log() {
             output.stderr
         };
         let execute = |sql| run(&["-H", &host, "execute", sql]);
-        assert!(!execute("DELETE FROM t").contains("past"));
+        assert!(!execute("DELETE FROM t").contains("undo log"));
         let stderr = execute("VACUUM");
-        assert!(stderr.contains("still holds its old pages, and takes 5."), "{stderr}");
+        assert!(stderr.contains("still holds its old pages, and uses 5."), "{stderr}");
         let are_small = |dirs: &[&str]| {
             let bytes = |node: &Node, name: &str| bytes_in(&node.directory().join(name));
             let is_small = |node| dirs.iter().all(|name| bytes(node, name) < 1_000_000);
@@ -122,7 +122,7 @@ fn vacuum_shrinks_files_of_busy_nodes_and_its_advice_trims_the_undo_log() {
         };
         eventually("the files are small", CONVERGE_MAX, || {
             std::thread::sleep(std::time::Duration::from_millis(200));
-            assert!(!execute("INSERT INTO t VALUES(1)").contains("past"));
+            assert!(!execute("INSERT INTO t VALUES(1)").contains("undo log"));
             are_small(&["db", "raft", "bodies"])
         });
         let (_, advice) = stderr.split_once("so far: quorlite ").unwrap();

@@ -117,7 +117,7 @@ fn three_nodes_with_different_damaged_pages_heal_each_other() {
         let node = scenario.cluster.node(number);
         assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), text), 1);
         assert_eq!(scrub_status(&scenario.cluster, number)["pages_healed"], 1);
-        assert!(node.is_ready() && !node.log_text().contains("exchanged"), "{}", node.log_text());
+        assert!(node.is_ready() && !node.log_text().contains("replaced with the leader's"), "{}", node.log_text());
     }
     scenario.await_writes(50);
     scenario.end();
@@ -252,7 +252,7 @@ fn a_node_fetches_the_leaders_database_if_no_peer_has_its_page() {
     cluster.spawn(victim);
     cluster.converge(WORK_MAX);
     await_repaired(&cluster, victim);
-    cluster.node(victim).await_line("exchanged");
+    cluster.node(victim).await_line("replaced with the leader's");
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn healthy_followers_keep_their_pages_if_only_the_leader_differs() {
         });
         assert_not_served(&cluster, number);
         assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), NEEDLE), 1);
-        assert!(!node.log_text().contains("exchanged"), "{}", node.log_text());
+        assert!(!node.log_text().contains("replaced with the leader's"), "{}", node.log_text());
     }
     // Follow the advice in the error message.
     let healthy = cluster.others(wrong)[0];
@@ -340,7 +340,7 @@ fn a_diverged_follower_is_repaired_once_a_majority_applied_the_entry() {
     cluster.spawn(wrong);
     eventually("it takes the others' data", WORK_MAX, || {
         crate::support::raise_priority(cluster.node(wrong).pid()?);
-        cluster.node(wrong).log_text().contains("was exchanged").then_some(())
+        cluster.node(wrong).log_text().contains("was replaced with").then_some(())
     });
     await_repaired(&cluster, wrong);
 }
@@ -412,7 +412,7 @@ fn a_node_that_awaits_its_database_lets_others_lead() {
     let reply = scenario.cluster.node(victim).request("POST", "/repair", b"");
     assert_eq!(reply.status(), 202, "{}", reply.text());
     eventually("it applies nothing", WORK_MAX, || {
-        scenario.cluster.node(victim).log_text().contains("is to be exchanged").then_some(())
+        scenario.cluster.node(victim).log_text().contains("is to be replaced").then_some(())
     });
     scenario.kill9(last);
     scenario.await_writes(50);
@@ -450,7 +450,7 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
     let has_logged = |text: &str| scenario.cluster.node(victim).log_text().contains(text);
     assert!(has_logged("is damaged: its SHA-256 does not match its name"));
     // The body may arrive before the peer's response to the request for it.
-    eventually("another hands it over", WORK_MAX, || has_logged("hands over body").then_some(()));
+    eventually("another hands it over", WORK_MAX, || has_logged("has supplied body").then_some(()));
     scenario.end();
 }
 

@@ -140,7 +140,7 @@ fn a_change_that_no_majority_can_store_fails_with_the_reason() {
         let reply = cluster.node(1).request("POST", target, &body);
         assert_eq!(reply.status(), 507, "{target}: {}", reply.text());
         assert!(
-            reply.text().contains("node n2 lacks the disk space and node n3 lacks"),
+            reply.text().contains("n2 does not have enough disk space and node n3 does not have"),
             "{}",
             reply.text()
         );

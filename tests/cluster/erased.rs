@@ -161,7 +161,7 @@ fn a_member_keeps_its_database_until_a_majority_is_healthy() {
     let before = fs::read(&file).unwrap();
     cluster.spawn(2);
     eventually("it says why it waits", CONVERGE_MAX, || {
-        cluster.node(2).log_text().contains("1 of the other voters are sound").then_some(())
+        cluster.node(2).log_text().contains("1 of the other voters are healthy").then_some(())
     });
     assert!(fs::read(&file).unwrap() == before, "it has changed its database");
 
@@ -201,7 +201,7 @@ fn after_a_takeover_a_node_copies_no_data_from_its_former_peer() {
     eventually("the other node runs", CONVERGE_MAX, || cluster.role(1));
     cluster.spawn(2);
     eventually("it says why it waits", CONVERGE_MAX, || {
-        cluster.node(2).log_text().contains("0 of the other voters are sound").then_some(())
+        cluster.node(2).log_text().contains("0 of the other voters are healthy").then_some(())
     });
     assert!(fs::read(&file).unwrap() == before, "it has changed its database");
 }

@@ -140,7 +140,7 @@ fn a_term_that_is_used_twice_is_noticed_and_the_lost_writes_are_reported() {
     await_names(&mut cluster, &names(["new"]));
     let file = cluster.node(1).directory().join("lost-writes-1.sqlite");
     assert_eq!(names_in(&file), names(["paid"]));
-    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "lacks entries", "past-keep"]);
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "does not have entries", "past-keep"]);
 }
 
 fn assert_doctor_reports(cluster: &Cluster, phrases: &[&str]) {
@@ -245,7 +245,7 @@ fn a_database_on_another_page_chain_is_saved_before_its_repair() {
     insert(&cluster, &cluster.others(diverged), "new");
     cluster.spawn(diverged);
     await_names(&mut cluster, &names(["new", "paid"]));
-    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "had left the cluster's"]);
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "had diverged from the cluster's"]);
     assert_eq!(saved_names(&cluster, diverged), names(["paid"]));
 }
 
@@ -265,7 +265,7 @@ fn forked_members_explain_their_stalemate_and_the_advice_works() {
     follow_advice(&cluster, &message);
     let live = names_on(&cluster, 1);
     cluster.converge(CONVERGE_MAX);
-    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "lacks entries"]);
+    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "does not have entries"]);
     let saved = [1, 3].map(|number| saved_names(&cluster, number));
     let all: Names = saved.into_iter().flatten().chain(live.clone()).collect();
     assert_eq!((live.len(), all), (1, names(["new", "paid"])));

@@ -26,7 +26,7 @@ pub(crate) enum Outcome {
 const DEFINITE: [&str; 4] = [
     "leader not found",
     "leader not reachable, nothing was done",
-    "leadership is being handed over",
+    "leadership is being transferred",
     "this node cannot write now",
 ];
 

@@ -285,7 +285,7 @@ fn a_mistaken_takeover_is_outranked_by_one_that_knows_of_it() {
     cluster.heal_network();
     await_stopped(&cluster, 1, "node n2 has taken over");
     cluster.kill9(2);
-    assert!(take_over(&cluster, 1).contains("lacks all writes that node n2"));
+    assert!(take_over(&cluster, 1).contains("is missing all writes that node n2"));
     cluster.spawn(2);
     await_stopped(&cluster, 2, "node n1 has taken over");
     assert_eq!(rejoin(&cluster, 2), ["both", "mistake"]);

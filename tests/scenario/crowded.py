@@ -40,7 +40,7 @@ DIGEST = f"""SELECT count(*) || ' ' || total(length(image)) || ' ' ||
 # The sort needs more than the whole card.
 LARGE_SORT = """SELECT count(*) FROM (SELECT DISTINCT randomblob(20000) FROM
     (WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 4000) SELECT i FROM n))"""
-WARNING = re.compile(r"warning.*\bpast\b|X-QUORLITE-PAST-LOST", re.IGNORECASE)
+WARNING = re.compile(r"warning.*\b(past|undo log)\b|X-QUORLITE-PAST-LOST", re.IGNORECASE)
 NO_ROOM = re.compile(r"disk|space|room|must be free|error: 507")
 
 

@@ -180,7 +180,7 @@ fn what_depends_on_lost_rows_is_reported() {
     erase_root_of(&server, "sqlite_sequence");
     let (saved, report) = rescue(&server, &[]);
     assert_eq!(saved, (3, 1000, 2), "{report}");
-    for text in ["table child to missing rows: 2.", "ids of deleted ones", "f is built anew"] {
+    for text in ["table child to missing rows: 2.", "ids of deleted ones", "f was rebuilt"] {
         assert!(report.contains(text), "{report}");
     }
     let file = Connection::open(server.temp_dir().join("rescued.db")).unwrap();

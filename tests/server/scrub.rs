@@ -92,7 +92,7 @@ fn a_flipped_bit_is_found_and_reported_until_the_database_is_replaced() {
 
     let alone = server.post_bytes("/repair", b"");
     assert_eq!(alone.status(), 409, "{}", alone.text());
-    assert!(alone.text().contains("this node is alone"), "{}", alone.text());
+    assert!(alone.text().contains("this is a single node"), "{}", alone.text());
 
     server.kill9();
     server.spawn();

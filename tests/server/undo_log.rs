@@ -136,7 +136,7 @@ fn the_undo_log_is_trimmed_for_writes_but_not_for_a_vacuumed_backup() {
     let (before, oldest) = (bytes(), status(&server)["oldest_entry"].take());
     disk.fill(2 << 20);
     let reply = server.get("/db/backup?vacuum");
-    assert!(reply.status() == 507 && reply.text().contains("Make room"), "{}", reply.text());
+    assert!(reply.status() == 507 && reply.text().contains("Free some space"), "{}", reply.text());
     assert_eq!(status(&server)["oldest_entry"], oldest);
     disk.fill(0);
     overwrite(&server, 1_000_000);

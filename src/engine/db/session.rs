@@ -354,7 +354,7 @@ impl SessionContext {
             return failure;
         }
         failure.message += ": a copied row has no parent, and each new session enforces foreign \
-                            keys. Mend the rows that PRAGMA foreign_key_check lists, or run: \
+                            keys. Fix the rows that PRAGMA foreign_key_check lists, or run: \
                             quorlite settings set session-foreign-keys false";
         // The migration tool Alembic has committed its empty copy, and would fail on it at the next
         // try.

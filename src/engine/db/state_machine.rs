@@ -349,7 +349,7 @@ impl StateMachine {
 
     pub(crate) fn limit_backups(&self, wal_bytes: u64, free_bytes: u64) {
         if let Some(breach) = self.pins.enforce(wal_bytes, free_bytes) {
-            log::warn!("the oldest copy that is being sent was ended: {breach}");
+            log::warn!("the oldest copy that is being sent was cancelled: {breach}");
         }
     }
 

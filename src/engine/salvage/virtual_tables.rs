@@ -59,7 +59,7 @@ pub(super) fn add(
             if !rows_lost {
                 continue;
             }
-            format!("The virtual table {name} is built anew from the rows that are left")
+            format!("The virtual table {name} was rebuilt from the rows that are left")
         } else {
             edit(connection, &format!("DELETE FROM sqlite_schema WHERE name = {text}"))?;
             format!("The virtual table {name} is left out, and its own tables stay: {}", table.sql)

@@ -155,8 +155,8 @@ fn check_majority(
         _ => ", or force it by DELETE /remove?force (quorlite remove --force ID)",
     };
     Err(ChangeRefused(format!(
-        "the cluster would stop: only {alive} of the {all} voters that are left would answer, for {} \
-         does not; start or remove that one first{force}",
+        "the cluster would stop: only {alive} of the {all} voters that are left would answer, \
+         because {} does not; start or remove that one first{force}",
         silent.join(" and ")
     )))
 }

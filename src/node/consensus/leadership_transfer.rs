@@ -208,7 +208,7 @@ impl Consensus {
     /// Logs why the transfer to `to` is postponed, and counts a failure against that voter, which
     /// restarts its waiting period.
     fn postpone(&mut self, to: &NodeId, reason: &str) {
-        log::info!("the hand-over to node {} is put off: {reason}", id_of(to));
+        log::info!("the leadership transfer to node {} is postponed: {reason}", id_of(to));
         self.transfer.ranking.record_failure(to);
     }
 
@@ -428,10 +428,10 @@ impl Consensus {
             return self.offer_leadership(reason);
         }
         if is_repairing {
-            return self.offer_leadership("the database here is being exchanged");
+            return self.offer_leadership("the database here is being replaced");
         }
         if is_short && fault.is_none() {
-            return self.offer_leadership("there is no room on the disk");
+            return self.offer_leadership("there is no free space on the disk");
         }
         self.transfer.offers = 0;
         let has_others = self.core.configuration().voters().len() > 1;

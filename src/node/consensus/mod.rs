@@ -418,7 +418,7 @@ impl Consensus {
                  good and no leader is elected, run quorlite takeover on the node with most data"
             );
         } else if distrusted_log && !current.distrusts_log {
-            log::info!("this node lacks no entry any more, and votes again");
+            log::info!("this node is no longer missing entries, and votes again");
         }
         if current.is_leading != was_leading {
             let role = if current.is_leading { "now" } else { "no longer" };

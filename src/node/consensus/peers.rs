@@ -309,9 +309,9 @@ impl Consensus {
             return;
         }
         log::warn!(
-            "node {} lacks entries that it had confirmed, and gets them again: its disk has lost \
-             them, or an old copy of its data directory was put back; if this recurs, replace the \
-             disk, and check that no two nodes run from copies of one directory",
+            "node {} is missing entries that it had confirmed, and receives them again: its disk \
+             has lost them, or an old copy of its data directory was put back; if this recurs, \
+             replace the disk, and check that no two nodes run from copies of one directory",
             id_of(id)
         );
     }

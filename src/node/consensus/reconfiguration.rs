@@ -247,7 +247,7 @@ impl Consensus {
             replicas: values.time_or(Setting::REAP_REPLICAS, local.replicas),
         };
         if let Some(request) = changes::find_reapable(members, reap_after, silence) {
-            log::warn!("a member has been away for too long and is removed: {request:?}");
+            log::warn!("a member has been unreachable for too long and is removed: {request:?}");
             self.changes.waiting.push_back((request, None));
         }
         self.changes.silent_since = silent_since;
@@ -381,8 +381,8 @@ impl Consensus {
                 answer(reply, Err(MemberError::NotLeader));
             }
             if let Some((_, _, reply)) = self.changes.pending.take() {
-                let text = "leadership was lost before the change was committed; look at /nodes \
-                     whether it was made";
+                let text = "leadership was lost before the change was committed; check /nodes to \
+                     see whether it was made";
                 answer(reply, Err(MemberError::Unknown(text.to_owned())));
             }
         }

@@ -67,10 +67,9 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
          address of another node"
     };
     Ok(format!(
-        "What {} held is in {} now; nothing was deleted.\n\
-         In a cluster: {joining}. It gets everything from the leader.\n\
-         A node that was alone: start it as before, and load a backup (quorlite restore).\n\
-         {settings}When all is well, remove {}.\n",
+        "What {} held is in {} now; nothing was deleted.\nIn a cluster: {joining}. It gets \
+         everything from the leader.\nFor a single node: start it as before, and load a backup \
+         (quorlite restore).\n{settings}When all is well, remove {}.\n",
         directory.display(),
         aside.display(),
         aside.display()

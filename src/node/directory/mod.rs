@@ -133,7 +133,7 @@ impl DataDirectory {
         if is_full(directory)
             && let Err(error) = durable::remove_dir_tree(&directory.join(undo_log::DIR_NAME))
         {
-            log::warn!("the disk is full, and the local past cannot be removed: {error}");
+            log::warn!("the disk is full, and the undo log cannot be removed: {error}");
         }
         // Write the checkpoint record first, because the log may begin at a state that only the WAL
         // has.

@@ -172,7 +172,7 @@ impl LogOpener<'_> {
             }
         }
         let warning = format!(
-            "{location}: {outcome}; the log is written anew, and the old files in {} may be deleted",
+            "{location}: {outcome}; the log is rewritten, and the old files in {} may be deleted",
             log_dir.join(DAMAGED).display()
         );
         Ok((salvage.log, LogRepair { rebuilt: Some(temp_dir), warning: Some(warning) }))
@@ -258,7 +258,7 @@ fn lost_writes_error(loss: &str, directory: &Path, comparison: &ArchiveCompariso
             timeline.restore_command("rescued.db"),
         ),
         None => (
-            "This node knows no other that has them".to_owned(),
+            "This node knows of no other node that has them".to_owned(),
             advice!("quorlited rescue {} rescued.db", directory),
         ),
     };
@@ -267,8 +267,8 @@ fn lost_writes_error(loss: &str, directory: &Path, comparison: &ArchiveCompariso
         String::new()
     } else {
         format!(
-            " The node cannot take them from the archive: {}. If you can mend that, do so and start \
-             the node again.",
+            " The node cannot recover them from the archive: {}. If you can fix that, do so and \
+             start the node again.",
             failures.join("; ")
         )
     };

@@ -316,7 +316,7 @@ fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
     let directory = &settings.directory;
     let mut reserve = Reserve::open(directory, settings.disk.reserve_bytes).map_err(start_error)?;
     if is_full(directory) && reserve.is_held() {
-        log::warn!("the disk is full: the reserve is given up so that the node can start");
+        log::warn!("the disk is full: the disk reserve is released so that the node can start");
         reserve.give_up().map_err(start_error)?;
     }
     Ok(reserve)

@@ -48,19 +48,21 @@ impl Handle {
             // that is missing from the saved copy.
             [only] if *only == database => &format!(
                 "save the file BEFORE the node stops. Then stop the node, move the copy to that \
-                 path, and start it. To save it in another place, on that box: {}",
+                 path, and start it. To save it in another place, on that machine: {}",
                 advice!("cp -p {} FILE", handle_of(only, &handles)?.display())
             ),
             [_] => {
-                "restart the node in order, and not by force, such as by: systemctl restart quorlite"
+                "restart the node cleanly, without killing it, for example with: systemctl restart \
+                 quorlite"
             }
             _ => {
-                "a stop loses this node's data. Unless another member has it, stop the clients, \
-                 and save the rows first, with queries or with an archive: quorlite backups sync"
+                "stopping this node will lose its data. Unless another member has it, stop the \
+                 clients, and save the rows first, with queries or with an archive: quorlite \
+                 backups sync"
             }
         };
         let names: Vec<_> = deleted.iter().map(|path| absolute(path)).collect();
-        let text = format!("somebody has deleted {} while the node runs", names.join(" and "));
+        let text = format!("somebody has deleted {} while the node is running", names.join(" and "));
         Some(Finding::new(FindingKind::FileDeleted, &text, fix))
     }
 }
@@ -100,9 +102,9 @@ fn read_only(dir: &Path) -> Option<Finding> {
     let fix = match error.kind() {
         ReadOnlyFilesystem => {
             "stop the node, check or replace the disk, mount it for writing, and start the node; \
-             for the cause, on that box: dmesg"
+             for the cause, on that machine: dmesg"
         }
-        PermissionDenied => &format!("on that box: {}", advice!("chmod u+rwx {}", shown)),
+        PermissionDenied => &format!("on that machine: {}", advice!("chmod u+rwx {}", shown)),
         _ => return None,
     };
     let text = format!("it cannot write to {shown}: {error}");
@@ -115,9 +117,9 @@ fn few_inodes(dir: &Path) -> Option<Finding> {
     if disk.f_files == 0 || disk.f_favail >= FREE_INODES_MIN {
         return None;
     }
-    let text = format!("its disk runs out of inodes: {} more files fit", disk.f_favail);
+    let text = format!("its disk is running out of inodes: only {} more files can be created", disk.f_favail);
     let count = advice!("df -i {}", absolute(dir));
-    let fix = format!("remove other files from that disk; to count them, on that box: {count}");
+    let fix = format!("remove other files from that disk; to count them, on that machine: {count}");
     // The finding's id changes only when the number of free inodes crosses a power of two.
     Some(
         Finding::new(FindingKind::FewInodes, &text, &fix)

@@ -12,22 +12,22 @@ use crate::node::messages::{ScrubTask, TaskReply};
 use crate::node::status::ScrubStatus;
 
 /// Advice for the operator of a single node.
-const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BACKUP puts back the \
-     damaged pages and keeps all writes; if they hold no rows, the node heals itself; if it cannot, \
-     and no backup has them, stop the node and save the other rows with quorlited rescue; then \
-     start it, and restore a backup or that file with quorlite restore";
+const REMEDY_ALONE: &str = "no other node has its data: quorlite repair --from BACKUP restores the \
+     damaged pages and keeps all writes; if they hold no rows, the node heals itself; if it \
+     cannot, and no backup has them, stop the node and save the other rows with quorlited rescue; \
+     then start it, and restore a backup or that file with quorlite restore";
 
 /// Advice for a single node when no page checksum identifies the damaged page.
-const REMEDY_UNVERIFIED: &str = "nobody else has its data: stop the node and save its rows with \
+const REMEDY_UNVERIFIED: &str = "no other node has its data: stop the node and save its rows with \
      quorlited rescue; then start it, and restore a backup or that file with quorlite restore";
 
 /// Advice for a single node when the damaged page is in the WAL.
-const REMEDY_WAL: &str = "restart the node, which builds its WAL anew from the log";
+const REMEDY_WAL: &str = "restart the node, which rebuilds its WAL from the log";
 
 /// Advice for the operator of a cluster.
-const REMEDY_WITH_OTHERS: &str = "it repairs itself once it knows that the others are right; \
-     POST /repair to this node, or quorlite repair, takes the leader's database in any case; if \
-     all nodes are damaged, quorlite repair --from BACKUP brings the pages";
+const REMEDY_WITH_OTHERS: &str = "it repairs itself once it knows that the others are right; POST \
+     /repair to this node, or quorlite repair, fetches the leader's database in any case; if all \
+     nodes are damaged, quorlite repair --from BACKUP restores the pages";
 
 impl Handle {
     /// Starts a scrub, and waits for it if `waits`. The findings are in [`Self::scrub_status`].
@@ -40,7 +40,7 @@ impl Handle {
     pub fn repair(&self, waits: bool) -> Result<(), String> {
         if self.cluster().members.len() < 2 {
             let remedy = REMEDY_ALONE;
-            return Err(format!("this node is alone and cannot be repaired from others; {remedy}"));
+            return Err(format!("this is a single node, so it cannot be repaired from others; {remedy}"));
         }
         // This sets `is_repairing` before it returns, so that a polling client cannot conclude that
         // the repair is done before it has begun.

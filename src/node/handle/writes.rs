@@ -49,7 +49,7 @@ static WAITING: AtomicUsize = AtomicUsize::new(0);
 const POLLS_ALONE: u32 = 200;
 
 pub(super) const RESTORING: &str =
-    "this node restores its first database; try again when /readyz says that it is ready";
+    "this node is restoring its first database; try again when /readyz says that it is ready";
 
 /// Counts a caller in `WAITING` until dropped.
 struct WaiterGuard {
@@ -437,7 +437,7 @@ pub(super) fn wait(
         if !shared.consensus.is_leading()
             && let Some(hang) = shared.writer.disk_hang()
         {
-            let text = format!("{hang}, and this node no longer leads; it may be done yet, or not");
+            let text = format!("{hang}, and this node no longer leads; the outcome is unknown");
             return Err(ProposeError::OutcomeUnknown(text));
         }
         match shared.writer.fault.get() {
@@ -479,7 +479,8 @@ pub(super) fn replicate_body(node: &Handle, staged: &StagedBody) -> Result<(), P
 }
 
 fn stopped_meanwhile() -> ProposeError {
-    let text = "the node stopped before this was answered; it may have been done, or be done later";
+    let text = "the node stopped before this was answered; the outcome is unknown, and it may \
+        still be applied";
     ProposeError::OutcomeUnknown(text.to_owned())
 }
 

@@ -231,7 +231,7 @@ impl IdentityMonitor {
             format!("some entries up to {last}")
         };
         let settings = lost_settings.map(|lost| format!(" Note that {lost}.")).unwrap_or_default();
-        Some(format!("The cluster lacks {entries} of this node's former log. {effect}{settings}"))
+        Some(format!("The cluster does not have {entries} of this node's former log. {effect}{settings}"))
     }
 
     /// Describes how the users, targets and settings of the cluster at `address` differ from this
@@ -316,7 +316,7 @@ impl IdentityMonitor {
         }
         plan.order.write(&self.settings.directory)?;
         *is_pending = true;
-        log::warn!("{} The node restarts for that", plan.warning);
+        log::warn!("{} The node restarts to do this", plan.warning);
         (process.restart)();
         Ok(())
     }

@@ -164,8 +164,8 @@ impl IdentityMonitor {
             IdentityAction::Recall(nodes) => self.recall(&facts, nodes, &mut poll_state.warnings),
             IdentityAction::WarnWiped(id) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => {
                 log::warn!(
-                    "node {id} has lost its data. If no leader is elected, this node may hold the last \
-                 copy: `quorlite takeover` goes on with it"
+                    "node {id} has lost its data. If no leader is elected, this node may hold the \
+                     last copy: `quorlite takeover` continues with it"
                 );
             }
             IdentityAction::Refuse(refusal)
@@ -190,7 +190,7 @@ impl IdentityMonitor {
             "the removed node {} has taken over, and accepts writes that this cluster never gets",
             id_of(&node)
         );
-        let finding = Finding::new(FindingKind::RemovedBox, &text, "switch that box off");
+        let finding = Finding::new(FindingKind::RemovedBox, &text, "switch that machine off");
         (os::since(seen_at) < CLAIM_LIFETIME).then_some(finding)
     }
 

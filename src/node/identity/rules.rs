@@ -20,7 +20,7 @@ use crate::node::joining::info::NodeInfo;
 /// Why a takeover or a rejoin is refused. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoveryRefusal {
-    #[error("this node is no member of a cluster, so it has nothing to take over")]
+    #[error("this node is not a member of a cluster, so it has nothing to take over")]
     NoMember,
     #[error("this node is a cluster of its own already")]
     Alone,
@@ -32,14 +32,14 @@ pub(crate) enum RecoveryRefusal {
     #[error("node {0} answers and has later entries than this one: run the takeover there")]
     Behind(String),
     #[error(
-        "node {0} has taken over already: run `quorlite rejoin` here. To go on with the data here \
-         instead, stop node {0} first"
+        "node {0} has taken over already: run `quorlite rejoin` here. To continue with the data \
+         here instead, stop node {0} first"
     )]
     TakenOver(String),
     #[error("this node was removed, and the cluster of node {0} runs: run `quorlite rejoin` here")]
     Removed(String),
     #[error(
-        "this node's database is not sound: {0}. Take over on another node, or stop this one and \
+        "this node's database is not intact: {0}. Take over on another node, or stop this one and \
          run `quorlited rescue DIR FILE`"
     )]
     Unhealthy(String),
@@ -48,7 +48,7 @@ pub(crate) enum RecoveryRefusal {
     #[error(
         "node {node} has taken over, but no leader answers at {address}: start it. If it runs and \
          no leader is elected, run `quorlite takeover` there. Only if it is lost, `quorlite \
-         takeover` goes on with the older data here"
+         takeover` continues with the older data here"
     )]
     SuccessorAway { node: String, address: String },
     #[error(
@@ -66,7 +66,7 @@ pub(crate) enum RecoveryRefusal {
     NoRestart(String),
     #[error("node {0} does not answer as the leader: start the other voters")]
     NoLeader(String),
-    #[error("the voters that share its history may still outvote node {0}")]
+    #[error("the voters that share its timeline may still outvote node {0}")]
     MayOutvote(String),
     /// The error from a takeover or rejoin that this start has abandoned.
     #[error("{0}")]
@@ -219,14 +219,15 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, missing
     let others = Vec::from_iter(others).join(", ");
     let may_split = facts.silent_voters(answers) * 2 > facts.membership.voters();
     let loss = if let Some(Successor { node, .. }) = &facts.successor {
-        format!("It lacks all writes that node {node} has accepted since its own takeover.")
+        format!("It is missing all writes that node {node} has accepted since its own takeover.")
     } else if let Some(other) = facts.member_with_other_commits(answers) {
         let node = &other.member.id;
         format!(
-            "It lacks writes that node {node} has committed. `quorlite rejoin` saves those there."
+            "It is missing writes that node {node} has committed. `quorlite rejoin` saves those \
+             there."
         )
     } else if missing > 0 {
-        format!("It lacks at least {missing} committed entries, and their writes are lost.")
+        format!("It is missing at least {missing} committed entries, and their writes are lost.")
     } else if may_split
         || facts.distrusts_log
         || facts.on_same_timeline(answers).any(|info| info.in_doubt)

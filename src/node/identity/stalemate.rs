@@ -102,10 +102,10 @@ impl NodeFacts {
             "Keep"
         };
         Some(format!(
-            "nodes {} cannot elect a leader, because their histories differ or lack committed \
-             writes. A data directory was probably restored from a disk image. {first_step} the \
-             data of node {}, which has the most committed entries, with `{}`. Then run {}, which \
-             saves the other data in a file",
+            "nodes {} cannot elect a leader, because their timelines differ or are missing \
+             committed writes. A data directory was probably restored from a disk image. \
+             {first_step} the data of node {}, which has the most committed entries, with `{}`. \
+             Then run {}, which saves the other data in a file",
             ids.join(" and "),
             kept.id,
             advice!("quorlite takeover -H {}", kept.http_address),

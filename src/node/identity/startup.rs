@@ -287,8 +287,9 @@ fn export_and_clear(
         Err(error) => {
             files::remove_order(directory).map_err(start_error)?;
             return Ok(Err(StartError(format!(
-                "this node's data cannot be saved: {error}. Make room and run `quorlite rejoin` again. \
-                 To join without that file, stop the node, run `{}`, and start it with -join",
+                "this node's data cannot be saved: {error}. Free some disk space and run `quorlite \
+                 rejoin` again. To join without that file, stop the node, run `{}`, and start it \
+                 with -join",
                 advice!("quorlited forget {}", directory.display())
             ))));
         }

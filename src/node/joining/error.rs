@@ -166,7 +166,7 @@ pub(in crate::node) enum CallRefusal {
     Removed(String),
     #[error(
         "it belongs to another cluster. If it has lost its disk, the data of the calling node may \
-         be the last copy: `quorlite takeover` goes on with it"
+         be the last copy: `quorlite takeover` continues with it"
     )]
     OtherCluster,
     #[error("the claim has no cluster id")]

@@ -43,12 +43,12 @@ pub(in crate::node) enum RepairError {
     Outdated { copy: Index, own: Index },
     #[error(transparent)]
     NotInstalled(Fault),
-    #[error("the database was exchanged, but {0}")]
+    #[error("the database was replaced, but {0}")]
     StillDiffers(Finding),
     #[error(
-        "its database may have acknowledged writes that the cluster lacks, and cannot be copied: \
-         {0}. If the disk is full, free some space. Otherwise stop the node, save the data with \
-         `quorlited rescue DIR FILE`, run `quorlited forget DIR`, and let it join again"
+        "its database may have acknowledged writes that the cluster does not have, and cannot be \
+         copied: {0}. If the disk is full, free some space. Otherwise stop the node, save the data \
+         with `quorlited rescue DIR FILE`, run `quorlited forget DIR`, and let it join again"
     )]
     NotSaved(String),
 }

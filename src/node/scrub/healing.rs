@@ -77,7 +77,7 @@ impl Scrubber {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let loss =
-            format!("This node's data had left the cluster's before entry {}.", mismatch.index);
+            format!("This node's data had diverged from the cluster's before entry {}.", mismatch.index);
         let mut pages = Pages::uniform(snapshot, Journal::Delete, 0)?;
         let file = self.handle.monitor().save_lost_writes(&mut pages, &loss)?;
         log::error!("{loss} It is kept as {}", file.display());
@@ -188,7 +188,7 @@ impl Scrubber {
             ),
             Comparison::Split { nodes, index } => log::error!(
                 "after entry {index} the databases of {} differ, and no majority holds the same: \
-                 compare them, and restore a backup if it cannot be told which is right",
+                 compare them, and restore a backup if you cannot tell which is right",
                 nodes.join(", ")
             ),
             Comparison::Unknown(reason) => {

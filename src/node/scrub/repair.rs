@@ -122,10 +122,10 @@ impl Scrubber {
         for other in cluster.members.values().filter(|member| member.id != cluster.id) {
             match self.handle.monitor().caller.call(&other.raft_address, "body", &request) {
                 Ok(_) => {
-                    log::warn!("{} hands over body {sha256}, which was damaged here", other.id);
+                    log::warn!("{} has supplied body {sha256}, which was damaged here", other.id);
                     return;
                 }
-                Err(error) => log::warn!("{} does not hand over body {sha256}: {error}", other.id),
+                Err(error) => log::warn!("{} does not supply body {sha256}: {error}", other.id),
             }
         }
     }
@@ -158,7 +158,7 @@ impl Scrubber {
             |begun| WriterMessage::ApplyHold { hold: ApplyHold { done, snapshot: None }, begun };
         let applied = ask(&inner.writer, hold).ok_or(RepairError::Stopping)?;
         log::warn!(
-            "the database is to be exchanged for the leader's, from entry {} on",
+            "the database is to be replaced with the leader's, from entry {} on",
             applied.index
         );
         drop(inner.events.send(ConsensusEvent::AwaitSnapshot { is_awaited: true }));
@@ -173,7 +173,7 @@ impl Scrubber {
             inner.shared.set_damage(Some(finding.to_string()));
             return Err(RepairError::StillDiffers(finding));
         }
-        log::warn!("the database was exchanged for the leader's as of entry {}", last.index);
+        log::warn!("the database was replaced with the leader's as of entry {}", last.index);
         Ok(())
     }
 

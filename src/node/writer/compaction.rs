@@ -10,7 +10,7 @@ impl LogSaver {
     pub(super) fn restart_after(&mut self, last: EntryId) {
         or_die(self.log.reset(last));
         while let Some(new) = self.pending.pop_up_to(Index::MAX) {
-            let reason = "this node fell too far behind the leader to see what became of it";
+            let reason = "this node fell too far behind the leader to learn the outcome";
             new.give_up(&self.shared, reason);
         }
         self.commit = last.index;

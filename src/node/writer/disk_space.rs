@@ -181,8 +181,8 @@ impl DiskSpace {
             return false;
         }
         match self.reserve.give_up() {
-            Ok(()) => log::warn!("the disk is full: the reserve is given up to make room"),
-            Err(error) => log::error!("the reserve cannot be given up: {error}"),
+            Ok(()) => log::warn!("the disk is full: the disk reserve is released to free some space"),
+            Err(error) => log::error!("the disk reserve cannot be released: {error}"),
         }
         self.released_at = Some(os::now());
         self.status.is_reserve_held = self.reserve.is_held();
@@ -200,11 +200,11 @@ impl Writer {
         if is_short && !was_short {
             log::error!(
                 "only {free_bytes} bytes are free on the disk, less than {free_bytes_min} \
-                 (-disk-free-min): writes are refused until there is room"
+                 (-disk-free-min): writes are refused until there is enough free space"
             );
         }
         if was_short && !is_short {
-            log::info!("{free_bytes} bytes are free on the disk: writes go on");
+            log::info!("{free_bytes} bytes are free on the disk: writes resume");
         }
         if is_short || self.shared.snapshot_transfers.refusal().is_some() {
             self.reclaim();
@@ -240,7 +240,7 @@ impl Writer {
         if let Some(error) = shortage.full_error {
             let (free_bytes, is_new) = (self.free_bytes(), self.handle_full_disk());
             if is_new {
-                log::error!("{error}; nothing is lost, writing goes on when there is space");
+                log::error!("{error}; nothing is lost, writes resume when there is free space");
             }
             match shortage.unsaved_bytes.map(|bytes| bytes + MARGIN_BYTES) {
                 Some(needed) if free_bytes >= needed && !is_new => self.trim_oldest_undo(),
@@ -289,7 +289,7 @@ impl Writer {
     pub(super) fn reclaim_keeping_archive(&mut self) {
         self.space.tried_at = Some(os::now());
         if let Err(fault) = self.try_reclaim(self.tail_keeping_archive(), Duration::ZERO) {
-            log::warn!("no room could be made: {fault}");
+            log::warn!("no space could be freed: {fault}");
         }
         self.measure_space();
     }
@@ -320,7 +320,7 @@ impl Writer {
             Ok(true) => self.space.reclaimed_at = Some(applied),
             // A reader still needs the WAL.
             Ok(false) => {}
-            Err(fault) => log::warn!("no room could be made: {fault}; trying again"),
+            Err(fault) => log::warn!("no space could be freed: {fault}; trying again"),
         }
         self.measure_space();
     }

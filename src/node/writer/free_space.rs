@@ -62,7 +62,7 @@ const TEMP_PREFIXES: [&str; 5] = ["scratch", "proof", "healing", "rebuilding", "
 
 const FEWER_ROWS: &str = "change fewer rows at a time";
 const LATER: &str = "try again when the running backups, reverts and queries have ended";
-const KEEPS_UNDO_LOG: &str = "enlarge that disk, and try again. The local past is unchanged";
+const KEEPS_UNDO_LOG: &str = "enlarge that disk, and try again. The undo log is unchanged";
 
 impl Writer {
     /// Measures disk usage, except for temporary data, which is slower to measure.
@@ -312,7 +312,7 @@ impl Writer {
             let last = self.shared.writer.last_unrecorded.swap(oldest.entry, Ordering::AcqRel);
             // Log a persistent error only once.
             if last < before.index.max(1) {
-                log::warn!("the local past could not keep a write, and now begins after {oldest}");
+                log::warn!("the undo log could not keep a write, and now begins after {oldest}");
             }
         }
         result

@@ -111,12 +111,12 @@ impl Writer {
         discard(&file);
         let mut saver = self.saver();
         while let Some(new) = saver.pending.pop_up_to(last.index) {
-            new.give_up(&self.shared, "the database was exchanged for the leader's meanwhile");
+            new.give_up(&self.shared, "the database was replaced with the leader's meanwhile");
         }
         drop(saver);
         self.retry_at = None;
         self.shared.writer.fault.set(None);
-        log::info!("the database was exchanged for the leader's as of entry {}", last.index);
+        log::info!("the database was replaced with the leader's as of entry {}", last.index);
         self.after_snapshot(last, |writer| writer.publish_state());
     }
 

@@ -239,7 +239,7 @@ impl LogSaver {
             let (bodies, reason) = if lacks_space {
                 (self.shortage.has_refused, self.refused_bytes) = (true, refused_bytes);
                 stats::add(Stat::LogRefusedForRoom, 1);
-                (None, "there is no room on the disk")
+                (None, "there is no free space on the disk")
             } else {
                 (self.claim_bodies(&append), "a file that it needs is not here")
             };
@@ -310,7 +310,7 @@ impl LogSaver {
         let kept = batch.entries.iter().position(|new| new.entry.id.index >= index);
         let unsaved = kept.map(|from| batch.entries.split_off(from)).unwrap_or_default();
         for new in saved.into_iter().chain(unsaved) {
-            new.give_up(&self.shared, "another leader took over; it may be done yet, or not");
+            new.give_up(&self.shared, "another leader took over; the outcome is unknown");
         }
         self.bodies.forget_from(index);
         for (_, sha256) in batch.bodies.extract_if(.., |(entry_index, _)| *entry_index >= index) {
@@ -398,7 +398,7 @@ impl LogSaver {
     /// Returns an unknown outcome to the callers of all uncommitted entries.
     pub(super) fn give_up_waiting(&mut self) {
         for new in self.pending.entries_after(self.commit) {
-            let reason = "leadership was lost before it was committed; it may be done yet, or not";
+            let reason = "leadership was lost before it was committed; the outcome is unknown";
             new.stop_waiting(reason);
         }
     }

@@ -30,7 +30,7 @@ pub trait Peers: Send + Sync {
 pub(crate) enum NotLeading {
     #[error("timed out waiting for a majority to confirm this node as leader")]
     Unconfirmed,
-    #[error("this node leads no longer")]
+    #[error("this node is no longer the leader")]
     Deposed,
     /// The node lost its leadership and regained it in a later term.
     #[error("leadership changed meanwhile: another node may have taken a newer backup")]

@@ -122,7 +122,8 @@ impl ArchiverHandle {
             let is_backing_up = needs_backup && self.status.with(|status| status.is_backing_up);
             if is_backing_up && !std::mem::replace(&mut has_logged, true) {
                 log::info!(
-                    "waiting for a backup that the archive needs; a second signal ends this"
+                    "waiting for a backup that the archive needs; send a second signal to stop \
+                     waiting"
                 );
             }
             if is_backing_up || archived != reached {
@@ -178,7 +179,7 @@ enum DrainError {
     /// The last error of the archive or of the backup.
     #[error("{0}")]
     Failed(String),
-    #[error("this node leads no longer")]
+    #[error("this node is no longer the leader")]
     Deposed,
     #[error("the node could not wait any longer for the target")]
     TimedOut,

@@ -15,8 +15,8 @@ pub(super) enum ArchiveWriteError {
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error(
-        "the target has {free} bytes free, less than min_free. Make room at {target}, lower \
-         \"keep\", or give the target another folder"
+        "the target has {free} bytes free, less than min_free. Free some space at {target}, lower \
+         \"keep\", or give the target another directory"
     )]
     Full { target: String, free: u64 },
     /// The index at the target is not the one that this writer saved. A new writer must continue
@@ -25,8 +25,8 @@ pub(super) enum ArchiveWriteError {
     Orphaned,
     /// An index was stored, but reading it back gave other bytes. Holds the name of its timeline.
     #[error(
-        "the target does not give back what was stored there, so nothing more is sent. If \
-         \"command\" encrypts or packs, \"fetch\" must undo that. Or leave it to \"encrypt\""
+        "the target does not return what was stored there, so nothing more is sent. If \"command\" \
+         encrypts or compresses, \"fetch\" must reverse that. Or use \"encrypt\" instead"
     )]
     Garbled(String),
     #[error(transparent)]

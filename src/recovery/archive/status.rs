@@ -367,7 +367,7 @@ impl ArchiveStatus {
     /// Like [`Self::alarm`], without the lost points in time.
     pub(crate) fn write_alarm(&self) -> Option<String> {
         if let Some((_, ReplayCheck::Failed(reason))) = self.last_verification() {
-            return Some(format!("the archive has failed its proof: {reason}"));
+            return Some(format!("the archive has failed verification: {reason}"));
         }
         let hangs = (self.lag() > self.lag_max).then_some("the target is slow or hangs");
         if let Some(reason) = self.error.as_deref().or(hangs) {
@@ -412,11 +412,11 @@ impl ArchiveStatus {
         let seconds = self.lag().as_secs();
         let losses = (self.losses().len() + self.earlier_losses().len()) as u64;
         vec![
-            ("archive_lag_entries", "Applied entries that the archive lacks.", entries),
+            ("archive_lag_entries", "Applied entries that are not archived yet.", entries),
             ("archive_lag_seconds", "How long the oldest of them has waited.", seconds),
             ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
-            ("archive_losses", "Files or series of files that the daily check misses.", losses),
-            ("archive_proof_failed", "1 if the archive failed its last proof.", has_failed.into()),
+            ("archive_losses", "Files or series of files that the daily check found missing.", losses),
+            ("archive_proof_failed", "1 if the archive failed its last verification.", has_failed.into()),
         ]
     }
 }

@@ -395,7 +395,7 @@ impl Archiver {
         self.sync_with_catalogue()?;
         let Some(writer) = &mut self.writer else { return Ok(()) };
         if let Some((thread, pair)) = self.verification.take_if(|running| running.0.is_finished()) {
-            let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
+            let panicked = |_| Err(ArchiveError::Local("the verification has crashed".to_owned()));
             let mut skip_reason = None;
             let pause = std::mem::replace(&mut self.verify_pause, VERIFY_RETRY);
             match thread.join().unwrap_or_else(panicked) {
@@ -408,11 +408,11 @@ impl Archiver {
                 Err(error) if error.is_locked() => {
                     let reason =
                         format!("{} or its log needs a key that identity_file lacks", pair[0].name);
-                    log::warn!("cannot prove the archive: {reason}");
+                    log::warn!("cannot verify the archive: {reason}");
                     (skip_reason, self.locked) = (Some(reason), Some(pair[1].name.clone()));
                 }
                 Err(error) => {
-                    log::warn!("cannot prove the archive now: {error}");
+                    log::warn!("cannot verify the archive now: {error}");
                     (skip_reason, self.verify_at) = (Some(error.to_string()), os::now() + pause);
                     self.verify_pause = (pause * 4).min(Duration::from_hours(7 * 24));
                 }

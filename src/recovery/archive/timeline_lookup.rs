@@ -191,8 +191,8 @@ impl TimelineLookup {
             format!("If the target is new, emptied or swapped, start now with `{command}`")
         };
         Err(ArchiveError::Target(format!(
-            "{damage}, so the target may be away, and a new timeline begins only after an hour. \
-             {remedy}"
+            "{damage}, so the target may be unavailable, and a new timeline begins only after an \
+             hour. {remedy}"
         )))
     }
 }

@@ -419,7 +419,7 @@ impl ArchiveWriter {
     pub(super) fn record_verification(&mut self, new: &BaseBackup, result: ReplayCheck) {
         if let Some(base) = self.index.bases.iter_mut().find(|base| *base == new) {
             if let ReplayCheck::Failed(reason) = &result {
-                log::error!("the archive has failed its proof: {reason}");
+                log::error!("the archive has failed verification: {reason}");
             }
             base.proof = result;
         }
@@ -512,7 +512,7 @@ fn resume(
     let has_diverged = recorded
         .is_some_and(|range| CopyVerdict::evaluate(*range, &lineage, true) == CopyVerdict::Ahead);
     if newest > node.progress().1 || has_diverged || local.zip(last).is_some_and(differs) {
-        log::warn!("this cluster's data was set back: the archive begins a new timeline");
+        log::warn!("this cluster's data was rolled back: the archive begins a new timeline");
         return Ok(None);
     }
     Ok(Some((index, archived)))

@@ -20,7 +20,7 @@ use crate::common::{duration, text};
 pub(crate) fn read(source: &Path) -> io::Result<String> {
     if source.is_dir() {
         let dir = std::path::absolute(source)?;
-        return Err(io::Error::other(format!("it is a folder: write file://{}", dir.display())));
+        return Err(io::Error::other(format!("it is a directory: write file://{}", dir.display())));
     }
     url_in(source).map_or_else(|| text::read(source), |url| Ok(url.to_owned()))
 }

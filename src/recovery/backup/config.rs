@@ -247,7 +247,7 @@ pub(super) fn plan(
         is_from_cluster: false,
     };
     plan.address.link.max_rate = fields.bytes("max_rate")?.filter(|rate| *rate > 0);
-    let rule = "encrypt belongs beside sub, and identity_file into encrypt";
+    let rule = "encrypt belongs next to sub, and identity_file inside encrypt";
     forbid(plan.address.sub.peek("encrypt").or(fields.take("identity_file")).is_some(), rule)?;
     let (address, target) = (plan.writing_address(), plan.open(context)?);
     if plan.is_append_only {
@@ -328,7 +328,7 @@ fn log(
 ) -> Result<Option<archive::ArchiveSettings>, ConfigError> {
     let (every, verifies) = (fields.duration("log")?, fields.flag("prove")?);
     let Some(every) = every else {
-        forbid(verifies.is_some(), "prove needs a log to prove: add \"log\": \"10s\"")?;
+        forbid(verifies.is_some(), "prove needs an archived log to verify: add \"log\": \"10s\"")?;
         return Ok(None);
     };
     let is_short = every < LOG_EVERY_MIN;
@@ -336,9 +336,9 @@ fn log(
     forbid(
         verifies == Some(true) && plan.keys.is_missing_identity(),
         "prove needs identity_file in encrypt. Add it, or leave prove out and run quorlite verify \
-         where the key is",
+         on a machine that has the key",
     )?;
-    forbid(!plan.timestamp, "log needs \"timestamp\": true, or each backup would erase the past")?;
+    forbid(!plan.timestamp, "log needs \"timestamp\": true, or each backup would erase the earlier states")?;
     forbid(plan.vacuum, "log cannot be applied to vacuumed backups: leave out vacuum")?;
     address.open(BackendPurpose::Archive, &context.stop)?;
     Ok(Some(archive::ArchiveSettings {

@@ -26,16 +26,17 @@ pub(super) enum BackupError {
     #[error("the backup did not pass its check: {0}")]
     Corrupt(LoadError),
     #[error(
-        "no room for the backup in {}: {needed} bytes must be free (including min_free), {free} are. \
-         Make room there, or {}{}",
+        "not enough free space for the backup in {}: {needed} bytes must be free (including \
+         min_free), but only {free} are. Free some space there, or {}{}",
         folder.display(),
         crate::common::os::MOVE_DATA,
         crate::common::os::undo_log_advice(folder)
     )]
     NoLocalSpace { folder: PathBuf, needed: u64, free: u64 },
     #[error(
-        "no room at the target: {needed} bytes must be free (including min_free), {free} are. Make \
-         room at {target}, lower \"keep\", or give the target another folder"
+        "not enough free space at the target: {needed} bytes must be free (including min_free), \
+         but only {free} are. Free some space at {target}, lower \"keep\", or give the target \
+         another directory"
     )]
     NoSpaceAtTarget { target: String, needed: u64, free: u64 },
     #[error("the catalogue at {target} was written by a newer version of this program")]
@@ -45,18 +46,19 @@ pub(super) enum BackupError {
     #[error("the catalogue at {target} has vanished")]
     VanishedCatalogue { target: String },
     #[error(
-        "this database holds nothing, and there is a backup of another one at {target}: load it with \
-         quorlite restore, or start with -auto-restore and a new data directory, or move it away"
+        "this database is empty, and there is a backup of another database at {target}: load it \
+         with quorlite restore, or start with -auto-restore and a new data directory, or move it \
+         away"
     )]
     EmptyDatabase { target: String },
     #[error(
-        "{target} holds a backup that is not known as this cluster's, and it is never replaced: \
-         {error}. Move it away, or set \"timestamp\": true"
+        "{target} holds a backup that is not known to belong to this cluster, so it is not \
+         replaced: {error}. Move it away, or set \"timestamp\": true"
     )]
     ForeignBackup { target: String, error: BackendError },
     #[error(
-        "another node has taken over and has stored {copy} at {target}, so this node stores no backup \
-         there yet. If this cluster is to go on: quorlite backups now"
+        "another node has taken over and has stored {copy} at {target}, so this node stores no \
+         backup there yet. To continue with this cluster, run: quorlite backups now"
     )]
     Replaced { target: String, copy: String },
 }

@@ -58,7 +58,7 @@ impl BackupRunner {
     pub(super) fn check_reach(&mut self) {
         let problem = self.target.catalogue().err().map(|error| {
             let text = format!("this node could not back up there as the leader: {error}");
-            (text, "mend that cause on that box; then: quorlite doctor".to_owned())
+            (text, "fix the cause on that machine; then: quorlite doctor".to_owned())
         });
         self.status.set_finding(FindingKind::OutOfReach, problem);
     }
@@ -87,9 +87,9 @@ impl BackupRunner {
             (&self.target.context.folder, self.status.archive(|log| log.key.clone()));
         let is_missing = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
             && TargetFacts::new(data_dir, key).get(TargetFact::OwnDisk).is_some();
-        let text = "earlier leaders had a disk of its own at that folder, but the backups now go to the \
-                    disk of the data";
-        let fix = "mount that disk on the leader's box; then: quorlite backups now";
+        let text = "earlier leaders had a disk of its own at that folder, but the backups now go \
+                    to the disk of the data";
+        let fix = "mount that disk on the leader's machine; then: quorlite backups now";
         self.status.set_finding(
             FindingKind::OtherDisk,
             is_missing.then(|| (text.to_owned(), fix.to_owned())),

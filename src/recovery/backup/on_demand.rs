@@ -24,11 +24,12 @@ pub(super) type OnDemandResult = Result<BackupOutcome, OnDemandError>;
 /// The reason why a target cannot restore all writes after an on-demand backup.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum OnDemandError {
-    #[error("the node leads no longer, so the backup may not be stored. Try again")]
+    #[error("the node is no longer the leader, so the backup may not be stored. Try again")]
     Ended,
     #[error(
         "the database is empty, and the target cannot show whether it holds the last backup of a \
-         lost one. The first write will replace that: restore it first, or add \"timestamp\""
+         lost database. The first write will replace that backup: restore it first, or add \
+         \"timestamp\""
     )]
     Empty,
     #[error("{name} was sent, but it cannot be read back: {reason}")]

@@ -60,7 +60,7 @@ pub(crate) fn prune(
         return Ok(PruneReport::default());
     }
     if options.delay.is_some() && location.address.kind == "exec" {
-        return Err(unusable("commands do not tell the times that --delay needs"));
+        return Err(unusable("commands do not report the file times that --delay needs"));
     }
     let as_of =
         options.delay.map(|delay| os::unix_milliseconds().saturating_sub(os::milliseconds(delay)));

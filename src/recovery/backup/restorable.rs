@@ -74,11 +74,11 @@ impl TargetStatus {
 fn describe(diverged: &TimelineDivergence, is_encrypted: bool) -> (String, String) {
     let TimelineDivergence { name, end, .. } = diverged;
     let (cause, first) = if diverged.is_rolled_back {
-        ("the data was set back", "")
+        ("the data was rolled back", "")
     } else {
-        ("another cluster has written to the target", " and no other backs up there now")
+        ("another cluster has written to the target", " and no other cluster backs up there now")
     };
-    let outcome = if diverged.would_ask { "would ask whether to take" } else { "would take" };
+    let outcome = if diverged.would_ask { "would ask whether to use" } else { "would use" };
     let restore = if diverged.has_log {
         advice!("quorlite restore --at latest --timeline={}", name)
     } else {
@@ -87,12 +87,11 @@ fn describe(diverged: &TimelineDivergence, is_encrypted: bool) -> (String, Strin
     let restore = restore.and(is_encrypted.then(|| advice!("--identity KEY_FILE")));
     (
         format!(
-            "{cause}, so a restore {outcome} the timeline {name} ({end}) in place of this \
-             cluster's"
+            "{cause}, so a restore {outcome} the timeline {name} ({end}) instead of this cluster's"
         ),
         format!(
-            "`{restore}` REPLACES this cluster's rows by those, and with -o FILE it only shows them; \
-             if this cluster has the right rows{first}: quorlite backups claim"
+            "`{restore}` REPLACES this cluster's rows with that timeline's, or only saves them to \
+             a file with -o FILE; if this cluster has the right rows{first}: quorlite backups claim"
         ),
     )
 }

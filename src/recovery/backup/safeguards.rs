@@ -123,7 +123,7 @@ impl Safeguards {
     pub(super) fn warnings(&self, old: Option<&Self>, place: &str) -> Vec<String> {
         let shorter = old
             .is_some_and(|old| self.shortens(old))
-            .then(|| "the new \"keep\" lets backups go that were kept until now".to_owned());
+            .then(|| "the new \"keep\" removes backups that were kept until now".to_owned());
         let warnings = self.minutes_warning().into_iter().chain(shorter);
         warnings.map(|warning| format!("at {place}, {warning}")).collect()
     }

@@ -60,8 +60,8 @@ pub(crate) enum ReloadError {
     #[error("{0}. Scheduled backups go on with the earlier settings until you correct the file")]
     Invalid(String),
     #[error(
-        "the changed file of -auto-backup needs more memory than was set aside at the start: \
-         restart the node. Until then, scheduled backups go on with the earlier settings"
+        "the changed -auto-backup file needs more memory than was set aside at the start: restart \
+         the node. Until then, scheduled backups go on with the earlier settings"
     )]
     NeedsMemory,
     #[error("the backups have stopped, because a thread cannot start: {0}; restart the node")]
@@ -69,7 +69,7 @@ pub(crate) enum ReloadError {
     #[error("the node is stopping; try again")]
     Stopping,
     #[error(
-        "the leader, node {0}, takes the backups, and its file of -auto-backup does not encrypt to \
+        "the leader, node {0}, takes the backups, and its -auto-backup file does not encrypt to \
          the keys of this node's file: make the same change on every node"
     )]
     OtherKeys(String),
@@ -158,7 +158,7 @@ impl Board {
         summaries.retain(|summary| label.is_none_or(|label| summary.label == label));
         let (label, message) =
             summaries.into_iter().find_map(|summary| Some((summary.label, summary.error?)))?;
-        let fix = "mend that on the box; its log has the details: journalctl -u quorlite";
+        let fix = "fix the cause on that node; its log has the details: journalctl -u quorlite";
         let text = format!("target {label} is not run: {message}");
         Some(Finding::new(FindingKind::TargetNotRun, &text, fix))
     }
@@ -372,7 +372,7 @@ impl Board {
             ),
             (
                 "backup_target_alarm",
-                "1 if the archive at a target is behind or unsound, or its newest backup is gone.",
+                "1 if the archive at a target is behind or damaged, or its newest backup is gone.",
                 each(|target| Some(target.failure(Probe::BackupAge).is_some().into())),
             ),
         ]

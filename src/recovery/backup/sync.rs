@@ -320,6 +320,6 @@ fn check_stored_bytes(
     if bytes == backup.stored_bytes && backup.stored_sha256.iter().all(|sent| *sent == digest) {
         return Ok(());
     }
-    let reason = "the target returns other bytes than were sent";
+    let reason = "the target returns data that differs from what was sent";
     Err(BackendError::Permanent(reason.to_owned()))
 }

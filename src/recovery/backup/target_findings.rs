@@ -77,7 +77,7 @@ impl TargetStatus {
         let unencrypted = (state.unencrypted > 0 && self.plan.keys.recipients.is_some()).then(|| {
             format!(
                 "{} older backups and their log are not encrypted: remove them, or wait until keep \
-                 has done so",
+                 has removed them",
                 state.unencrypted
             )
         });
@@ -121,7 +121,7 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
              quorlite backups now"
         }
         FindingKind::VerifyOff => {
-            "take \"verify\": false out of the target's file; then: quorlite backups add FILE"
+            "remove \"verify\": false from the target's file; then: quorlite backups add FILE"
         }
         FindingKind::KeptForMinutes => {
             "edit the target's file; if the target is the cluster's: quorlite backups add FILE"
@@ -130,7 +130,7 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
             "choose a storage_class that can be read at once, such as GLACIER_IR: quorlite help \
              targets"
         }
-        FindingKind::NotProven => "mend that cause; until then: quorlite verify --from FILE",
+        FindingKind::NotProven => "fix the cause; until then: quorlite verify --from FILE",
         // The daily check would report files that were deleted by hand as lost.
         FindingKind::FormerCluster => {
             "to remove them now, if that cluster has stopped and nobody needs its backups, find \
@@ -139,7 +139,7 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
         FindingKind::Shrunk | FindingKind::NotEncrypted | FindingKind::TargetWarning => {
             "see what the target holds: quorlite backups"
         }
-        _ => "mend that cause; then: quorlite backups now",
+        _ => "fix the cause; then: quorlite backups now",
     };
     let finding = Finding::new(kind, text, fix);
     // Keep the id stable, although the count in the text falls with each backup that expires.

@@ -26,8 +26,8 @@ use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, rfc3339};
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// The features that are unavailable if the node has no secret key for an encrypted archive.
-const NO_IDENTITY: &str = "the proof after each backup, and the past in the console and under \
-    /db/archive. Run quorlite verify on a machine that has the key";
+const NO_IDENTITY: &str = "verification after each backup, and time travel in the console and \
+    under /db/archive. Run quorlite verify on a machine that has the key";
 
 /// How many of the newest backups the overview lists. An open console fetches them every few
 /// seconds.

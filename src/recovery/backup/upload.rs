@@ -209,9 +209,9 @@ impl BackupRunner {
             }
         }
         let what = if other.is_some_and(|other| other.is_left) {
-            "later than this cluster's data was when it was set back"
+            "later than this cluster's data was when it was rolled back"
         } else {
-            "not known as this cluster's"
+            "not known to belong to this cluster"
         };
         log::warn!("{destination} held a backup that is {what}: it is kept as {kept_as}");
         self.update(catalogue, |latest| latest.rename_other(&name, &kept_as))?;

@@ -118,8 +118,8 @@ fn abandoned_timelines<'s>(
     if is_named {
         if let Some(later) = others.iter().find(|other| other.outranks(chosen)) {
             log::warn!(
-                "the timeline {} has taken the place of {}, and its writes are left out. To get \
-                 them, give that name as the timeline",
+                "the timeline {} has replaced {}, whose writes are left out. To get them, give \
+                 that name as the timeline",
                 later.name(),
                 chosen.name()
             );

@@ -294,7 +294,7 @@ impl ReadArchives<'_> {
                 )))
             }
             PlanRefusal::AmbiguousEntry(ids) => {
-                self.ask_to_choose(&ids, "each with entry numbers of its own")
+                self.ask_to_choose(&ids, "each with its own entry numbers")
             }
             PlanRefusal::Overlapping(ids) => {
                 self.ask_to_choose(&ids, "and not one after the other")

@@ -28,7 +28,7 @@ impl Catalogue {
             && let Some((stored, rest)) = bytes.split_at_checked(head(&[]).len())
             && stored != head(rest).as_bytes()
         {
-            return Err(CatalogueError::Damaged("its checksum does not fit".to_owned()));
+            return Err(CatalogueError::Damaged("its checksum does not match".to_owned()));
         }
         Self::parse(bytes)
     }

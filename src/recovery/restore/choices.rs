@@ -43,8 +43,8 @@ pub(super) fn diverged_error(
     options: &TimelineOptions,
 ) -> FetchError {
     let mut text =
-        "several clusters have written here, or one was set back, and none descends from \
-                    the others. Nothing was changed. Choose a timeline with --timeline:"
+        "several clusters have written here, or one was rolled back, and none descends from the \
+         others. Nothing was changed. Choose a timeline with --timeline:"
             .to_owned();
     for timeline in diverged {
         let first =

@@ -123,7 +123,7 @@ fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup>
     if upload.kind() != Kind::Database {
         let detail =
             if upload.kind() == Kind::Empty { ", but empty: nothing was loaded" } else { "" };
-        let reason = format!("it is no SQLite database{detail}");
+        let reason = format!("it is not a SQLite database{detail}");
         return Err(UnusableBackup { reason, cause: UnusableCause::Content });
     }
     // This may become the user's file, so the umask decides its mode.

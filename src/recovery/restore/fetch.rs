@@ -268,7 +268,8 @@ impl BackupCandidates {
                 }
                 let backend = backend.locate(backend.name());
                 log::warn!(
-                    "there is no backup at {backend}; if that target is away, it may have a newer one"
+                    "there is no backup at {backend}; if that target is unavailable, it may have a \
+                     newer one"
                 );
             }
         }

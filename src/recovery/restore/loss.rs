@@ -74,7 +74,7 @@ impl ArchiveCheck {
     pub(crate) fn describe(&self, loss: &ArchiveLoss, index: &ArchiveIndex) -> String {
         let cause = format!("{} is missing or changed", loss.file);
         if self.is_covered(loss, index) {
-            return format!("{cause}, but other files give its moments");
+            return format!("{cause}, but other files cover the same period");
         }
         let is_next = |base: &&BaseBackup| base.entry() >= loss.last && !self.has_lost(&base.name);
         let end = index.bases.iter().find(is_next).map_or_else(
@@ -85,6 +85,6 @@ impl ArchiveCheck {
             0 => "the start of the log".to_owned(),
             time => Point { entry: loss.first, time }.to_string(),
         };
-        format!("{cause}, so the moments from {start} until before {end} cannot be restored")
+        format!("{cause}, so the states from {start} until before {end} cannot be restored")
     }
 }

@@ -54,7 +54,7 @@ pub struct Point {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TimeError {
     #[error(
-        "\"{0}\" is no time: write it like '2026-12-18 10:42', '2026-12-18T10:42:00Z', \
+        "\"{0}\" is not a valid time: write it like '2026-12-18 10:42', '2026-12-18T10:42:00Z', \
          '10:42 Europe/Paris', 'yesterday 10:42', '@1797586920' or '1 hour ago'"
     )]
     NoTime(String),
@@ -294,9 +294,9 @@ mod tests {
             ("friday 9:00", Err("'2026-12-18 09:00:00' or '2026-12-11 09:00:00'")),
             ("last monday", Err("'2026-12-14 00:00:00' or '2026-12-07 00:00:00'")),
             ("today 11:00", Err("in the future")),
-            ("13pm", Err("is no time")),
-            ("1 2:30", Err("is no time")),
-            ("yesterday 25:00", Err("is no time")),
+            ("13pm", Err("is not a valid time")),
+            ("1 2:30", Err("is not a valid time")),
+            ("yesterday 25:00", Err("is not a valid time")),
         ] {
             match (parse(text, Some(TimeZone::UTC)), expected) {
                 (Ok(time), Ok(expected)) => assert_eq!(time, expected, "{text}"),
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(paris("now").as_deref(), Ok("2026-12-18T10:42:00Z"));
         let wrong = ["", "@", "1042", "20261218", "1797586920000", "25:00:00", "soon", "9:42 EST"];
         for text in wrong.into_iter().chain(["10:42+02:00", "10:42-02:00", "10:42 +02 Asia/Baku"]) {
-            assert!(paris(text).unwrap_err().contains("is no time"), "{text}");
+            assert!(paris(text).unwrap_err().contains("is not a valid time"), "{text}");
         }
         for text in ["10:42 Europe/Pari", "2026-12-18T10:42[Europe/Pari]"] {
             assert!(paris(text).unwrap_err().contains("Europe/Pari is not known"), "{text}");

@@ -109,8 +109,8 @@ impl PinName {
             && backend.list("")?.is_none_or(|files| files.is_empty())
         {
             return Err(BackendError::Temporary(format!(
-                "the directory of {} is missing or empty, so the pin {self} may be out of sight. \
-                 If it is on a disk, mount that",
+                "the directory of {} is missing or empty, so the pin {self} may exist but not be \
+                 visible. If it is on a separate disk, mount that disk",
                 backend.locate(backend.name())
             )));
         }

@@ -91,9 +91,9 @@ impl Archive {
         if all.is_empty() {
             return Err(ArchiveError::Damaged(format!(
                 "the target has no archive {} with a backup. If it is a disk, mount it. Check the \
-                 folder and the name. For a target without \"log\": \"10s\", use \
-                 restore --newest-copy. If only its file timelines is lost, give the \
-                 NAME of a file NAME.index there to --timeline",
+                 directory and the name. For a target without \"log\": \"10s\", use restore \
+                 --newest-copy. If only its file timelines is lost, give the NAME of a file \
+                 NAME.index there to --timeline",
                 store.path("")
             )));
         }
@@ -168,7 +168,7 @@ impl Archive {
         };
         let Some(DatedEntry { entry, time }) = crossing.last else {
             return Err(ArchiveError::Usage(format!(
-                "that moment is before the first backup. The oldest state is {}",
+                "that point in time is before the first backup. The oldest state is {}",
                 self.hint_for(self.first())
             )));
         };
@@ -294,7 +294,7 @@ impl Archive {
         let next = self.index.bases.iter().find(|base| base.entry() > reached.entry);
         let next = next.map(|base| format!(". The next one is {}", self.hint_for(point_of(base))));
         let (last, next) = (self.hint_for(reached), next.unwrap_or_default());
-        ArchiveError::Damaged(format!("{reason}. The last good moment is {last}{next}"))
+        ArchiveError::Damaged(format!("{reason}. The last restorable state is {last}{next}"))
     }
 
     /// Describes a state, with the command-line options that restore it.

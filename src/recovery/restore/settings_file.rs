@@ -31,8 +31,8 @@ pub(crate) const SETTINGS_FORMAT: u64 = 1;
 const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
 
 /// The message for a new cluster after a restore that has found no settings.
-pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets did not come \
-    back, because the target holds none. Only an encrypted one does. Set them again";
+pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets were not \
+    restored, because the target holds none. Only an encrypted target stores them. Set them again";
 
 /// The message for a cluster that has loaded tables whose foreign keys it does not enforce.
 pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this cluster does \
@@ -66,7 +66,7 @@ impl StoredSettings {
 
     /// Stores the settings, and returns the checksum of the stored file.
     pub(crate) fn write(&self, store: &ArchiveStore) -> Result<Option<u32>, ArchiveError> {
-        assert!(store.keys.recipients.is_some(), "settings are never stored in clear");
+        assert!(store.keys.recipients.is_some(), "settings are never stored unencrypted");
         let path = store.path(&file_name(&self.cluster));
         store
             .put_body(&path, json!(self).to_string().as_bytes())
@@ -192,8 +192,8 @@ impl StoredSettings {
     pub(crate) fn take_outputs(&mut self, source: &Advice) -> Vec<String> {
         let mut advice = Vec::new();
         if self.values.remove(Setting::CDC.name).is_some() {
-            let text = "a restore does not start CDC. If this is no drill, run: quorlite settings \
-                        set cdc-config FILE";
+            let text = "a restore does not start CDC. If this is not a drill, run: quorlite \
+                        settings set cdc-config FILE";
             advice.push(text.to_owned());
         }
         if !std::mem::take(&mut self.targets).is_empty() {

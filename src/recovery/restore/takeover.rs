@@ -31,9 +31,9 @@ impl ParentArchive {
     /// The error for an entry that may differ between the two timelines.
     pub(super) fn not_shared(&self) -> ArchiveError {
         ArchiveError::Usage(format!(
-            "that moment is before the first backup since a takeover. The timeline from before has \
-             that number, but this cluster may never have had its entry. To use it on purpose, add \
-             --timeline={}. The oldest state since the takeover is {}",
+            "that point in time is before the first backup since a takeover. The earlier timeline \
+             has an entry with that number, but this cluster may never have had it. To use it \
+             anyway, add --timeline={}. The oldest state since the takeover is {}",
             self.archive.timeline(),
             self.child.hint_for(self.child.first())
         ))

@@ -25,7 +25,7 @@ pub(crate) enum RevertRefusal {
     NoRequest(u64),
     #[error("the archive ends at entry {end} so far, and entry {wanted} is needed")]
     Behind { end: u64, wanted: u64 },
-    #[error("the past cannot be read: {0}")]
+    #[error("the undo log cannot be read: {0}")]
     UndoLog(String),
     #[error(
         "it replaced the whole database; quorlite undo, or {}, brings back the previous one",
@@ -33,31 +33,31 @@ pub(crate) enum RevertRefusal {
     )]
     IsLoad(u64),
     #[error(
-        "entry {load} has replaced the whole database since; {} gets a table back",
+        "entry {load} has replaced the whole database since; {} restores a single table",
         restore_table(*.entry)
     )]
     Loaded { entry: u64, load: u64 },
     #[error(
         "it is from before a takeover, and the node's log no longer shows all that was written \
-         since; {} gets a table back",
+         since; {} restores a single table",
         restore_table(*.0)
     )]
     Takeover(u64),
     #[error(
-        "several requests share it:\n{0}--request NUMBER takes back one of them, and \
-         --whole-entry all"
+        "several requests share it:\n{0}--request NUMBER reverts one of them, and --whole-entry \
+         reverts all"
     )]
     Shared(String),
     #[error(
         "they hold different requests, and some may be other people's:\n{lines}--whole-range \
-         takes back all of them. To keep some, revert the ranges between them, the newest first. \
-         If only the wrong ones wrote to a table, {} sets it back",
+         reverts all of them. To keep some, revert the ranges between them, the newest first. If \
+         only the wrong ones wrote to a table, {} restores that table",
         restore_table(*.first)
     )]
     Mixed { lines: String, first: u64 },
     #[error(
         "other writes split your last command into more than {PARTS_MAX} parts, from entry {first} \
-         on. {} sets a whole table back, but that also discards all other writes to that table \
+         on. {} restores a whole table, but that also discards all other writes to that table \
          since then",
         restore_table(*.first)
     )]
@@ -65,16 +65,16 @@ pub(crate) enum RevertRefusal {
     #[error("no recent write of yours has changed data; quorlite history lists all writes")]
     NoLastWrite,
     #[error(
-        "entry {by} has taken back {target} already. {} takes back that revert, and quorlite \
-         history lists the other writes",
+        "entry {by} has already reverted {target}. {} undoes that revert, and quorlite history \
+         lists the other writes",
         advice!("quorlite revert {}", .by)
     )]
     LastIsReverted { target: RevertTarget, by: u64 },
     #[error("a write since the preview has changed what must be done; try again")]
     Outdated,
     #[error(
-        "{} reverted, but a write at the same moment may have set one of its values or reused \
-         one of its keys. Check the rows of the last writes in quorlite history",
+        "{} reverted, but a concurrent write may have set one of its values or reused one of its \
+         keys. Check the rows of the last writes in quorlite history",
         .0.with_verb()
     )]
     ConcurrentWrite(RevertTarget),

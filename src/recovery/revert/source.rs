@@ -360,7 +360,7 @@ fn archived_requests(archive: &Archive, entry: u64) -> Result<SharedEntry, Archi
     let mut cursor = archive.after(entry.saturating_sub(1))?;
     let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.missing_reason()));
     let entries = entries.map_err(|error| {
-        ArchiveError::Damaged(format!("the archive lacks entry {entry}: {error}"))
+        ArchiveError::Damaged(format!("the archive does not have entry {entry}: {error}"))
     })?;
     let body = entries
         .first()

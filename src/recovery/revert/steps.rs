@@ -254,7 +254,7 @@ impl PlannedRevert {
         }
         source.discard_live();
         if plan.writes_conflicts() {
-            host.begin_step("writing the rows in doubt")?;
+            host.begin_step("writing the conflicting rows")?;
             let file = conflicts.write_file(plan, &source.live(host)?);
             source.check_reads()?;
             host.keep_conflicts(file?)?;

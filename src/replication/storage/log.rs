@@ -45,7 +45,7 @@ const REPLACED_BYTES_MIN: u64 = 1 << 20;
 pub enum LogError {
     /// The disk is full. The batch is dropped, and the log is as it was after the last sync. The
     /// caller may retry when there is space.
-    #[error("no room to write {path}: {source}")]
+    #[error("not enough free space to write {path}: {source}")]
     Full {
         /// The segment.
         path: PathBuf,

@@ -47,7 +47,7 @@ fn verification_finds_a_gap_and_an_older_backup_replaces_a_damaged_one() {
     more["interval"] = json!("100ms");
     target.config(&more);
     server.start();
-    let has_failed = || server.log().contains("has failed its proof").then_some(());
+    let has_failed = || server.log().contains("has failed verification").then_some(());
     eventually("the hole is found", WAIT_MAX, has_failed);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_backup_at(&server, applied_index(&server));
@@ -90,8 +90,8 @@ fn a_failed_verification_raises_an_alarm() {
     fs::remove_file(target.dir().join("b.gz.catalogue.json")).unwrap();
     server.start();
     await_archive_status(&server, "an alarm", |log| {
-        log["alarm"].to_string().contains("failed its proof")
+        log["alarm"].to_string().contains("failed verification")
     });
-    assert!(server.get("/readyz?backup_max_age=1h").text().contains("failed its proof"));
+    assert!(server.get("/readyz?backup_max_age=1h").text().contains("failed verification"));
     assert!(server.get("/metrics").text().contains("\nquorlite_archive_proof_failed 1"));
 }

@@ -217,7 +217,7 @@ fn a_restored_disk_image_neither_overwrites_nor_outranks_later_backups() {
             offered_timelines(&question).into_iter().map(by_name).collect::<Vec<_>>(),
             [now, last_night]
         );
-        assert!(server.get("/status").text().contains("the data was set back"), "{more}");
+        assert!(server.get("/status").text().contains("the data was rolled back"), "{more}");
     }
 }
 
@@ -268,7 +268,7 @@ fn backups_now_reports_each_target_and_the_list_is_the_same_without_a_node() {
     assert!(
         status == 1
             && output.starts_with("target usb")
-            && stderr.contains("target nas: the folder"),
+            && stderr.contains("target nas: the directory"),
         "{stderr}"
     );
 }

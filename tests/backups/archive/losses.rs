@@ -120,7 +120,7 @@ fn each_kind_of_changed_file_is_detected_without_a_key_on_a_host_that_is_off_at_
         });
         let (server, alarm) = (&mut site.server, log["alarm"].as_str().expect(kind));
         let name = file.file_name().unwrap().to_str().unwrap();
-        assert!(alarm.contains(name) && alarm.contains("the moments from entry"), "{alarm}");
+        assert!(alarm.contains(name) && alarm.contains("the states from entry"), "{alarm}");
         await_backup_at(server, entry);
         assert!(!is_listed_as_restorable(server, entry - 1), "{kind}");
         assert_eq!(

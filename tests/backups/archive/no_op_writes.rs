@@ -198,7 +198,7 @@ fn an_incremented_row_is_corrected_even_if_another_was_overwritten() {
                 .server
                 .execute(&[&format!("UPDATE users SET active = {value} WHERE id = {id}")]);
         }
-        let only = "1 in doubt:\n  users, row 3: it has been changed again in \"active\"\n\
+        let only = "1 conflicting:\n  users, row 3: it has been changed again in \"active\"\n\
             If you know more, see --keep-columns and --skip-rows in";
         incident.revert(&[], 1, only);
         incident.revert(&[option], 0, "  2 rows changed: 1, 2\n");

@@ -157,7 +157,7 @@ fn a_stale_target_does_not_stand_in_for_a_later_one_that_is_damaged() {
     server.kill9();
     fs::rename(stale.sibling("away"), stale.dir()).unwrap();
     fs::write(log_files(&later).iter().nth_back(1).unwrap(), "damaged").unwrap();
-    assert_refused(restored(&stale, &["--at", "latest"]), 7, &["last good moment", "--timeline="]);
+    assert_refused(restored(&stale, &["--at", "latest"]), 7, &["last restorable state", "--timeline="]);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_new_node_restores_the_newest_intact_backup_of_all_targets() {
     assert_eq!((contents(&fresh), restored(&slow, &["--newest-copy"])), (new.clone(), Ok(new)));
     fs::rename(quick.dir(), quick.sibling("away")).unwrap();
     let log = Options::default().flags(&["-auto-restore", &file]).start().log();
-    assert!(log.contains("if that target is away"), "{log}");
+    assert!(log.contains("if that target is unavailable"), "{log}");
     fs::rename(quick.sibling("away"), quick.dir()).unwrap();
     quick.backups().iter().for_each(|name| fs::write(quick.dir().join(name), "bad").unwrap());
     assert_eq!(contents(&Options::default().flags(&["-auto-restore", &file]).start()), old);

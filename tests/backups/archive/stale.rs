@@ -61,7 +61,7 @@ fn with_stale_metadata_and_lost_log_files_the_latest_state_is_exact_or_refused()
         let outcome = match restored(&target, &LATEST) {
             Ok(actual) => (actual == expected).then_some("exact"),
             Err((status, stderr)) => {
-                (status == 7 && !lost.is_empty() && stderr.contains("good moment"))
+                (status == 7 && !lost.is_empty() && stderr.contains("restorable state"))
                     .then_some("refused")
             }
         };
@@ -139,7 +139,7 @@ fn lost_log_files_block_the_latest_state_only_if_they_follow_the_newest_backup()
     assert_eq!(restored(&target, &LATEST), Ok(contents(&server)));
     write();
     lose_log();
-    super::assert_refused(restored(&target, &LATEST), 7, &["good moment"]);
+    super::assert_refused(restored(&target, &LATEST), 7, &["restorable state"]);
 }
 
 #[test]

@@ -323,14 +323,14 @@ fn a_full_disk_leaves_the_old_backup_and_the_free_space() {
     };
     refuse("too little would stay free", &["--min-free", "24M"], "must stay free");
     disk.fill(6 << 20);
-    refuse("announced", &[], "has no room");
+    refuse("announced", &[], "has too little free space");
     refuse("not announced", &["--fmt", "sql"], "No space left");
     refuse("not announced, packed", &["--compress"], "No space left");
     refuse("packed, some must stay free", &["--compress", "--min-free", "5G"], "must stay free");
     disk.release();
     // The compressed backup fits, but there is no space to decompress it for verification.
     disk.fill(18 << 20);
-    refuse("no room to look into it", &["--compress"], "no room");
+    refuse("no room to look into it", &["--compress"], "not enough free space");
     quorlite(&server, &["backup", "--compress", "--no-verify", "-o", path_str(&path)])
         .run()
         .expect();
@@ -354,7 +354,7 @@ fn min_free_is_enforced_during_verification() {
         let arguments =
             |free_min| ["backup", "-o", path_str(&path), options[0], options[1], free_min];
         let ran = quorlite(&server, &arguments(options[2])).run();
-        ran.fails(8, "no room for the file");
+        ran.fails(8, "not enough free space for the file");
         assert!(file_names(disk.path()).is_empty(), "{:?}", file_names(disk.path()));
         quorlite(&server, &arguments(fits)).run().expect();
         fs::remove_file(&path).unwrap();

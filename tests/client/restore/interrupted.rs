@@ -126,7 +126,7 @@ fn a_lost_answer_is_an_unknown_outcome() {
     fs::write(home.path().join("file"), vec![b' '; 3_000_000]).unwrap();
     let (address, server) = serve_once(b"", 3_000_000);
     let ran = restore_to(address, home.path(), "file");
-    ran.fails(6, "nobody knows whether it was done");
+    ran.fails(6, "the outcome is unknown, so check");
     assert!(
         ran.stderr.contains("compare it with \"quorlite restore --dry-run FILE\""),
         "{}",
@@ -230,7 +230,7 @@ fn a_full_disk_is_reported_on_client_or_server() {
     put(&full, "text", sql.as_bytes());
     let temp_dir = client_disk.path().to_str().expect("it is UTF-8");
     let unpacked = quorlite(&full, &["restore", "file.gz"]).environment("TMPDIR", temp_dir).run();
-    unpacked.fails(8, "file.gz: no room for the file: ");
+    unpacked.fails(8, "file.gz: not enough free space for the file: ");
     let run = quorlite(&full, &["restore", "text"]).environment("TMPDIR", temp_dir).run();
     run.fails(8, "cannot run text in ");
     assert!(run.stderr.contains("the disk is full"), "{}", run.stderr);
@@ -238,10 +238,10 @@ fn a_full_disk_is_reported_on_client_or_server() {
 
     server_disk.fill(40 << 20);
     for arguments in [&["restore", "file"][..], &["restore", "file.gz"], &["boot", "file"]] {
-        quorlite(&full, arguments).run().fails(1, "no room for the file: ");
+        quorlite(&full, arguments).run().fails(1, "not enough free space for the file: ");
     }
     let streamed = quorlite(&full, &["restore", "-"]).input(&file).run();
-    streamed.fails(1, "no room for the file: ");
+    streamed.fails(1, "not enough free space for the file: ");
     server_disk.release();
     assert_eq!(digest(&full), before);
 }

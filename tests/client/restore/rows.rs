@@ -123,7 +123,7 @@ fn rows_without_a_key_are_restored_once() {
         assert_eq!(fixture.0.value(all), expected, "twice after {since}");
     }
     fixture.begin(saved, "DELETE FROM t WHERE v > 'c'; INSERT INTO t(v) VALUES('f')");
-    fixture.assert_refuses(missing, "old rows are gone\nIf you know more, see --same-rows");
+    fixture.assert_refuses(missing, "the place of old rows\nIf you know more, see --same-rows");
     fixture.assert_restores("--table t --only-missing --same-rows -y");
     assert_eq!(fixture.0.value(all), "abbcdef");
 

@@ -147,7 +147,7 @@ fn client_kill_is_advised_by_a_write_that_times_out() {
         let mut holder = Stream::to(leader.http());
         holder.all(&["BEGIN", "INSERT INTO t VALUES(1)"]);
         let message = eventually("it names the cause", WAIT_MAX, || {
-            Some(write()).filter(|text| text.contains("(INSERT) has held up"))
+            Some(write()).filter(|text| text.contains("(INSERT) has blocked"))
         });
         enter(&follower, &advised(&message.replace('"', "\n"), "quorlite kill")).expect();
         assert_eq!(holder.fail("COMMIT"), "TRANSACTION_KILLED");
@@ -162,11 +162,11 @@ fn client_doctor_names_a_write_whose_client_has_gone() {
     drop(client);
     let message = eventually("doctor finds it", WAIT_MAX, || {
         Some(enter(&server, "quorlite doctor -q").stdout)
-            .filter(|text| text.contains("has held up"))
+            .filter(|text| text.contains("has blocked"))
     });
     let advice = advised(&message, "quorlite kill");
     assert!(advice.contains(&format!("-p {}", server.http().port())), "{advice}");
     output(&mut shell(server.temp_dir(), &advice)).expect();
     assert_rows(&server, "");
-    assert!(!enter(&server, "quorlite doctor -q").stdout.contains("has held up"));
+    assert!(!enter(&server, "quorlite doctor -q").stdout.contains("has blocked"));
 }

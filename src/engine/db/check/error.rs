@@ -13,7 +13,7 @@ pub enum LoadError {
     #[error("cannot read the file: {0}")]
     Read(io::Error),
     /// There is not enough disk space for the file.
-    #[error("no room for the file: {needed} bytes must be free, {free} are")]
+    #[error("not enough free space for the file: {needed} bytes must be free, but only {free} are")]
     NoSpace {
         /// Bytes that are free.
         free: u64,

@@ -36,14 +36,14 @@ impl IntegrityReport {
 /// Describes [`IntegrityReport::index_damage`] and how to repair it.
 pub(crate) fn broken_index_message(damage: &str) -> String {
     format!(
-        "an index is broken ({damage}); `quorlite restore --reindex FILE` builds it anew from its \
+        "an index is broken ({damage}); `quorlite restore --reindex FILE` rebuilds it from its \
          table"
     )
 }
 
 /// Like [`broken_index_message`], for a backup of the live database.
 pub(crate) fn broken_live_index_message(damage: &str) -> String {
-    format!("{}, and the statement REINDEX mends the live database", broken_index_message(damage))
+    format!("{}, and the statement REINDEX repairs the live database", broken_index_message(damage))
 }
 
 /// Checks every page of a database, every entry of its indexes and every row of its schema, on two
@@ -89,9 +89,9 @@ pub(crate) fn reindex(
     )?;
     integrity::reindex(&connection).map_err(|error| match error.sqlite_error_code() {
         Some(ErrorCode::ConstraintViolation) => LoadError::Damaged(format!(
-            "an index cannot be built anew, because rows repeat its key ({error}); in a copy of \
-             the file, drop that index or take the rows from `sqlite3 FILE .dump` without the \
-             repeated ones"
+            "an index cannot be rebuilt, because rows repeat its key ({error}); in a copy of the \
+             file, drop that index or take the rows from `sqlite3 FILE .dump` without the repeated \
+             ones"
         )),
         _ => error.into(),
     })?;

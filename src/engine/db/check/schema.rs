@@ -264,8 +264,8 @@ fn mismatch(column: &str, actual: &str, expected: &str) -> String {
 
 fn refusal(rowid: i64, problem: &str) -> LoadError {
     LoadError::Damaged(format!(
-        "row {rowid} of sqlite_schema {problem}, so later statements could corrupt the database; if \
-         VACUUM does not mend it, correct that row in the sqlite3 shell after `.dbconfig defensive off` \
-         and `PRAGMA writable_schema=ON`"
+        "row {rowid} of sqlite_schema {problem}, so later statements could corrupt the database; \
+         if VACUUM does not fix it, correct that row in the sqlite3 shell after `.dbconfig \
+         defensive off` and `PRAGMA writable_schema=ON`"
     ))
 }

@@ -163,6 +163,6 @@ mod tests {
         assert!(pins.enforce(1, 0).is_some(), "a limit ends the snapshot");
         let ended = dir.path().join("ended");
         let error = copy(&snapshot, &ended, || true).unwrap_err().to_string();
-        assert!(error.contains("ended") || error.contains("closed"), "{error}");
+        assert!(error.contains("cancelled") || error.contains("closed"), "{error}");
     }
 }

@@ -69,13 +69,13 @@ enum SnapshotPurpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Breach {
     /// The WAL has grown past [`Limits::wal_bytes_max`].
-    #[error("the copy was ended: it kept the WAL from starting over")]
+    #[error("the copy was cancelled: it kept the WAL from starting over")]
     WalBytes,
     /// The pin is older than [`Limits::age_max`].
-    #[error("the copy was ended: it took too long")]
+    #[error("the copy was cancelled: it took too long")]
     Age,
     /// Free disk space is below [`Limits::free_bytes_min`].
-    #[error("the copy was ended: the disk is nearly full")]
+    #[error("the copy was cancelled: the disk is nearly full")]
     FreeBytes,
 }
 

@@ -43,7 +43,8 @@ pub fn vacuum(
     if free < needed {
         let advice = os::space_advice(dir, "take the backup without vacuum");
         let message =
-            format!("no room to vacuum: {needed} bytes must be free, {free} are. {advice}");
+            format!("not enough free space to vacuum: {needed} bytes must be free, but only {free} \
+                are. {advice}");
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     let [copy, vacuumed] = ["copy", "vacuumed"].map(|step| {

@@ -356,8 +356,8 @@ fn describe_change(database: &Path, expected: Stamp, actual: Stamp, has_checksum
     }
     format!(
         "it was written to by another program while the node was stopped, or copied without its \
-         times, which `cp -a` keeps; if it was only copied, `{touch}` gives it its \
-         time back"
+         times, which `cp -a` keeps; if it was only copied, `{touch}` restores its modification \
+         time"
     )
 }
 

@@ -57,7 +57,7 @@ pub(in crate::engine::db) fn reset(database: &Path) -> io::Result<()> {
     let index = File::options().write(true).open(&path).map_err(at)?;
     if os::is_locked(&index, WRITE_LOCK_AT) {
         return Err(io::Error::other(format!(
-            "another program is writing to {}: end it, and start the node again",
+            "another program is writing to {}: stop that program, and start the node again",
             database.display()
         )));
     }

@@ -33,7 +33,7 @@ impl LaterWrites {
     /// The warning that the HTTP route and the console display.
     pub(crate) fn warning(self) -> String {
         format!(
-            "This undo takes back {self}. A second undo brings back all that it takes, until \
+            "This undo reverts {self}. A second undo restores everything that it reverts, until \
              another file is loaded."
         )
     }

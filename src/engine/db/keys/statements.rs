@@ -16,8 +16,9 @@ use crate::engine::db::sql::class::StatementClass;
 use crate::engine::db::sql::scan::contains;
 use crate::engine::db::sql::table_names::{NameUse, renamed};
 
-const NAME_NEEDED: &str = "table quorlite_keys already exists, and cannot make room for the keys \
-    of this dump while an index, a view, a trigger or a table of yours names it: drop that first";
+const NAME_NEEDED: &str = "table quorlite_keys already exists, and cannot be replaced with the \
+    keys of this dump while one of your indexes, views, triggers or tables refers to it: drop that \
+    first";
 
 impl Executor<'_> {
     /// Renames the table of keys if `sql` requires it. Must be called before each statement of a

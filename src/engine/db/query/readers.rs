@@ -76,7 +76,7 @@ pub enum ReadError {
     #[error("the client has closed the connection")]
     Gone,
     /// The queries held their read transaction too long. The client may retry.
-    #[error("the query held up the database too long and was ended; ask for less")]
+    #[error("the query blocked the database for too long and was cancelled; request less data")]
     Expelled,
     /// No connection became free in time. The client may retry.
     #[error("too many queries are running, try again soon")]

@@ -23,7 +23,7 @@ use crate::replication::storage::checked_file::TemporaryDamage;
 const MMAP_FAILED: &str = "its WAL index cannot be mapped into memory (mmap). Some file systems refuse \
     that, such as JFFS2: put the data directory on ext4, F2FS or UBIFS. On those, raise ulimit -v";
 
-const DISK_FULL_HINT: &str = "Make room on that disk, or take fewer rows at a time";
+const DISK_FULL_HINT: &str = "Free some space on that disk, or process fewer rows at a time";
 
 /// A failure local to this node. The operation has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]

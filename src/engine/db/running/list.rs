@@ -157,7 +157,7 @@ impl WriteBlocker {
         let verb = Tokens::of(&sql).next().filter(|token| token.kind == Kind::Word);
         let verb = verb.map(|word| format!(" ({})", word.text.to_uppercase())).unwrap_or_default();
         let (kind, seconds) = (self.work.facts().kind.name(), self.time.as_secs_f64());
-        format!("the {kind} {}{verb} has held up other writes for {seconds:.1}s", self.work.id)
+        format!("the {kind} {}{verb} has blocked other writes for {seconds:.1}s", self.work.id)
     }
 
     pub(crate) fn advice(&self) -> Advice {

@@ -120,7 +120,7 @@ impl StateMachine {
         match self.record_differences(file, bytes_max) {
             Ok(page_bytes) => self.undo.note(after, kind, page_bytes, Some(body)),
             // If the file is then rejected as well, the undo log stays intact.
-            Err(error) => log::warn!("the local past ends when the database is replaced: {error}"),
+            Err(error) => log::warn!("the undo log ends when the database is replaced: {error}"),
         }
         self.undo.end_entries();
         self.flush_undo_log();

@@ -23,17 +23,17 @@ pub(super) fn format_time(time: i64) -> String {
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum UndoError {
-    #[error("the local past is off: see past-keep in quorlite settings")]
+    #[error("the undo log is off: see past-keep in quorlite settings")]
     Off,
-    #[error("the local past begins after {oldest}")]
+    #[error("the undo log begins after {oldest}")]
     TooOld { oldest: UndoPoint },
     #[error("that entry does not exist yet: the newest is {newest}")]
     NotYet { newest: UndoPoint },
     /// The undo log has been truncated, and now begins after the damage.
-    #[error("the local past is damaged: {0}")]
+    #[error("the undo log is damaged: {0}")]
     Damaged(String),
     /// A transient failure, so a retry may succeed.
-    #[error("the local past cannot be read now: {0}")]
+    #[error("the undo log cannot be read now: {0}")]
     Unavailable(String),
     /// The requested time does not identify one state, for example because the clock was set back.
     #[error("{0}")]

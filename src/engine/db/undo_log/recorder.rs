@@ -384,7 +384,7 @@ impl UndoRecorder {
     pub(in crate::engine::db) fn stop_on_error(&mut self, result: io::Result<()>) {
         let Err(error) = result else { return };
         if !std::mem::replace(&mut self.has_failed, true) {
-            log::warn!("the local past in {} begins anew: {error}", self.log.dir.display());
+            log::warn!("the undo log in {} starts afresh: {error}", self.log.dir.display());
         }
         self.stop();
     }

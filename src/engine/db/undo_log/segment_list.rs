@@ -1,5 +1,5 @@
 //! The list of segment files that make up the undo log, which holds the old form of changed pages
-//! for time travel. Messages and settings call the undo log the "local past". All threads share the
+//! for time travel. Settings call the undo log the "past". All threads share the
 //! list.
 //!
 //! Only the writer thread appends segments. Any thread may delete the oldest ones, for example
@@ -55,7 +55,7 @@ pub(super) fn discard(path: &Path, reads: OpenReads) {
         drop(File::options().write(true).truncate(true).open(path));
     }
     if let Err(error) = durable::unlink(path) {
-        log::warn!("a file of the local past stays until the next start: {error}");
+        log::warn!("a file of the undo log stays until the next start: {error}");
     }
 }
 
@@ -135,7 +135,7 @@ impl UndoLog {
             && oldest.id.index < start.id.index
         {
             let (dir, start) = (dir.display(), start.point());
-            log::warn!("the files in {dir} have a gap: the local past begins after {start}");
+            log::warn!("the files in {dir} have a gap: the undo log begins after {start}");
         }
         Arc::new(Self { dir, list: Mutex::new(list) })
     }
@@ -211,8 +211,8 @@ impl UndoLog {
             None => ("so far".to_owned(), advice!("quorlite history --forget")),
         };
         Some(format!(
-            "The local past takes {bytes} bytes of that disk. Only if you need to take back no \
-             write {lost}: {command}"
+            "The undo log uses {bytes} bytes of that disk. If you will not need to revert any \
+             write {lost}, run: {command}"
         ))
     }
 
@@ -225,7 +225,7 @@ impl UndoLog {
         if count > 0
             && let Some(start) = list.start()
         {
-            log::info!("to make room, the local past now begins after {}", start.point());
+            log::info!("to free disk space, the undo log now begins after {}", start.point());
         }
     }
 

@@ -147,7 +147,7 @@ impl PinnedUndoLog {
             None => (0, self.newest_page(number)?),
         };
         let bad = || {
-            let message = format!("page {number} cannot be taken back to entry {entry}");
+            let message = format!("page {number} cannot be rolled back to entry {entry}");
             io::Error::other(UndoError::Damaged(message))
         };
         let (mut newer_depth, mut newer) = (0, Vec::new());

@@ -115,7 +115,7 @@ pub(crate) enum MirrorError {
     Changed,
     /// The file cannot be updated in place, for example because it is corrupt or has another page
     /// size.
-    #[error("it cannot be mended in place")]
+    #[error("it cannot be repaired in place")]
     Unusable,
     #[error("the answer was cut short: {0}")]
     Cut(#[from] io::Error),

@@ -205,7 +205,7 @@ impl StorageBackend for CommandBackend {
         let read = list.output(&[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
         read.map_err(|error| BackendError::Temporary(format!("cannot list the files: {error}")))?;
         if output.len() as u64 == LIST_BYTES_MAX {
-            let text = format!("{} prints too much: let it list only one folder", list.name());
+            let text = format!("{} prints too much: let it list only one directory", list.name());
             return Err(BackendError::Permanent(text));
         }
         let output = String::from_utf8_lossy(&output);

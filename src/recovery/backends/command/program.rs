@@ -67,10 +67,10 @@ pub(super) enum CommandFailure {
     /// A command whose stdout we read printed nothing for this long.
     #[error("has written nothing for {} s (timeout)", .0.as_secs())]
     Silent(Duration),
-    #[error("was ended: the node is stopping")]
+    #[error("was killed: the node is stopping")]
     Stopping,
     /// An I/O error, for example in reading the data to send or in waiting for the process.
-    #[error("was ended: {0}")]
+    #[error("was killed: {0}")]
     Broken(io::Error),
 }
 

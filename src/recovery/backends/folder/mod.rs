@@ -106,8 +106,8 @@ impl DirectoryBackend {
             let path = self.path(&format!("{name}{ending}"));
             if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() > 0) {
                 return Err(BackendError::Permanent(format!(
-                    "{} belongs to the copy that is to be replaced: open that with sqlite3 once, \
-                     or remove the file",
+                    "{} belongs to the backup that is to be replaced: open that backup with \
+                     sqlite3 once, or remove the file",
                     path.display()
                 )));
             }
@@ -399,7 +399,7 @@ impl StorageBackend for DirectoryBackend {
         // The name comes from the catalogue, which other users may have written.
         if name.contains('/') {
             let dir = self.dir.display();
-            return Err(BackendError::Permanent(format!("{name} is no name of a backup in {dir}")));
+            return Err(BackendError::Permanent(format!("{name} is not the name of a backup in {dir}")));
         }
         let _lock = lock(&path)?;
         Ok(copies::remove(&path)?)
@@ -444,7 +444,7 @@ pub(super) fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
 fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
 }
 
 /// Locks a file before its removal, so that no reader can start on it. Returns `None` if the file

@@ -41,7 +41,7 @@ impl MountCheck {
             let created = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&self.dir);
             created.map_err(|error| durable::at(&self.dir, &error))?;
             let shown = self.dir.display();
-            log::info!("the folder for backups was not there and is made: {shown}");
+            log::info!("the backup directory did not exist and was created: {shown}");
         }
         Ok(())
     }
@@ -56,7 +56,7 @@ impl MountCheck {
         }
         if !self.dir.exists() {
             return Err(BackendError::Temporary(format!(
-                "the folder {shown} is not there: mount its disk, or make it"
+                "the directory {shown} does not exist: mount its disk, or create it"
             )));
         }
         if self.is_unmounted()? {

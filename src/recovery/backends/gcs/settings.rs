@@ -54,7 +54,7 @@ impl GcsSettings {
         let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
         let rule = "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]";
         forbid(!is_url(&endpoint), rule)?;
-        let rule = "bucket must be a plain name: omit gs://, and put folders in name";
+        let rule = "bucket must be a plain name: omit gs://, and put directories in name";
         forbid(bucket.contains('/'), rule)?;
         forbid(path.ends_with('/'), "name must end with the name of the backup, not with a slash")?;
         let keys = ObjectKeys { bucket: format!("gs://{bucket}"), path };

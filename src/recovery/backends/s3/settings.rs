@@ -92,8 +92,8 @@ pub(crate) fn long_term_s3_keys() -> Result<[String; 2], ConfigError> {
     let credentials = find_credentials(&|name| std::env::var(name).ok());
     let S3Credentials { id, secret, token } =
         credentials.map_err(|_| ConfigError::rule(missing_message))?;
-    let rule = "its keys have a session token, so the backups would end when that expires. Use \
-                long-term keys, or give each box the URL in -auto-backup and renew its \
+    let rule = "its keys have a session token, so the backups would stop when it expires. Use \
+                long-term keys, or give each node the URL in -auto-backup and renew its \
                 ~/.aws/credentials";
     forbid(token.is_some(), rule)?;
     Ok([id, secret])

@@ -24,8 +24,8 @@ impl ClusterTarget {
             return Err(TargetError::InUse { place, time });
         }
         Ok(Some(format!(
-            "another cluster last wrote to {place} at {time}. If it still runs, take this target \
-             away again with quorlite backups remove"
+            "another cluster last wrote to {place} at {time}. If it still runs, remove this target \
+             again with quorlite backups remove"
         )))
     }
 }

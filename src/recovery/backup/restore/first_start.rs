@@ -20,7 +20,7 @@ use crate::recovery::restore::TargetLocation;
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{0} is missing or not mounted, so it is not known whether there are backups. Mount its disk. \
-     For the very first start, create the folder on it"
+     For the very first start, create the directory on it"
 )]
 pub(crate) struct MissingDirectory(String);
 

@@ -121,7 +121,7 @@ impl Restore {
             return Ok(Some(restore));
         }
         let Some(plan) = plan else {
-            log::warn!("-auto-restore is not given any more: the backup is thrown away");
+            log::warn!("-auto-restore is not given any more: the fetched backup is discarded");
             remove(&restore.dir)?;
             return Ok(None);
         };
@@ -360,9 +360,9 @@ pub(crate) enum AutoRestoreError {
     #[error("{}", as_fields(&.0.to_string().replace("restore --newest-copy", WITHOUT_LOG)))]
     EndOfLog(FetchError),
     #[error(
-        "the users and settings cannot be read: {0}. Without them, anybody might get at the rows. \
-         Start again, or take only the rows: add \"settings\": false to the file of -auto-restore, \
-         or settings=false to its URL"
+        "the users and settings cannot be read: {0}. Without them, anybody might be able to access \
+         the data. Start the node again, or restore only the data: add \"settings\": false to the \
+         file of -auto-restore, or settings=false to its URL"
     )]
     Settings(ArchiveError),
     #[error(transparent)]
@@ -404,7 +404,7 @@ fn as_fields(text: &str) -> String {
     };
     let text: String = text.split_inclusive([' ', '\n']).map(field).collect();
     text.replace("with restore --newest-copy", "by leaving out \"at\"")
-        .replace("use restore --newest-copy", "leave out the moment")
+        .replace("use restore --newest-copy", "leave out the point in time")
         .replace("with --newest-copy", "without \"at\"")
         .replace("--before", "\"before\":")
         .replace("--at latest", "\"at\": \"latest\"")

@@ -64,7 +64,7 @@ impl Restore {
             Ok(None) if from.locations.is_empty() => {}
             Ok(None) if from.had_foreign_keys => {
                 log::info!(
-                    "auto-restore: a clear target holds no settings but that of foreign keys"
+                    "auto-restore: an unencrypted target stores only the foreign key setting"
                 );
                 let settings = StoredSettings { foreign_keys: true, ..StoredSettings::default() };
                 durable::replace(&path, json!(settings).to_string().as_bytes())?;
@@ -114,7 +114,7 @@ impl Restore {
 
 fn report_missing(cluster: &str, reason: &str) {
     log::error!(
-        "auto-restore: users and settings do not come back: {reason}. To try again, run: {}",
+        "auto-restore: users and settings were not restored: {reason}. To try again, run: {}",
         advice!("quorlite settings restore {}", cluster).and([source()])
     );
 }

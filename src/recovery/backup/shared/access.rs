@@ -16,18 +16,19 @@ use crate::recovery::backends::{BackendConfig, CATALOGUE, LOG, METADATA, VERSION
 pub(in crate::recovery::backup) enum DirAccessError {
     #[error(
         "systemd gives the service a {0} of its own, and empties it at each stop. Choose another \
-         folder, such as /var/backups/quorlite"
+         directory, such as /var/backups/quorlite"
     )]
     Private(String),
     #[error(
-        "the server may not enter {0}, and under systemd it sees no home folder. Choose another \
-         folder, such as /var/backups/quorlite"
+        "the server may not enter {0}, and under systemd it cannot see home directories. Choose \
+         another directory, such as /var/backups/quorlite"
     )]
     Closed(String),
     #[error("its disk is listed in /etc/fstab, but is not mounted. Mount that disk, and try again")]
     Unmounted,
     #[error(
-        "the server's user may not write there. Once its disk is mounted, run on that box:\n  {0}"
+        "the server's user may not write there. Once its disk is mounted, run on that machine:\n  \
+         {0}"
     )]
     Owner(Advice),
     #[error(

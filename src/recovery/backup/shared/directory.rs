@@ -45,7 +45,7 @@ pub(super) fn check_outside(address: &BackendConfig, data_dir: &Path) -> Result<
 
 /// Fails if `dir` is inside the data directory. The caller must have resolved its symbolic links.
 pub(super) fn check_not_below(dir: &Path, data_dir: &Path) -> Result<(), ConfigError> {
-    let rule = "dir in sub lies in the data directory: choose a folder outside it";
+    let rule = "dir in sub is inside the data directory: choose a directory outside it";
     forbid(dir.starts_with(real_path(data_dir)), rule)
 }
 
@@ -62,7 +62,7 @@ pub(in crate::recovery::backup) fn check_no_foreign_file(
     let foreign = |name| {
         Err(BackendError::Permanent(format!(
             "{} is not known as part of a backup, and a target of the cluster never replaces such \
-             a file: move it away, or choose another folder",
+             a file: move it away, or choose another directory",
             backend.locate(name)
         )))
     };

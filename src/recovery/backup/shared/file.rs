@@ -29,8 +29,8 @@ use crate::recovery::backup::{TargetSpec, config};
 /// leave most of the cluster state's capacity free.
 const NAMED_FILE_BYTES_MAX: usize = 16 << 10;
 
-const NO_IDENTITY: &str = "the secret key in identity_file is not shared. A box proves the \
-    archive and shows its past only if its own file of -auto-backup names that key";
+const NO_IDENTITY: &str = "the secret key in identity_file is not shared. A node can verify the \
+    archive and read earlier states from it only if its own -auto-backup file specifies that key";
 
 /// The targets of a file, with this machine's variables and files inlined.
 #[derive(Default)]
@@ -135,7 +135,7 @@ impl ClusterTarget {
         {
             *given = contents(given)?;
             if given.contains("PRIVATE KEY") {
-                let reason = "the file of ca_cert holds a private key too. Take that out";
+                let reason = "the file of ca_cert holds a private key too. Remove the key from it";
                 return Err(TargetError::HostOnly(reason));
             }
         }

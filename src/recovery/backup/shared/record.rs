@@ -58,7 +58,7 @@ pub(crate) enum TargetError {
     #[error("{0}")]
     HostOnly(&'static str),
     #[error(
-        "it names a variable that is not set here. Set it; if the $ belongs to the value, put that \
+        "it uses a variable that is not set here. Set it; if the $ belongs to the value, put that \
          value into a variable"
     )]
     UnsetVariable,
@@ -70,8 +70,9 @@ pub(crate) enum TargetError {
     #[error("the target at {0} {1}")]
     Weakened(String, Lapse),
     #[error(
-        "another cluster still writes to {place}, last at {time}. Give a drill a target of its \
-         own. If that cluster is gone now, restore its last writes first, or insist with --force"
+        "another cluster still writes to {place}, last at {time}. For a recovery drill, use a \
+         separate target. If that cluster is gone now, restore its last writes first, or override \
+         this with --force"
     )]
     InUse { place: String, time: String },
     /// The message explains which change of the host's file is not in effect.
@@ -83,7 +84,7 @@ pub(crate) enum TargetError {
     TooMany,
     #[error(
         "the cluster has no target with the label {0}; quorlite backups targets lists them. To \
-         remove a target of a box, edit its file of -auto-backup"
+         remove a node's own target, edit its -auto-backup file"
     )]
     Unknown(String),
     #[error(
@@ -222,20 +223,20 @@ impl ClusterTarget {
         let is_key = |key: &Value| key.as_str().is_none_or(Recipients::is_like_key);
         let recipients = &encrypt["recipients"];
         let reason = match address.kind.as_str() {
-            "exec" => "it runs a command, which only a box's own file of -auto-backup may name",
+            "exec" => "it runs a command, which only a node's own -auto-backup file may specify",
             "s3" if text("access_key_id").is_empty() || text("secret_access_key").is_empty() => {
-                "it would use the credentials of each box. Give it access_key_id and \
+                "it would use the credentials of each machine. Give it access_key_id and \
                  secret_access_key, such as \"$AWS_ACCESS_KEY_ID\" and \"$AWS_SECRET_ACCESS_KEY\""
             }
             _ if !sub["credentials_path"].is_null() => {
-                "credentials_path names a file of the box. Send the key itself as credentials"
+                "credentials_path refers to a local file. Send the key itself as credentials"
             }
             _ if !text("ca_cert").is_empty() && !tls::is_pem(text("ca_cert")) => {
                 "ca_cert must hold the certificates themselves, in PEM"
             }
             _ if !encrypt["identity_file"].is_null() => {
-                "identity_file names a secret key, which only a box's own file of -auto-backup may \
-                 do. Leave it out"
+                "identity_file specifies a secret key, which only a node's own -auto-backup file \
+                 may do. Leave it out"
             }
             _ if !recipients.as_array().into_iter().flatten().chain([recipients]).all(is_key) => {
                 "recipients must be the public keys themselves, such as \"age1...\""

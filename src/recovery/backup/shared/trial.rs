@@ -208,8 +208,8 @@ fn try_one(
             let is_alike = effect.digest == TargetSummary::from_plan(&plan).digest;
             let what = if is_alike { "its own settings" } else { "OTHER settings" };
             notices.push(format!(
-                "keeps {what} for {place}, until you take that target out of its file of \
-                 -auto-backup, or drop that flag if it is the only one"
+                "keeps {what} for {place}, until you remove that target from its -auto-backup \
+                 file, or drop that flag if it is the only one"
             ));
         }
     }

@@ -188,8 +188,8 @@ impl<'s> DerivedColumn<'s> {
     pub(super) fn conflict_message(&self) -> String {
         let column = self.column.as_ref().map(|name| format!(".{}", name.trim_matches('"')));
         format!(
-            "the trigger {} keeps {}{}, which would be wrong; drop that trigger and its like, try \
-             again, and then correct the data and create them anew",
+            "the trigger {} keeps {}{}, which would be wrong; drop that trigger and similar ones, \
+             try again, and then correct the data and recreate the triggers",
             self.trigger.name,
             self.target,
             column.unwrap_or_default()

@@ -28,8 +28,8 @@ use crate::engine::db::dump::RowStorage;
 use crate::engine::db::history::LoggedStatement;
 use crate::engine::db::undo_log::UndoReader;
 
-const REVERT_ADVICE: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
-    is taken back already, quorlite query --before ENTRY SQL shows the old rows";
+const REVERT_ADVICE: &str = "Revert the later entries first, or move what is in the way. Unless \
+    the entry has already been reverted, quorlite query --before ENTRY SQL shows the old rows";
 
 const RESTORE_ADVICE: &str = "Name the tables that belong together with --table, or change what is in the \
     way: a newer row that has taken a key can move with its children to a free one. quorlite query \

@@ -52,9 +52,9 @@ pub(crate) enum RevertError {
     /// These later statements may have an effect that is not visible in any database state.
     #[error(
         "later statements may have been meant for its rows, and the revert would not keep their \
-         effect:\n{}--skip-statements reverts all the same. Then repeat those that were meant for \
-         these rows, and only on these rows: they have already run on the others. The log \
-         keeps no values of a statement that found no row",
+         effect:\n{}--skip-statements reverts anyway. Then repeat those that were meant for these \
+         rows, and only on these rows: they have already run on the others. The log keeps no \
+         values of a statement that found no row",
         list_statements(.0)
     )]
     Hidden(Vec<String>),
@@ -63,13 +63,13 @@ pub(crate) enum RevertError {
     /// The entry changed this table, whose rows SQL cannot compare or write.
     #[error(
         "it changed the table {0}, whose rows SQL cannot copy; quorlite restore --before ENTRY \
-         goes back with the whole database"
+         restores the whole database"
     )]
     Opaque(String),
     /// One request cannot be separated from the others in its entry, for this reason.
     #[error(
-        "the request cannot be told from the others, because {0}. --whole-entry takes back all of \
-         them, and you can then repeat those that were right"
+        "the request cannot be separated from the others, because {0}. --whole-entry reverts all \
+         of them, and you can then repeat those that were right"
     )]
     Inseparable(&'static str),
     /// A statement of the script failed with this message, or a view or trigger would fail
@@ -110,7 +110,7 @@ impl std::fmt::Display for ConflictCounts {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { proved, in_doubt, statements } = *self;
         let plural = |count| if count == 1 { "" } else { "s" };
-        write!(out, "{proved} row{} proved, {in_doubt} in doubt", plural(proved))?;
+        write!(out, "{proved} row{} conflict-free, {in_doubt} conflicting", plural(proved))?;
         if statements > 0 {
             write!(
                 out,
@@ -294,8 +294,8 @@ fn explain(message: &str) -> String {
             "an index that a trigger fills has a row already; name it too with --table".to_owned()
         }
         _ => format!(
-            "the result would not be valid: {message}. Bring back what it needs, or change the later \
-             rows, indexes, views or triggers that this names, and try again"
+            "the result would not be valid: {message}. Restore what it needs, or change the later \
+             rows, indexes, views or triggers that this error mentions, and try again"
         ),
     }
 }
@@ -305,10 +305,9 @@ fn explain(message: &str) -> String {
 pub(super) enum TableRestoreRefusal {
     /// A row differs from the backup, and SQLite may have reused its key.
     #[error(
-        "row {key} of {table} differs from the file's; if it is the same row, add \
-         --same-rows; if a newer row has taken the key, first move that row and its \
-         children to a key that neither side has, or take back the DELETE with quorlite \
-         revert ENTRY --new-ids"
+        "row {key} of {table} differs from the file's; if it is the same row, add --same-rows; if \
+         a newer row has taken the key, first move that row and its children to a key that neither \
+         side has, or revert the DELETE with quorlite revert ENTRY --new-ids"
     )]
     KeyReused { table: String, key: String },
     /// The name of a column may now refer to another column.
@@ -321,22 +320,22 @@ pub(super) enum TableRestoreRefusal {
     Moved { table: String, column: String },
     /// The backup's table may have been renamed to `heir`.
     #[error(
-        "{heir} has more of the file's rows than {table}; if {table} was renamed to that, \
-         give the newer table a free name and rename it back for the restore; if the rows \
-         belong into {table}, add --same-columns"
+        "{heir} has more of the file's rows than {table}; if {table} was renamed to that, give the \
+         newer table a free name and rename it back for the restore; if the rows belong in \
+         {table}, add --same-columns"
     )]
     Replaced { table: String, heir: String },
     /// A table without a key has rows that may be either new rows or changed old rows.
     #[error(
-        "{table} has no primary key, and rows that the file lacks stand where old rows \
-         are gone; if no old row has changed, add --same-rows; if some have, \
-         first change them back or delete them"
+        "{table} has no primary key, and rows that are not in the file have taken the place of old \
+         rows; if no old row has changed, add --same-rows; if some have, first change them back or \
+         delete them"
     )]
     NewOrChanged { table: String },
     /// The two definitions of a table share neither a key nor a row id, so rows cannot be matched.
     #[error(
-        "no key tells which rows of {table} are gone; copy them with quorlite query --in \
-         FILE SQL, or drop the table first to get the file's"
+        "no key identifies which rows of {table} are gone; copy them with quorlite query --in FILE \
+         SQL, or drop the table first to get the file's"
     )]
     NoPairs { table: String },
     /// The values of a column would be lost if it was renamed.
@@ -346,12 +345,12 @@ pub(super) enum TableRestoreRefusal {
     )]
     Renamed { table: String, old: String, new: String },
     /// The triggers of a table cannot keep a full-text index consistent.
-    #[error("the triggers of {table} cannot keep the index {index} right; {way}")]
+    #[error("the triggers of {table} cannot keep the index {index} consistent; {way}")]
     Index { table: String, index: String, way: IndexAdvice },
     /// A trigger derives data from a table, so `table` must be restored from the backup too.
     #[error(
-        "{complaint}. Or restore all of {table} with it, or take back one statement \
-         with quorlite revert"
+        "{complaint}. Or restore all of {table} with it, or revert one statement with quorlite \
+         revert"
     )]
     Derived { complaint: String, table: String },
 }

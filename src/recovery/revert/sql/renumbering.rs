@@ -30,7 +30,7 @@ const EXPLICIT_ID: &str = "a later statement may have named the id of a deleted 
     again; if so, delete it, revert, and save it once more. If the rows under these ids are other \
     rows, add --skip-statements";
 
-const UNDATED: &str = "only the local past shows whether its later rows were meant for the deleted \
+const UNDATED: &str = "only the undo log shows whether its later rows were meant for the deleted \
     parents; if all belong to the newer ones, add --skip-statements";
 
 /// See [`TakenIds::last_free`].
@@ -139,7 +139,7 @@ impl RevertScript<'_> {
             Some((free, past)) => {
                 for (entry, ids) in free {
                     let then = open_state(past.state(*entry).map_err(io::Error::other)?);
-                    let lost = || io::Error::other("the local past cannot be read");
+                    let lost = || io::Error::other("the undo log cannot be read");
                     copy(&then.ok_or_else(lost)?, ids)?;
                 }
             }
@@ -148,7 +148,8 @@ impl RevertScript<'_> {
         let was_orphan = format!("EXISTS(SELECT 1 FROM {stage} WHERE {})", same(&names, &values));
         if !has_key {
             let reason =
-                format!("without a key, its old rows cannot be told from newer; {BY_HAND}");
+                format!("without a key, its old rows cannot be distinguished from newer ones; \
+                    {BY_HAND}");
             let remaining = format!("SELECT count(*) FROM {rows} AND {was_orphan}");
             refuse(table, &reason, &format!("SELECT count(*)<>({remaining}) FROM {stage}"), out)?;
         }
