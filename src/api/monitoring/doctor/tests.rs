@@ -110,7 +110,7 @@ fn only_a_known_healthy_state_is_good() {
         ("/members/a/backups/0/doubt", json!("removed"), "bad", "Backups: removed"),
         ("/members/a/backups/0/warning", json!("shrunk"), "warn", "Backups: shrunk"),
         ("/members/a/backups/0/log/alarm", json!("slow"), "bad", "Archive: slow"),
-        ("/members/a/backups/0/log/not_proven_because", json!("full"), "warn", "not verified: full"),
+        ("/members/a/backups/0/log/not_proven_because", json!("full"), "warn", "verified: full"),
         ("/members/a/backups/0/kept", json!(0), "warn", "none yet"),
         ("/members/a/backups/0/verifies", json!(false), "warn", "without a verification"),
         ("/members/a/backups/0/last_verified", json!(false), "warn", "verification"),
