@@ -20,15 +20,15 @@ use super::{
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
 
-/// Talks to a quorlited (or rqlited) node.
+/// Command-line client for quorlited (or rqlited).
 #[derive(Debug, Parser)]
 #[command(name = "quorlite", version = VERSION, disable_version_flag = true)]
 #[command(args_override_self = true)]
 pub(super) struct Arguments {
-    /// Print no messages except errors and warnings
+    /// Print only errors and warnings on standard error
     #[arg(short, long, global = true, display_order = 900)]
     pub(super) quiet: bool,
-    /// Without a command: run the input in one session, with an exit status and no prompts
+    /// Without a command: run standard input in one session, with an exit status and no prompts
     #[arg(long)]
     pub(super) batch: bool,
     /// Print the version
@@ -42,68 +42,68 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Run SQL that reads, and print its rows
+    /// Run a read-only SQL statement and print its rows
     Query(sql::QueryCommand),
     /// Print the rows of a query whenever they change, or wait for a condition
     Watch(sql::WatchCommand),
-    /// Run SQL that writes, and print what it changed
+    /// Run SQL statements that write, and print what they changed
     Execute(sql::ExecuteCommand),
-    /// Run the statements of a file, one after the other
+    /// Run the statements in a SQL file, in order
     Script(sql::ScriptCommand),
-    /// Take the command line of sqlite3, so that its scripts run on the cluster
+    /// Emulate the sqlite3 command line, so that existing scripts run on the cluster
     Sqlite3(sql::Sqlite3Command),
-    /// Run a command while no other box runs one under the same name
+    /// Run a command while holding a cluster-wide lock
     Lock(lock::LockCommand),
-    /// List who holds each lock
+    /// List the locks and their holders
     Locks(lock::list::LocksCommand),
-    /// Keep a plain SQLite file up to date, for programs on this box
+    /// Keep a local SQLite file up to date with the cluster's database
     Mirror(mirror::MirrorCommand),
     /// Print the CREATE statements of all tables, indexes, views and triggers
     #[command(after_help = "Example: quorlite schema users")]
     Schema(sql::SchemaCommand),
-    /// Print the names of all tables; its --help shows how to get their sizes
+    /// List the tables; see its --help for their sizes
     Tables(sql::TablesCommand),
-    /// Insert the rows of a CSV or JSON file into a table
+    /// Import a CSV or JSON file into a table
     Import(sql::ImportCommand),
     /// List the statements that changed the database
     History(HistoryCommand),
-    /// Copy the live database into a file and verify the copy
+    /// Back up the live database to a file, and verify the backup
     Backup(backup::BackupCommand),
     /// Write the database as SQL text
     Dump(backup::DumpCommand),
-    /// Atomically replace the database with a SQLite file or a past state, or run a dump
+    /// Atomically restore a SQLite file or a point in time, or run a SQL dump
     Restore(restore::RestoreCommand),
     /// Replace the database of a single node with a SQLite file
     Boot(restore::BootCommand),
-    /// Bring back the database that the last restore of a whole file replaced
+    /// Bring back the database that the last full restore replaced
     Undo(restore::UndoCommand),
-    /// Take back one entry of the history, and keep all later writes
+    /// Revert an earlier write, and keep all later writes
     Revert(revert::RevertCommand),
-    /// Compare two databases: files, past states, or the live one
+    /// Compare two databases: files, points in time, or the live database
     Diff(diff::DiffCommand),
     /// Print the node's status
     Status(node::StatusCommand),
-    /// Print the nodes of the cluster
+    /// List the nodes of the cluster
     #[command(after_help = "Example: quorlite nodes --all")]
     Nodes(node::NodesCommand),
-    /// Check whether the data is safe, and say how to mend each problem
+    /// Check whether the data is safe, and explain how to fix each problem
     Doctor(node::DoctorCommand),
     /// List the running statements, transactions, backups and restores
     Ps(node::PsCommand),
-    /// End one of them; a write is rolled back
+    /// Cancel an operation that ps lists; a write is rolled back
     Kill(node::KillCommand),
     /// Exit with status 0 if the node is ready
     Ready(node::ReadyCommand),
-    /// Print the leader's id and its address
+    /// Print the leader's id and address
     #[command(after_help = "Example: quorlite leader -H db1")]
     Leader(node::LeaderCommand),
     /// Remove a node from the cluster
     #[command(after_help = "Example: quorlite remove node3")]
     Remove(node::RemoveCommand),
-    /// Make a read replica a voter
+    /// Promote a read replica to a voter
     #[command(after_help = "Example: quorlite promote node4")]
     Promote(node::RoleCommand),
-    /// Make a voter a read replica
+    /// Demote a voter to a read replica
     #[command(after_help = "Example: quorlite demote node3")]
     Demote(node::RoleCommand),
     /// Transfer leadership to another node
@@ -112,37 +112,37 @@ pub(super) enum Command {
     /// Take a snapshot and truncate the node's log
     #[command(after_help = "Example: quorlite snapshot --trailing-logs 1000")]
     Snapshot(node::SnapshotCommand),
-    /// Check the node's whole database for damage
+    /// Check the node's whole database for corruption
     #[command(after_help = "Example: quorlite scrub -H db2")]
     Scrub(node::ScrubCommand),
-    /// Replace the node's database with the leader's, or heal it from a backup
+    /// Replace the node's database with the leader's, or repair it from a backup
     #[command(after_help = "Example: quorlite repair -H db2 --from backup.json")]
     Repair(node::RepairCommand),
-    /// Make a surviving node a cluster of its own
+    /// Fail over manually: make a surviving node a single-node cluster
     Takeover(node::TakeoverCommand),
-    /// Bring a node back after another one has taken over
+    /// Return a node to the cluster after another node has taken over
     Rejoin(node::RejoinCommand),
-    /// List the users, or add, change and remove them on all nodes
+    /// List, add, change or remove the cluster's users
     Users(UsersCommand),
-    /// List or change the cluster's settings, or import the files of a box
+    /// List or change the cluster's settings, or import a node's configuration
     Settings(SettingsCommand),
-    /// Hash a password for the server's file of users
+    /// Hash a password for the server's user file
     #[command(after_help = "Example: quorlite hash-password < password.txt")]
     HashPassword(HashPassword),
-    /// Schedule backups to a folder or a bucket, list them, or take them now
+    /// Schedule backups to a directory or a bucket, list them, or take them now
     Backups(backups::BackupsCommand),
-    /// Prove that the scheduled backups at their targets can be restored
+    /// Verify that the scheduled backups can be restored
     Verify(backups::VerifyCommand),
-    /// Remove old backups that the leader leaves, or a history
+    /// Remove expired backups or a timeline from the backup targets
     Prune(backups::PruneCommand),
-    /// Make a key for encrypted backups
+    /// Generate a key for encrypted backups
     Keygen(Keygen),
-    /// Measure a server's speed
+    /// Benchmark a server
     Bench(bench::BenchCommand),
-    /// The interactive shell; the default on a terminal
+    /// Start the interactive shell (the default on a terminal)
     #[command(after_help = "Example: quorlite shell -H db1 -u admin")]
     Shell,
-    /// Print the completions of a shell
+    /// Print a shell completion script
     #[command(after_help = "Example: source <(quorlite completions bash)")]
     Completions(Completions),
     /// Print the manual page, for man -l -

@@ -40,14 +40,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// This and the next three messages describe the state that a failed or interrupted command leaves
 /// behind.
-const NOT_SYNCED: &str = "the targets may lack acknowledged writes. The leader goes on trying";
+const NOT_SYNCED: &str = "the targets may be missing acknowledged writes. The leader keeps trying";
 
 const NOT_ACCEPTED: &str = "no backup has been read back from that target";
 
-const QUEUE_LOST: &str = "the targets have all that the database has, but that may lack queued writes. \
-    Check them, and send the missing ones again. The next sync does not repeat this";
+const QUEUE_LOST: &str = "the targets are up to date, but the database may be missing queued \
+    writes. Check them, and send the missing ones again. The next sync does not repeat this";
 
-const NOT_READ: &str = "the cluster keeps the target and goes on trying, but no backup has been read \
+const NOT_READ: &str = "the cluster keeps the target and retries, but no backup has been read \
     back. Repeat the command to check it, or run:";
 
 #[derive(Clone, Copy)]

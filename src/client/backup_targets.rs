@@ -35,13 +35,13 @@ const ROUTE: &str = "backups/targets";
 pub(super) struct AddTargetOptions {
     #[command(flatten)]
     url: UrlOptions,
-    /// For add: only warn if a voter cannot use the target, or no backup is read back
+    /// For add and resume: only warn if a voter cannot use the target, or no backup is read back
     #[arg(long)]
     force: bool,
-    /// For add: send its secrets to the other nodes even without TLS
+    /// For add and resume: send the target's secrets to the other nodes even without TLS
     #[arg(long)]
     allow_cleartext: bool,
-    /// For add and sync: stop waiting for the backups after this long
+    /// For add, resume, accept and sync: stop waiting for the backups after this long
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     pub(super) timeout: Option<Duration>,
 }
@@ -96,7 +96,9 @@ impl AddTargetOptions {
         session: &mut Session,
     ) -> Result<(), Failure> {
         if self.url.is_given() {
-            return Err(Failure::usage("backups resume takes the targets as they were: use add"));
+            return Err(Failure::usage(
+                "backups resume cannot change the options of a target: use add",
+            ));
         }
         let shared = stored_settings::targets(cluster, from, session)?;
         self.send(&FileTargets { shared, ..FileTargets::default() }, as_json, session)
@@ -163,8 +165,8 @@ fn recovery_advice(source: &str, targets: &FileTargets) -> String {
         advice!("quorlite restore --from {}", target_url::reader_part(full_source.as_ref()))
             .and([TargetSpec::restore_options(&targets.specs)]);
     format!(
-        "Keep {kept} and its keys away from the cluster. If the cluster is lost, you need them \
-         for: {command}"
+        "Keep {kept} and its keys outside the cluster. If the cluster is lost, you need them for: \
+         {command}"
     )
 }
 

@@ -40,45 +40,45 @@ use crate::recovery::restore::{
 };
 
 /// Printed after a listing that has diverged timelines, of which none continues the others.
-const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so a restore of the \
-    newest state asks for --timeline. That ends when you restore one by its name, or when the \
-    cluster with the right rows runs: quorlite backups claim";
+const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so \
+    restoring the newest state requires --timeline. To resolve this, restore one by its name, or \
+    on the cluster with the right data run: quorlite backups claim";
 
 /// The warning that the user must confirm before `backups claim`, which makes later restores choose
 /// this cluster's timeline.
-const CLAIM: &str = "From now on, a restore takes this cluster's rows, and leaves out the writes that only \
-    other timelines have. Their files stay, and --timeline still restores them.";
+const CLAIM: &str = "From now on, a restore uses this cluster's data, and leaves out the writes \
+    that only other timelines have. Their files stay, and --timeline still restores them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite backups add s3://bucket/app --keep 30d
 
-Every night at 03:00 UTC, to a folder:
+Every night at 03:00 UTC, to a directory:
   quorlite backups add 'file:///mnt/nas?schedule=0 3 * * *'")]
 pub(super) struct BackupsCommand {
-    /// `sync` waits until the targets have all writes.
-    /// `now` takes the backups at once, and waits for them. `add` gives the cluster the
-    /// targets of a URL or a file, `remove LABEL` takes one away, and `targets` lists them.
-    /// `resume CLUSTER --from URL` adds the targets that a lost cluster had.
-    /// `claim` makes a restore take this cluster's timeline, if the targets hold diverged ones.
-    /// `accept LABEL` starts the backups at a new, emptied or swapped target.
-    /// `unpin NAME` deletes a pinned backup
+    /// `list`, the default, lists the backups, and `targets` lists the backup targets. `add` adds
+    /// the targets in a URL or file, and `remove LABEL` removes one. `now` takes the backups
+    /// immediately and waits for them. `sync` waits until the targets have all writes. `resume
+    /// CLUSTER --from URL` adds the targets of a lost cluster. `claim` makes restores use this
+    /// cluster's timeline if timelines have diverged. `accept LABEL` starts backups to a new,
+    /// emptied or swapped target. `unpin NAME` deletes a pinned backup
     #[arg(value_parser = [
         "list", "now", "sync", "add", "resume", "remove", "targets", "claim", "accept", "unpin",
     ])]
     #[arg(hide_possible_values = true)]
     action: Option<String>,
-    /// The URL or file for add, the URL or label for remove, or the name for unpin
+    /// The URL or file for add, the URL or label for remove, the label for accept, or the name for
+    /// resume and unpin
     #[arg(value_name = "URL|FILE|LABEL")]
     operand: Option<String>,
     #[command(flatten)]
     adding: AddTargetOptions,
-    /// The URL or file that names the targets; without it, the leader is asked
+    /// The URL or file that specifies the targets; by default, the leader is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
-    /// For now: take a backup with this name, which retention never removes
+    /// For now: pin the backup under this name, so that retention never removes it
     #[arg(long, value_name = "NAME", value_parser = PinName::parse)]
     pin: Option<PinName>,
-    /// For claim and unpin: do not ask
+    /// For claim and unpin: do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
     /// Print the result as JSON
@@ -115,7 +115,7 @@ impl BackupsCommand {
                     .accept(label, session)
             }
             _ if self.adding.timeout.is_some() => {
-                Err(Failure::usage("--timeout needs backups add or backups sync"))
+                Err(Failure::usage("--timeout needs backups add, resume, accept or sync"))
             }
             (Some("remove"), Some(label)) => backup_targets::remove(label, self.json, session),
             (Some("targets"), None) => backup_targets::show(self.json, session),
@@ -144,7 +144,7 @@ impl BackupsCommand {
         let response = send_to_leader("backups", false, session)?;
         if !session::is_interactive()? {
             return Err(Failure::usage(format!(
-                "{CLAIM}\nNothing was changed. --yes goes on without a terminal"
+                "{CLAIM}\nNothing was changed. Without a terminal, confirm with --yes"
             )));
         }
         write_inventory(&read(&response)?, true, &mut io::stderr())?;
@@ -261,7 +261,7 @@ fn send_to_leader(
     let advice = if is_backup_now {
         ""
     } else {
-        ". Without a node, name the file of -auto-backup with --from"
+        ". Without a node, specify the -auto-backup file with --from"
     };
     let response =
         response.map_err(|error| Failure::new(error.status, format!("{}{advice}", error.text)))?;
@@ -339,7 +339,7 @@ fn time(rfc3339: &str) -> String {
 To check one file:
   quorlite restore --dry-run --offline app.db")]
 pub(super) struct VerifyCommand {
-    /// The URL or file that names the targets; without it, the cluster is asked
+    /// The URL or file that specifies the targets; by default, the cluster is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
     /// Fail if the newest state at a target is older than this, even if nothing was written since
@@ -350,16 +350,18 @@ pub(super) struct VerifyCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite prune -q --from backup.json --delay 7d")]
 pub(super) struct PruneCommand {
-    /// The URL or file, with credentials that may remove; without it, the cluster is asked
+    /// The URL or file of the targets, with credentials that can delete; by default, the cluster is
+    /// asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
-    /// Go by the lists of this long ago, so that forged ones cannot remove anything before then
+    /// Use the catalogue as it was this long ago, so that a forged one takes effect only after this
+    /// delay
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     delay: Option<Duration>,
-    /// Remove this timeline, with the writes that only it has, and nothing else
+    /// Remove only this timeline, including the writes that no other timeline has
     #[arg(long, value_name = "NAME", conflicts_with = "delay")]
     timeline: Option<String>,
-    /// Say what would be removed, and remove nothing
+    /// Show what would be removed, but remove nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -418,7 +420,7 @@ impl PruneCommand {
         // `--delay` must not trust any node.
         if self.delay.is_some() && config_file(self.from.as_deref()).is_none() {
             return Err(targets_required(
-                "--delay trusts no node, and so takes no retention from one",
+                "--delay does not trust the retention that a node reports",
             ));
         }
         let timeline = self.timeline.as_deref();
@@ -441,7 +443,7 @@ impl PruneCommand {
 fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
     if spec.has_default_keep {
         return Err(Failure::usage(
-            "say in the URL what is to stay, such as ?keep=30d. Add &append_only=true if the \
+            "specify the retention in the URL, such as ?keep=30d. Add &append_only=true if the \
              target is append-only",
         ));
     }
@@ -533,6 +535,6 @@ fn lost_write_notice(
     });
     message(format_args!(
         "The timeline {name} has writes up to entry {entry} that the cluster has lost. `{restore}` \
-         puts its rows in the place of the present ones."
+         replaces the current rows with its rows."
     ))
 }

@@ -20,9 +20,9 @@ pub(super) use crate::engine::compare::report::{json, write};
 
 /// Help text below the options.
 const DETAILS: &str = "\
-A and B are each a SQLite file, a dump, or the word live for the database of the cluster. A file may
-be packed with gzip or zstd. at:TIME and before:ENTRY are past states of the cluster, or of --from.
-The exit status is 0 whether or not they differ.
+A and B can each be a SQLite file, a dump, or the word live for the cluster's database. Files may be
+compressed with gzip or zstd. at:TIME and before:ENTRY select a point in time, from the cluster or
+from the archive in --from. The exit status is 0 whether or not the databases differ.
 
   quorlite diff monday.db live
   quorlite diff at:10:42 live
@@ -140,7 +140,7 @@ impl<'a> DiffSide<'a> {
         let moment = match argument.to_str().and_then(|text| text.split_once(':')) {
             Some(("at", time)) => Moment::parse(time),
             Some(("before", entry)) => entry.parse().map(Moment::Before).map_err(|_| {
-                format!("\"{entry}\" is no entry: quorlite history lists their numbers")
+                format!("\"{entry}\" is not an entry: quorlite history lists their numbers")
             }),
             _ => return Ok(Self::File(argument)),
         };

@@ -32,23 +32,23 @@ pub(super) enum Status {
 pub(super) const STATUSES: [(Status, &str); 13] = [
     (Status::Done, "done"),
     (Status::Refused, "an SQL error, or the server refused"),
-    (Status::Usage, "the command line is wrong"),
+    (Status::Usage, "the command line is invalid"),
     (Status::Unreachable, "no node can be reached"),
     (
         Status::NotReady,
         "there is no leader, the node is not ready, or scrub or doctor found a fault",
     ),
-    (Status::Unauthorised, "the user, the password or the permission is missing"),
-    (Status::Unknown, "the outcome is unknown: it may have been done"),
-    (Status::BadFile, "the file is bad, or its verification failed"),
+    (Status::Unauthorised, "authentication failed, or a permission is missing"),
+    (Status::Unknown, "the outcome is unknown: the request may have been applied"),
+    (Status::BadFile, "the file is invalid, or its verification failed"),
     (Status::LocalFile, "a local file error, a full disk, or the output was closed"),
     (
         Status::Interrupted,
-        "interrupted by a signal; the text says so if a write may have been done",
+        "interrupted by a signal; the message reports if a write may have been applied",
     ),
     (Status::Unchanged, "nothing changed (backup --if-changed --exit-unchanged, watch --timeout)"),
-    (Status::Locked, "lock did not get the lock, and has not run the command"),
-    (Status::LockLost, "lock has lost the lock, and has ended the command"),
+    (Status::Locked, "lock did not acquire the lock, and did not run the command"),
+    (Status::LockLost, "lock lost the lock, and killed the command"),
 ];
 
 /// Why a command ended early.
@@ -72,7 +72,7 @@ impl Failure {
 
     /// The response does not follow the rqlite API.
     pub(super) fn not_of_this_api() -> Failure {
-        Failure::refused("the answer is not what a server of this API gives; is the port right?")
+        Failure::refused("the answer is not from a Quorlite or rqlite server; is the port right?")
     }
 
     /// There is no leader, or the node cannot serve the request yet.
@@ -107,8 +107,7 @@ impl Failure {
 
     /// A local I/O error. `context` describes the file and the operation.
     pub(super) fn local(context: impl fmt::Display, error: &io::Error) -> Failure {
-        let hint =
-            ". Make room there, or choose another disk; TMPDIR chooses it for temporary files";
+        let hint = ". Free some space there, or choose another disk (TMPDIR for temporary files)";
         let hint = if crate::common::os::is_no_room(error) { hint } else { "" };
         Failure::new(Status::LocalFile, format!("{context}: {error}{hint}"))
     }

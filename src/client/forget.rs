@@ -18,8 +18,8 @@ pub(super) fn confirm(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     session::confirm(&format!(
-        "This removes the local past of all members of the cluster of {}. Only backups and \
-         archives can then take back the writes so far.",
+        "This deletes the undo log on all members of the cluster of {}. Earlier writes can then be \
+         reverted only from backups and archives.",
         session.client.node()
     ))
 }
@@ -29,8 +29,8 @@ pub(super) fn run(prints_json: bool, session: &mut Session) -> Result<(), Failur
     let response = session.client.send(call)?;
     if response.lacks_route() {
         return Err(Failure::refused(format!(
-            "nothing was forgotten: {} or its leader is an older release, or no quorlited. Upgrade \
-             all nodes",
+            "nothing was forgotten: {} or its leader is an older release, or is not quorlited. \
+             Upgrade all nodes",
             session.client.node()
         )));
     }
@@ -51,10 +51,12 @@ pub(super) fn run(prints_json: bool, session: &mut Session) -> Result<(), Failur
     for member in texts("forgotten") {
         session
             .terminal
-            .remark(format_args!("node {member} has forgotten all up to entry {entry}"));
+            .remark(format_args!("node {member} has deleted its undo log up to entry {entry}"));
     }
     for member in texts("pending") {
-        warn(format_args!("node {member} has not confirmed it; it forgets as soon as it is back"));
+        warn(format_args!(
+            "node {member} has not confirmed it; it deletes its undo log as soon as it is back"
+        ));
     }
     warn(format_args!("deleted data may still be in:\n  {}", texts("remains").join("\n  ")));
     Ok(())

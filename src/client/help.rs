@@ -13,21 +13,21 @@ use crate::manual;
 /// Each group's heading with its commands. `clap` itself can print only a single list.
 const GROUPS: [(&str, &[&str]); 3] = [
     (
-        "Every day",
+        "Common commands",
         &[
             "shell", "query", "execute", "tables", "import", "backup", "backups", "restore",
             "history", "revert", "status", "doctor",
         ],
     ),
     (
-        "More for SQL, scripts and backups",
+        "More commands for SQL, scripts and backups",
         &[
             "schema", "script", "sqlite3", "watch", "mirror", "lock", "locks", "verify", "diff",
             "undo", "prune", "keygen",
         ],
     ),
     (
-        "Users, nodes and tools. The last three only repeat restore, backup and nodes",
+        "Users, nodes and tools. The last three are variants of restore, backup and nodes",
         &[
             "users",
             "settings",

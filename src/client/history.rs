@@ -39,30 +39,30 @@ const MEMBERS_ROUTE: &str = "db/history?leader&";
 
 /// Help text below the options.
 const DETAILS: &str = "\
-The nodes know up to a week by default, and an archive the older entries. Give an entry to revert,
-or to --before of query or restore. See: quorlite help archive
+By default, the nodes keep up to a week of history. Older entries are read from an archive. Pass an
+entry number to revert, or to the --before option of query or restore. See: quorlite help archive
 
 Example: quorlite history --table users --since 1h";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(super) struct HistoryCommand {
-    /// Only statements that name this table
+    /// List only statements that mention this table
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
-    /// Only statements that hold this text in their SQL or parameters, in any case
+    /// List only statements whose SQL or parameters contain this text, ignoring case
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
-    /// Only statements since this time: 1h, 10:42 or '2026-12-18 10:42'
+    /// List only statements since this time: 1h, 10:42 or '2026-12-18 10:42'
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<i64>,
     /// Print at most this many statements; 0 prints all
     #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
     limit: u64,
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
-    /// Remove the local past of all members, with the deleted data in it
+    /// Delete the undo log on all members, including the deleted data that it holds
     #[arg(long, conflicts_with_all = ["table", "grep", "since", "limit", "from", "timeline"])]
     forget: bool,
     /// With --forget: do not ask for confirmation

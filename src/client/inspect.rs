@@ -204,7 +204,7 @@ enum FileCheckError {
 /// Converts `error` into a failure with an exit status and advice. `dir` holds the temporary files.
 fn explain(name: &str, error: FileCheckError, dir: &Path) -> Failure {
     let alternative =
-        if dir == temp_file_dir() { os::SET_TMPDIR } else { "name a file on another disk" };
+        if dir == temp_file_dir() { os::SET_TMPDIR } else { "choose a file on another disk" };
     let space_advice = format!(". {}", os::space_advice(dir, alternative));
     let (status, advice) = match error {
         FileCheckError::Local(failure) => return failure,
@@ -228,7 +228,9 @@ pub(super) fn unwritable(file: &TempPath, error: &io::Error) -> Failure {
         return Failure::unwritable(file.path(), error);
     }
     let path = file.path().display();
-    Failure::local_file(format!("cannot write {path}: {error}; set TMPDIR to a folder with room"))
+    Failure::local_file(format!(
+        "cannot write {path}: {error}; set TMPDIR to a directory with more free space"
+    ))
 }
 
 /// How much of a file is checked.
@@ -256,7 +258,7 @@ impl FileCheck<'_> {
         let file = File::open(self.path).map_err(|error| Failure::unreadable(name, &error))?;
         let metadata = file.metadata().map_err(|error| Failure::unreadable(name, &error))?;
         if !metadata.is_file() {
-            return Err(Failure::local_file(format!("cannot read {name}: it is no file")));
+            return Err(Failure::local_file(format!("cannot read {name}: it is not a file")));
         }
         self.check(file, metadata.len())
             .map_err(|error| explain(name, error, &self.disk_space.folder))
@@ -271,7 +273,7 @@ impl FileCheck<'_> {
         let temp_files = match kind {
             Kind::Empty => return Err(FileCheckError::Text("the file is empty".to_owned())),
             Kind::Database if self.depth == CheckDepth::FewRows => {
-                return Err(FileCheckError::Text("the file is no SQL text".to_owned()));
+                return Err(FileCheckError::Text("the file is not SQL text".to_owned()));
             }
             Kind::Database if is_packed => vec![self.unpack(&mut upload)?],
             Kind::Database => self.check_length(bytes).map(|()| Vec::new())?,
@@ -366,7 +368,7 @@ impl FileCheck<'_> {
         let IntegrityReport { warnings, index_damage } = load::examine(path, || true)?;
         drop(waiting);
         for warning in warnings {
-            self.terminal.remark(format_args!("the database is sound, but: {warning}"));
+            self.terminal.remark(format_args!("the database is intact, but: {warning}"));
         }
         Ok(index_damage)
     }

@@ -149,8 +149,8 @@ fn end() {
     }
     if WRITES_IN_FLIGHT.load(Ordering::Relaxed) > 0 {
         print_with_timeout(
-            "nobody knows whether it was done, look before you repeat it: a signal ended the wait \
-             for the answer"
+            "the outcome is unknown, so check before you retry: a signal ended the wait for the \
+             answer"
                 .to_owned(),
         );
     }

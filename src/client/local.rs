@@ -142,7 +142,10 @@ fn require_file(path: &Path) -> Result<(), Failure> {
         return Err(Failure::usage(text));
     }
     if path.exists() && !path.is_file() {
-        return Err(Failure::local_file(format!("cannot read {}: it is no file", path.display())));
+        return Err(Failure::local_file(format!(
+            "cannot read {}: it is not a file",
+            path.display()
+        )));
     }
     Ok(())
 }

@@ -247,7 +247,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
         return Ok(output.flush()?);
     }
     if arguments.batch && arguments.command.is_some() {
-        return Err(Failure::usage("--batch is for the shell alone: commands never prompt"));
+        return Err(Failure::usage("--batch applies only to the shell: commands never prompt"));
     }
     extensions::load_for_client()
         .map_err(|error| Failure::usage(format!("QUORLITE_EXTENSIONS: {error}")))?;

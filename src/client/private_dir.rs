@@ -47,7 +47,7 @@ pub(super) fn enter() -> Result<PathBuf, Failure> {
     }
     let made = make(&parent).map_err(|error| {
         Failure::local_file(format!(
-            "cannot make a private folder in {}: {error}; set TMPDIR to another folder",
+            "cannot create a private directory in {}: {error}; set TMPDIR to another directory",
             parent.display()
         ))
     })?;
@@ -89,8 +89,8 @@ pub(super) fn make_file(bytes: u64) -> Result<(File, TempPath), Failure> {
     if free < bytes {
         let (free, bytes) = (DecimalBytes(free), DecimalBytes(bytes));
         return Err(Failure::local_file(format!(
-            "{shown} has no room for a temporary clear copy: {free} free, {bytes} needed; set \
-             TMPDIR to a folder with room"
+            "{shown} has too little free space for a temporary unencrypted copy: {free} free, \
+             {bytes} needed; set TMPDIR to a directory with more free space"
         )));
     }
     inspect::make_temp_file(&dir)

@@ -25,7 +25,8 @@ use crate::replication::storage::{copies, durable};
 
 /// Help text below the options.
 const DETAILS: &str = "\
-With -o FILE, standard output gets only the public key. That is all a backup needs.
+With -o FILE, only the public key is printed. Taking a backup needs only the public key, and
+restoring one needs the secret key.
 
   key=$(quorlite keygen -o backup.key)
   quorlite backup --recipient \"$key\" app.db.age
@@ -34,7 +35,7 @@ With -o FILE, standard output gets only the public key. That is all a backup nee
 const ADVICE: &str = "\
 Without the secret key, nobody can open the backups. Keep it in two safe places.
 Do not keep it only on the machine that is backed up: it would be lost with that machine.
-Do not keep it beside the backups: whoever finds them could open them.";
+Do not keep it next to the backups: whoever finds them could open them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
@@ -42,7 +43,7 @@ pub(super) struct Keygen {
     /// The new file for the secret key; - is standard output
     #[arg(short, long, value_name = "FILE|-", default_value = "-")]
     output: PathBuf,
-    /// Make a key that withstands quantum computers; the program age needs version 1.3 for it
+    /// Generate a post-quantum key; the age program supports these from version 1.3
     #[arg(long)]
     post_quantum: bool,
 }

@@ -40,8 +40,7 @@ impl Session {
 /// user could not see a question.
 pub(in crate::client) fn is_interactive() -> Result<bool, Failure> {
     if io::stdin().is_terminal() && !io::stderr().is_terminal() {
-        let text = "nobody can be asked whether to go on, as standard error is no terminal; --yes \
-                    goes on without asking";
+        let text = "cannot ask for confirmation, as standard error is not a terminal; use --yes";
         return Err(Failure::usage(text));
     }
     Ok(io::stdin().is_terminal())
@@ -50,7 +49,7 @@ pub(in crate::client) fn is_interactive() -> Result<bool, Failure> {
 /// Prints what will happen, and fails unless the user answers yes.
 pub(in crate::client) fn confirm(action: &str) -> Result<(), Failure> {
     // An error on stderr cannot be reported.
-    write!(io::stderr(), "{} Go on? [y/N] ", screen::message(action)).ok();
+    write!(io::stderr(), "{} Continue? [y/N] ", screen::message(action)).ok();
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     read.map_err(|error| Failure::local("cannot read the terminal", &error))?;

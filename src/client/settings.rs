@@ -23,8 +23,9 @@ use crate::integrations::cdc::{self, CdcConfigError};
 const DRY_RUN: &str = "a dry run: nothing was changed";
 
 const DETAILS: &str = "\
-A change reaches all members without a restart, and overrides their flags. import makes the users,
-backup targets and flags of the called node the cluster's. The page settings of the manual has more.
+A change applies to all members without a restart, and overrides their flags. import copies the
+users, backup targets and flags of the node you connect to into the cluster's settings. The settings
+page of the manual has the details.
 
   quorlite settings
   quorlite settings set recursive-triggers true
@@ -48,23 +49,23 @@ pub(super) struct SettingsCommand {
     /// list, set, unset, import or restore
     #[arg(value_enum, default_value = "list", hide_possible_values = true)]
     action: SettingsAction,
-    /// The setting's name; for restore, that of the lost cluster
+    /// The name of the setting; for restore, the name of the lost cluster
     name: Option<String>,
-    /// Its value; for cdc-config a URL, a file on this machine, or off
+    /// The new value; for cdc-config, a URL, a file on this machine, or off
     value: Option<String>,
-    /// For restore: the encrypted target, as a URL or a file of -auto-backup
+    /// For restore: the encrypted target, as a URL or an -auto-backup file
     #[arg(long, value_name = "TARGET")]
     from: Option<PathBuf>,
     /// For import and restore: only show the differences and the changes
     #[arg(long)]
     dry_run: bool,
-    /// For import and restore: do not ask, even if the members differ
+    /// For import and restore: do not ask for confirmation, even if the members differ
     #[arg(short, long)]
     yes: bool,
-    /// End CDC although events wait, or import a target that a voter cannot use
+    /// Stop CDC even if events are pending, or import a target that a voter cannot use
     #[arg(long)]
     force: bool,
-    /// Let a secret travel between the nodes without TLS
+    /// Allow secrets to be sent between the nodes without TLS
     #[arg(long)]
     allow_cleartext: bool,
     /// Print JSON
@@ -168,7 +169,9 @@ impl SettingsCommand {
             return self.finish(&answer, DRY_RUN, session);
         }
         if !self.yes && is_interactive()? {
-            confirm(&format!("This makes the files and flags of node {node} the cluster's."))?;
+            confirm(&format!(
+                "This imports the files and flags of node {node} as the cluster's settings."
+            ))?;
         } else if !self.yes && !plan.differences.is_empty() {
             return Err(Failure::refused(format!(
                 "nothing was changed, because the members may differ. If node {node} is right, add \

@@ -41,7 +41,7 @@ fn send(call: ClientCall<'_>, session: &mut Session) -> Result<Value, Failure> {
     if response.lacks_route() {
         return Err(Failure::refused(
             "the server is too old for this command: upgrade all nodes, or use the files and flags \
-             of each box",
+             of each node",
         ));
     }
     response.json()

@@ -61,7 +61,8 @@ impl Spool {
     pub(super) fn check_space(&self) -> io::Result<()> {
         self.disk_error.as_ref().map_or(Ok(()), |error| {
             Err(io::Error::other(format!(
-                "cannot write a temporary file in {}: {error}; set TMPDIR to a folder with room",
+                "cannot write a temporary file in {}: {error}; set TMPDIR to a directory with more \
+                 free space",
                 temp_file_dir().display()
             )))
         })

@@ -6,19 +6,19 @@ use crate::common::util::target_url::{TargetUrl, UrlError, is_url};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct UrlOptions {
-    /// For add URL: how far back every moment can be restored; 30d by default
+    /// For add URL: the recovery window, in which any point in time can be restored; 30d by default
     #[arg(long, value_name = "DURATION")]
     keep: Option<String>,
-    /// For add URL: encrypt to this public key, or to those in this file; may be repeated
+    /// For add URL: encrypt to this public key, or to the keys in this file; may be repeated
     #[arg(long, value_name = "KEY")]
     recipient: Vec<String>,
     /// For add URL: the name of the target in messages and for remove
     #[arg(long, value_name = "NAME")]
     label: Option<String>,
-    /// For add URL: the service, if it is not Amazon's or Google's
+    /// For add URL: the endpoint of the storage service, if it is not Amazon's or Google's
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
-    /// For add URL: the CA certificates of that service
+    /// For add URL: the CA certificates for that endpoint
     #[arg(long, value_name = "FILE")]
     endpoint_ca_cert: Option<String>,
     /// For add URL: the region of the S3 bucket
@@ -47,7 +47,8 @@ impl UrlOptions {
             return Ok(source.to_owned());
         }
         if !is_url(source) {
-            let text = "that option needs a URL, such as file:///FOLDER. A file has its own fields";
+            let text =
+                "that option needs a URL, such as file:///DIRECTORY. A file has its own fields";
             return Err(Failure::usage(text));
         }
         let refused = |error: UrlError| Failure::usage(format!("nothing was changed: {error}"));

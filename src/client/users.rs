@@ -20,8 +20,8 @@ use crate::common::settings::routes::{ChangedUser, ListedUser, UserList, UserReq
 use crate::common::util::advice::advice;
 
 const DETAILS: &str = "\
-A change reaches all members without a restart. add, password and token print the new secret,
-which cannot be shown again. The user * is everybody.
+A change applies to all members without a restart. add, password and token print the new secret,
+which cannot be shown again. The user * stands for everybody.
 
   quorlite users add app --perms query,execute > app.password
   quorlite users password app --new-password-file chosen.txt
@@ -53,13 +53,14 @@ pub(super) struct UsersCommand {
     /// For add and perms: all permissions of the user, such as query,execute; '' for none
     #[arg(long, value_name = "PERMS")]
     perms: Vec<String>,
-    /// For add and password: take the first line of this file; - is standard input
+    /// For add and password: read the password from the first line of this file; - is standard
+    /// input
     #[arg(long, value_name = "FILE|-")]
     new_password_file: Option<PathBuf>,
-    /// For token: make none, but end all tokens, or the old ones before the newest
+    /// For token: revoke all tokens, or all but the newest, instead of creating one
     #[arg(long, value_name = "all|old", value_parser = ["all", "old"], hide_possible_values = true)]
     revoke: Option<String>,
-    /// Change a user that a node joins as, or remove one that no running member has
+    /// Allow changing a user that a node joins as, or removing one that no running member has
     #[arg(long)]
     force: bool,
     /// Print JSON
@@ -105,7 +106,8 @@ impl UsersCommand {
         } else if self.permissions().is_none() && matches!(action, Add | Perms) {
             "this action needs permissions, such as --perms query,execute"
         } else if self.listed_perms.is_some() && action == Password {
-            "a password is no argument, because others can see those: use --new-password-file"
+            "a password cannot be an argument, because other users can see arguments: use \
+             --new-password-file"
         } else if self.permissions().is_some() && !matches!(action, Add | Perms) {
             "only add and perms take permissions"
         } else if self.new_password_file.is_some() && !matches!(action, Add | Password) {

@@ -14,7 +14,7 @@ pub(super) enum BadValue {
     #[error("a duration is never negative")]
     Negative,
     /// A backup's maximum age is zero.
-    #[error("no backup is of this very moment: give it some time")]
+    #[error("the maximum age must be greater than zero")]
     NoAge,
     #[error("unsupported encoding; try windows-1252, macintosh or shift_jis")]
     Encoding,

@@ -129,7 +129,7 @@ fn await_intact(path: &Path, count: i64) {
 fn a_mirror_overwrites_nothing_is_exclusive_and_reports_its_age() {
     let mut server = Server::fresh();
     fs::write(server.temp_dir().join("own.db"), "precious").unwrap();
-    quorlite(&server, &["mirror", "own.db"]).run().fails(1, "is no mirror");
+    quorlite(&server, &["mirror", "own.db"]).run().fails(1, "is not a mirror");
     let (mirror, _) = start(&server, server.temp_dir());
     quorlite(&server, &["mirror", "--once", "mirror.db"]).run().fails(1, "another process");
     server.kill9();
@@ -151,7 +151,7 @@ fn a_run_that_has_made_no_mirror_claims_no_later_file() {
     server.start();
     let user_db = Connection::open(&path).unwrap();
     user_db.execute_batch("CREATE TABLE mine AS SELECT 1").unwrap();
-    quorlite(&server, &once).run().fails(1, "is no mirror");
+    quorlite(&server, &once).run().fails(1, "is not a mirror");
     await_value(&user_db, "SELECT * FROM mine", 1);
 }
 

@@ -124,7 +124,7 @@ fn a_single_node_cannot_step_down_but_can_compact_its_log() {
     assert_eq!((cut.status, cut.stdout.as_str(), cut.stderr.as_str()), (Some(0), "", ""));
     let again = quorlite(&server, &["snapshot"]).run();
     assert_eq!((again.status, again.stdout.as_str()), (Some(0), ""));
-    assert_eq!(again.stderr, "the log has nothing to cut\n");
+    assert_eq!(again.stderr, "the log has nothing to truncate\n");
     let quiet = quorlite(&server, &["snapshot", "-q"]).run();
     assert_eq!((quiet.status, quiet.stderr.as_str()), (Some(0), ""));
     quorlite(&server, &["snapshot", "--trailing-logs", "x"])

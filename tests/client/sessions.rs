@@ -199,7 +199,7 @@ fn the_shell_shows_its_transaction_and_rolls_it_back() {
     std::fs::write(&file, "DELETE FROM orders;").unwrap();
     let input = format!("BEGIN;\n.restore {}\nROLLBACK;\n", file.display());
     let ran = quorlite(&server, &["--batch"]).input(input).run();
-    assert!(ran.stderr.contains("cannot take this back"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("cannot be rolled back with"), "{}", ran.stderr);
     assert_eq!(orders(&server), 2);
 
     let input = "INSERT INTO orders VALUES(3);\nPRAGMA foreign_keys=ON;\nPRAGMA foreign_keys;\n";

@@ -40,7 +40,7 @@ pub(super) enum NoDeltaBase {
     Missing(String),
     #[error("cannot read {0}: {1}")]
     Unreadable(PathBuf, io::Error),
-    #[error("{0} is no plain SQLite file")]
+    #[error("{0} is not a plain SQLite file")]
     NotPlain(PathBuf),
 }
 
@@ -80,7 +80,9 @@ impl DeltaBase {
         response: &Result<ServerResponse, Failure>,
     ) -> Option<String> {
         match response {
-            Ok(response) if response.lacks_route() => Some("the server has no deltas".to_owned()),
+            Ok(response) if response.lacks_route() => {
+                Some("the server does not support deltas".to_owned())
+            }
             // A proxy may limit the size of a request.
             Ok(response) if response.status == 413 => {
                 Some(format!("the server answered the checksums with {}", response.status_line()))
@@ -140,7 +142,7 @@ impl BackupRequest<'_> {
         drop(progress);
         if !self.spec.may_begin_with(&start) || self.spec.length_error(&start, bytes).is_some() {
             return Err(DownloadError::DeltaMismatch(
-                "the delta gives no complete SQLite file".to_owned(),
+                "the delta does not produce a complete SQLite file".to_owned(),
             ));
         }
         if new.delta_bytes() >= bytes {

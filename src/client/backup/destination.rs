@@ -111,16 +111,16 @@ impl FileDestination {
         let ends_in_slash = path.as_os_str().as_encoded_bytes().ends_with(b"/");
         let name = match path.file_name() {
             Some(name) if !ends_in_slash => name,
-            _ => return Err(Failure::usage(format!("-o {shown}: this is no name of a file"))),
+            _ => return Err(Failure::usage(format!("-o {shown}: this is not a file name"))),
         };
         let pattern = FileNamePattern::parse(name).map_err(|bad_field| {
             let known = "%Y %m %d %H %M %S and %% are known";
-            Failure::usage(format!("-o {shown}: {bad_field} means nothing; {known}"))
+            Failure::usage(format!("-o {shown}: {bad_field} is not a time field; {known}"))
         })?;
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         let dir = dir.unwrap_or(Path::new(".")).to_owned();
         if mentions_fields(dir.as_os_str()) {
-            let text = "the time stands in the file's name only, not in that of a folder";
+            let text = "time fields are allowed only in the file name, not in a directory name";
             return Err(Failure::usage(format!("-o {shown}: {text}")));
         }
         let destination = FileDestination::new(dir, pattern);
@@ -134,7 +134,7 @@ impl FileDestination {
     /// Uses exactly this path, without interpreting `%`.
     pub(super) fn literal(path: &Path) -> Result<FileDestination, Failure> {
         let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(Failure::usage(format!("{}: this is no name of a file", path.display())));
+            return Err(Failure::usage(format!("{}: this is not a file name", path.display())));
         };
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         FileDestination::new(dir.to_owned(), FileNamePattern::literal(name)).resolved()
@@ -155,13 +155,13 @@ impl FileDestination {
             let path = fs::canonicalize(&path)
                 .map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
             let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
-                return Err(Failure::usage("-o leads to the root folder"));
+                return Err(Failure::usage("-o leads to the root directory"));
             };
             return FileDestination::new(dir.to_owned(), FileNamePattern::literal(name)).resolved();
         }
         if !metadata.is_file() {
             return Err(Failure::usage(format!(
-                "-o {}: this is no regular file or pipe; - is standard output",
+                "-o {}: this is not a regular file or pipe; - is standard output",
                 path.display()
             )));
         }
@@ -207,7 +207,7 @@ impl FileDestination {
                     self.display_path()
                 )),
                 io::ErrorKind::NotFound if !self.dir.exists() => {
-                    Failure::local_file(format!("the folder {dir} does not exist"))
+                    Failure::local_file(format!("the directory {dir} does not exist"))
                 }
                 _ => failed(&error),
             })?;

@@ -84,8 +84,8 @@ pub(super) fn prepare_check(backup_dir: &Path) -> Result<(), Failure> {
         };
         if let Some(dir) = dir.filter(is_inside) {
             return Err(Failure::usage(format!(
-                "the check of an encrypted backup needs a clear copy in {}, which is in the \
-                 backup's folder: set {name} to a folder outside {}, or give --no-verify",
+                "verifying an encrypted backup needs an unencrypted copy in {}, which is in the \
+                 backup's directory: set {name} to a directory outside {}, or use --no-verify",
                 dir.display(),
                 real_dir.display()
             )));

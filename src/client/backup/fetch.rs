@@ -130,7 +130,7 @@ impl BackupRequest<'_> {
         let is_bounded = self.options.max_age.is_some();
         match response.status {
             200 | 304 if is_bounded && response.header(INDEX_HEADER).is_none() => {
-                let text = "the server has no bound on backup age (--max-age): it is no quorlited";
+                let text = "the server does not support --max-age: it is not quorlited";
                 Err(Failure::refused(text))
             }
             200 => Ok(response),
@@ -171,7 +171,8 @@ impl BackupRequest<'_> {
             match self.fill(part, &mut response, destination) {
                 Ok(downloaded) => return Ok(Some((headers, downloaded))),
                 Err(DownloadError::Truncated(_, reason)) if attempt < ATTEMPTS => {
-                    let text = format!("the server ended the backup early ({reason}); once more");
+                    let text =
+                        format!("the server ended the backup early ({reason}); trying again");
                     self.terminal.remark(text);
                 }
                 Err(DownloadError::Truncated(_, reason)) => return Err(truncated(&reason)),
@@ -189,8 +190,8 @@ impl BackupRequest<'_> {
     pub(super) fn check_target(&self, part: &PartFile, target: &Path) -> Result<(), Failure> {
         if self.recipients.is_none() && decrypt::is_encrypted(target) {
             return Err(Failure::usage(format!(
-                "{} is encrypted, and a clear backup would replace it: use backup --recipient KEY, \
-                 or another name, or remove the file",
+                "{} is encrypted, and an unencrypted backup would replace it: use backup \
+                 --recipient KEY, or another name, or remove the file",
                 target.display()
             )));
         }
@@ -304,8 +305,11 @@ fn no_space_message(destination: impl Display, free: u64, bytes: u64, reserve: u
     facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));
     facts.extend((reserve > 0).then(|| format!("{} must stay free", DecimalBytes(reserve))));
     let purpose = if reserve == 0 { " for the backup" } else { "" };
-    let remedy = "Make room there, or name a file on another disk";
-    format!("the disk of {destination} has no room{purpose}: {}. {remedy}", facts.join(", "))
+    let remedy = "Free some space there, or choose a file on another disk";
+    format!(
+        "the disk of {destination} has too little free space{purpose}: {}. {remedy}",
+        facts.join(", ")
+    )
 }
 
 #[cfg(test)]
@@ -316,12 +320,12 @@ mod tests {
     fn an_unknown_size_is_not_shown() {
         assert_eq!(
             no_space_message("f", 1, 0, 3),
-            "the disk of f has no room: 1 B free, 3 B must stay free. Make room there, or name a \
-             file on another disk"
+            "the disk of f has too little free space: 1 B free, 3 B must stay free. Free some \
+             space there, or choose a file on another disk"
         );
         assert!(
             no_space_message("f", 1, 2, 0)
-                .contains("no room for the backup: 1 B free, 2 B needed. ")
+                .contains("too little free space for the backup: 1 B free, 2 B needed. ")
         );
     }
 }

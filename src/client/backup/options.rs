@@ -29,24 +29,24 @@ pub(super) struct SharedBackupOptions {
     /// Compress the backup with gzip
     #[arg(long)]
     compress: bool,
-    /// Encrypt the backup to this public key, or to those in this file; may be repeated
+    /// Encrypt the backup to this public key, or to the keys in this file; may be repeated
     #[arg(long = "recipient", value_name = "KEY|FILE")]
     recipients: Vec<String>,
-    /// The node that makes the backup: the leader, any (the node you connect to), or the node at URL.
-    /// By default the request is forwarded to the leader
+    /// The node that takes the backup: the leader, any (the node you connect to), or the node at
+    /// URL. By default the request is forwarded to the leader
     #[arg(long, value_name = "leader|any|URL")]
     pub(super) from: Option<SourceNode>,
-    /// With --from any or a URL: the node refuses when its copy may be staler than this
+    /// With --from any or a URL: fail if the node's data may be more out of date than this
     #[arg(long, value_name = "DURATION", value_parser = read_age)]
     pub(super) max_age: Option<Duration>,
-    /// Accept a backup from a node that has not yet applied the log it started with. The backup may
-    /// lack acknowledged writes
+    /// Accept a backup from a node that is still applying its log after a start. The backup may be
+    /// missing acknowledged writes
     #[arg(long, conflicts_with = "keep")]
     pub(super) incomplete: bool,
-    /// Do nothing if nothing changed since the newest backup, as recorded in FILE.json
+    /// Skip the backup if nothing has changed since the newest one, as recorded in FILE.json
     #[arg(long)]
     pub(super) if_changed: bool,
-    /// With --if-changed: exit with status 10, not 0, if nothing changed
+    /// With --if-changed: exit with status 10 instead of 0 if nothing has changed
     #[arg(long, requires = "if_changed")]
     pub(super) exit_unchanged: bool,
     /// With a pattern: keep the newest N backups, and always the newest verified one. Removes only
@@ -54,13 +54,13 @@ pub(super) struct SharedBackupOptions {
     /// removed
     #[arg(long, value_name = "N", value_parser = read_count)]
     pub(super) keep: Option<usize>,
-    /// Fail rather than leave less than this free on the file's disk: 500M, 2G
+    /// Fail rather than leave less free space than this on the file's disk, such as 500M or 2G
     #[arg(long, value_name = "BYTES", value_parser = read_size)]
     pub(super) min_free: Option<u64>,
-    /// Do not verify the contents; length, digest and first bytes are still checked
+    /// Do not verify the contents; the length, digest and header are still checked
     #[arg(long)]
     pub(super) no_verify: bool,
-    /// Print what was done as a JSON object
+    /// Print the result as a JSON object
     #[arg(long)]
     pub(super) json: bool,
     /// Whether to transfer only what the old backup lacks. `dump` has no such option.
@@ -75,34 +75,36 @@ pub(super) struct SharedBackupOptions {
 
 /// Help text below the options of `backup`.
 const BACKUP_HELP: &str = "\
-The backup is written to .FILE.part, checked, synced and then renamed: FILE is the old backup until
-it is the new one. FILE.json says what it is. With a status other than 0 and 10 FILE is unchanged,
-unless the error says otherwise. A backup to standard output or to a pipe is not verified.
+The backup is written to .FILE.part, verified, synced and then renamed, so FILE is replaced
+atomically. FILE.json describes the backup. If the exit status is not 0 or 10, FILE is unchanged
+unless the error reports otherwise. A backup to standard output or to a pipe is not verified.
 
-FILE keeps its permissions and its group if it is yours. Else it is for you only, and for the group
-of a folder with mode 2750.
+If you own FILE, it keeps its permissions and group. Otherwise only you can read it, and also the
+directory's group if the directory has mode 2750.
 
-A backup replaces another only if the cluster has all its writes. Any other is kept, as
+An old backup is replaced only if the cluster has all of its writes. Otherwise it is kept as
 FILE.with-lost-writes-DATE, FILE.of-another-cluster-DATE, FILE.of-unknown-origin-DATE or
-FILE.changed-DATE. A line on standard error then says what to do, also with --quiet. Only you remove
-these files. --keep spares the last backup with writes that the cluster has lost.
+FILE.changed-DATE, and a warning explains what to do, even with --quiet. These files are never
+removed automatically. --keep also retains the last backup with writes that the cluster has lost.
 
-With --recipient the backup is encrypted in the age format; \"quorlite keygen\" makes a key. The check
-reads a private clear copy in TMPDIR. A clear backup never replaces an encrypted one.
+With --recipient, the backup is encrypted in the age format; \"quorlite keygen\" generates a key.
+Verification uses a private unencrypted copy in TMPDIR. An unencrypted backup never replaces an
+encrypted one.
 
-  3  no node was reached, or the transfer broke off twice
-  4  there is no leader, or the node's copy may be staler than --max-age, or may lack
+Exit status:
+  3  no node was reachable, or the transfer was interrupted twice
+  4  there is no leader, or the node's data may be older than --max-age, or may be missing
      acknowledged writes (--incomplete)
   7  the backup is damaged, or differs from what the server announced
-  8  a file cannot be written or removed, the disk is full, or another run for FILE is under way
+  8  a file cannot be written or removed, the disk is full, or another backup to FILE is running
  10  nothing changed (--exit-unchanged)
 
-Every night, keep seven (a crontab wants \\% for each %):
+A nightly backup that keeps the last seven (in a crontab, write \\% for each %):
   quorlite backup -q -o 'app-%Y%m%d.db' --keep 7 --if-changed";
 
 /// Help text below the options of `dump`.
 const DUMP_HELP: &str = "\
-With -o FILE it is a backup in another form: as \"quorlite backup --fmt sql FILE\", whose help says more.
+With -o FILE, this is the same as \"quorlite backup --fmt sql FILE\". See that command's help.
 
 Example: quorlite dump users orders -o shop.sql";
 
@@ -110,7 +112,8 @@ Example: quorlite dump users orders -o shop.sql";
 #[derive(Debug, clap::Args)]
 #[command(after_help = BACKUP_HELP)]
 pub(in crate::client) struct BackupCommand {
-    /// The file; %Y %m %d %H %M %S in its name are the time (UTC), %% is a %; - is standard output
+    /// The output file, or - for standard output; %Y %m %d %H %M %S in its name expand to the time
+    /// (UTC), and %% to %
     #[arg(value_name = "FILE", conflicts_with = "output")]
     file: Option<PathBuf>,
     /// The same as FILE
@@ -122,10 +125,10 @@ pub(in crate::client) struct BackupCommand {
     /// Rebuild the backup without free pages, which takes longer
     #[arg(long)]
     vacuum: bool,
-    /// Transfer only the pages that FILE lacks; with a pattern, those that the newest backup lacks
+    /// Transfer only the pages that differ from FILE, or from the newest backup of a pattern
     #[arg(long, conflicts_with_all = ["vacuum", "compress"])]
     delta: bool,
-    /// With --fmt sql: only these tables, with their indexes and triggers
+    /// With --fmt sql: include only these tables, with their indexes and triggers
     #[arg(long, value_name = "TABLE,...", value_delimiter = ',')]
     tables: Vec<String>,
     #[command(flatten)]
@@ -136,10 +139,10 @@ pub(in crate::client) struct BackupCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = DUMP_HELP)]
 pub(in crate::client) struct DumpCommand {
-    /// Only these tables, with their indexes and triggers
+    /// Dump only these tables, with their indexes and triggers
     #[arg(value_name = "TABLE")]
     tables: Vec<String>,
-    /// The file; %Y %m %d %H %M %S in its name are the time (UTC), %% is a %
+    /// The output file; %Y %m %d %H %M %S in its name expand to the time (UTC), and %% to %
     #[arg(short, long, value_name = "FILE|-", default_value = "-", hide_default_value = true)]
     output: PathBuf,
     #[command(flatten)]
@@ -191,7 +194,7 @@ fn run_silently(
 impl BackupCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let Some(output) = self.file.as_ref().or(self.output.as_ref()) else {
-            let text = "say where the backup goes: -o FILE, or -o - for standard output";
+            let text = "specify where to write the backup: -o FILE, or -o - for standard output";
             return Err(Failure::usage(text));
         };
         if self.delta && (self.fmt == BackupFileFormat::Sql || stream_at(output).is_some()) {
@@ -200,7 +203,7 @@ impl BackupCommand {
         }
         if self.delta && !self.options.recipients.is_empty() {
             let text =
-                "--delta builds on a clear old backup, and --recipient leaves none: omit --delta";
+                "--delta needs an unencrypted old backup, so it cannot be used with --recipient";
             return Err(Failure::usage(text));
         }
         let (compress, tables) = (self.options.compress, self.tables.clone());
@@ -229,7 +232,7 @@ impl SharedBackupOptions {
             return Err(Failure::usage(error));
         }
         if self.max_age.is_some() && !self.needs_no_leader() {
-            let text = "--max-age goes with --from any or a URL only: the leader is never stale";
+            let text = "--max-age requires --from any or a URL: the leader is never stale";
             return Err(Failure::usage(text));
         }
         let output = match stream_at(output) {
@@ -260,7 +263,8 @@ impl SharedBackupOptions {
         let is_text =
             spec.format == BackupFileFormat::Sql && !spec.compress && self.recipients.is_empty();
         if !is_text && is_terminal {
-            let text = "a backup is no text for a terminal: -o FILE, or send it elsewhere";
+            let text =
+                "a backup cannot be written to a terminal: use -o FILE, or redirect the output";
             return Err(Failure::usage(text));
         }
         let needing_a_file = [

@@ -170,7 +170,8 @@ impl PreservedFile {
             }
         };
         format!(
-            "the old {old} {reason}: it is kept as {path}; remove that file when nobody needs it. {advice}"
+            "the old {old} {reason}: it is kept as {path}; remove that file when you no longer \
+             need it. {advice}"
         )
     }
 

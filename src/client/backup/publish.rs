@@ -76,7 +76,7 @@ impl PartFile {
         }
         let existing = fs::symlink_metadata(target).ok();
         if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
-            return Err(Failure::local_file(format!("{} is no regular file", target.display())));
+            return Err(Failure::local_file(format!("{} is not a regular file", target.display())));
         }
         let sidecar_temp =
             self.finish_with_sidecar(destination, existing.as_ref(), (sidecar, location))?;

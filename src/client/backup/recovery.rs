@@ -22,8 +22,8 @@ pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> Stri
     let later =
         entry.map_or("later writes".to_owned(), |index| format!("writes after its entry {index}"));
     format!(
-        "{}. `{}` puts its rows in the place of the present ones. If the cluster has backup \
-         targets, they may hold {later}, so first run `{}`",
+        "{}. `{}` replaces the current rows with its rows. If the cluster has backup targets, they \
+         may hold {later}, so first run `{}`",
         how_to_compare(copy, settings),
         kept.restore(),
         settings.with_connection_options(advice!("quorlite backups")),

@@ -377,7 +377,7 @@ impl BackupRequest<'_> {
         inspect::examine_with_reserve(plaintext, &dir, free_min, self.terminal).map_err(
             |mut failure| {
                 if failure.status == Status::LocalFile {
-                    failure.text += "; set TMPDIR to a folder with room";
+                    failure.text += "; set TMPDIR to a directory with more free space";
                 }
                 failure
             },

@@ -22,7 +22,7 @@ pub(in crate::client) enum BackupFileFormat {
     /// The database file as it is, in WAL mode
     #[default]
     Binary,
-    /// The database file in rollback-journal mode, for programs that cannot write beside it
+    /// The database file in rollback-journal mode, which can be read in a read-only directory
     Delete,
     /// SQL text
     Sql,
@@ -85,9 +85,9 @@ impl BackupSpec {
         let is_unnamed = self.tables.iter().any(String::is_empty);
         let has_comma = self.tables.iter().any(|name| name.contains(','));
         if self.vacuum && self.format != BackupFileFormat::Binary {
-            Some("--vacuum goes with --fmt binary only")
+            Some("--vacuum requires --fmt binary")
         } else if !self.tables.is_empty() && !is_text {
-            Some("--tables goes with --fmt sql only: a file holds all tables")
+            Some("--tables requires --fmt sql: a file holds all tables")
         } else if is_unnamed {
             Some("the name of a table is empty")
         } else if has_comma {

@@ -234,7 +234,8 @@ fn parse_head(bytes: &[u8]) -> ParseResult<ReplyHead> {
 
 fn parse_length(value: &[u8]) -> Result<u64, BenchHttpError> {
     let text = std::str::from_utf8(value).unwrap_or_default();
-    text.parse().map_err(|_| BenchHttpError::Malformed("the reply's Content-Length is no number"))
+    text.parse()
+        .map_err(|_| BenchHttpError::Malformed("the reply's Content-Length is not a number"))
 }
 
 fn parse_chunk_size(bytes: &[u8]) -> ParseResult<u64> {

@@ -51,7 +51,7 @@ Workloads (a prefix selects a group: --workload point means all four point-*):
   insert        one row, synced before it is answered
   bulk          1,000 rows in one transaction
   queue         one row, queued; the answer does not wait for the disk
-  point-none    one row by its key, at the level of the name;
+  point-none    one row by its key, at the consistency level in the name;
                 also point-weak, point-linearizable, point-strong
   range-none    100 rows by a range of keys;
                 also range-weak, range-linearizable, range-strong
@@ -69,19 +69,19 @@ Workloads (a prefix selects a group: --workload point means all four point-*):
                 two foreign keys, two indexes and a trigger
   shop-log      one new item, a row without an index, a foreign key or a trigger
 
-The table quorlite_bench is made for it, and dropped when it is done; the database file keeps
+The benchmark creates the table quorlite_bench and drops it afterwards; the database file keeps
 the space until the next VACUUM.
-load REPLACES ALL DATA by the backup it has just taken: what others write meanwhile is lost.
+load REPLACES ALL DATA with the backup it has just taken, so concurrent writes are lost.
 It runs only when it is named.
 
-shop-* run only when they are named. They make and drop the tables quorlite_bench_customer,
+shop-* run only when they are named. They create and drop the tables quorlite_bench_customer,
 quorlite_bench_item and quorlite_bench_sale; 100,000 customers take about 45 MB. Start the
-server with -fk: the output says so if foreign keys are not enforced.
+server with -fk: the output warns if foreign keys are not enforced.
 
 Figures are medians of 5 rounds after a warm-up (of 3 copies for backup and load).
 wait is the time to a backup's first byte, or from a load's last byte to its answer.
 Errors are replies other than 200, replies that hold an error, and broken connections.
-It connects by plain HTTP only.
+The benchmark supports only plain HTTP.
 
 Example: quorlite bench --workload insert,point --clients 1,16";
 
@@ -91,20 +91,20 @@ pub(super) struct BenchCommand {
     /// The server, as `http://user:password@host:port`; only the host is required [default: the
     /// connection's]
     url: Option<String>,
-    /// Connections at a time
+    /// The numbers of concurrent connections to test
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,16,64,256",
         value_parser = clap::value_parser!(u16).range(1..=CLIENTS_MAX))]
     clients: Vec<u16>,
-    /// Seconds to measure for each line, from 0.1 to 3600
+    /// The duration of each measurement in seconds, from 0.1 to 3600
     #[arg(long, value_name = "N", default_value = "5", value_parser = read_seconds)]
     seconds: Duration,
-    /// What to measure [default: all but load, hrana and shop]
+    /// The workloads to run [default: all except load, hrana and shop]
     #[arg(long, value_name = "NAME,...")]
     workload: Option<String>,
     /// Bytes to back up and load, with an optional suffix K, M, G or T
     #[arg(long, value_name = "BYTES", default_value = "100M", value_parser = read_size)]
     size: u64,
-    /// Customers of the shop, which has a tenth as many items and five times as many sales
+    /// The number of customers for shop-*, with a tenth as many items and five times as many sales
     #[arg(long, value_name = "N", default_value = "100000",
         value_parser = clap::value_parser!(u64).range(1..=CUSTOMERS_MAX))]
     customers: u64,

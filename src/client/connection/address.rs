@@ -43,7 +43,7 @@ pub(in crate::client) enum BadAddress {
     Credentials,
     #[error("the host is missing")]
     NoHost,
-    #[error("{0} is no host")]
+    #[error("{0} is not a valid host")]
     Host(String),
     #[error("{0} is not of the form HOST:PORT")]
     NoPort(String),
@@ -51,7 +51,7 @@ pub(in crate::client) enum BadAddress {
     TwoPorts,
     #[error("-H and -s name different schemes; give only one")]
     TwoSchemes,
-    #[error("its address is http, and with https a node is not asked in clear")]
+    #[error("its address is http, and an https client does not send unencrypted requests")]
     Downgrade,
 }
 
@@ -100,7 +100,7 @@ impl NodeAddress {
             return Err(BadAddress::Credentials);
         }
         if rest.contains(['/', '?', '#']) {
-            return Err(refused("it goes on behind the port"));
+            return Err(refused("there is text after the port"));
         }
         let (host, port) = split(rest).ok_or_else(|| refused("the port is not a number"))?;
         Ok(NodeAddress { scheme, host: parse_host(host)?, port })
@@ -203,8 +203,8 @@ mod tests {
             ("//a:0", "not a number"),
             ("//a:99999", "not a number"),
             ("//u:p@a:1", "QUORLITE_USER"),
-            ("//a:1/db", "goes on"),
-            ("//a b", "no host"),
+            ("//a:1/db", "text after the port"),
+            ("//a b", "not a valid host"),
             ("//[::1", "not a number"),
         ] {
             let error = NodeAddress::parse(text, AddressSyntax::Url).unwrap_err().to_string();

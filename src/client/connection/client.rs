@@ -210,8 +210,9 @@ impl Client {
         }
         if let Some(Ok(bytes)) = response.header(UNDO_BYTES_HEADER).map(str::parse::<u64>) {
             self.settings.terminal.remark(format_args!(
-                "quorlite: the database is smaller, but the local past still holds its old pages, \
-                 and takes {}. To free that, if you need to take back no write so far: {}",
+                "quorlite: the database is smaller, but the undo log still holds its old pages, \
+                 and uses {}. If you will not need to revert any earlier write, free that space \
+                 with: {}",
                 indicatif::DecimalBytes(bytes),
                 self.settings.with_connection_options(advice!("quorlite history --forget"))
             ));
@@ -292,7 +293,7 @@ impl Client {
         let scheme = if node == SOCKET { Scheme::Http } else { self.settings.scheme }.name();
         let text = format!("{scheme}://{node}{}{}", self.settings.prefix, call.target);
         let mut url: Uri = text.parse().map_err(|error| {
-            SendFailure::Local(Failure::usage(format!("{text} is no URL: {error}")))
+            SendFailure::Local(Failure::usage(format!("{text} is not a URL: {error}")))
         })?;
         for _ in 0..=REDIRECTS_MAX {
             let response = self.exchange(&url, user, call)?;
@@ -306,7 +307,7 @@ impl Client {
                 }
             }
         }
-        Err(SendFailure::Unsent(format!("{}: it redirects without end", node_name(&url))))
+        Err(SendFailure::Unsent(format!("{}: too many redirects", node_name(&url))))
     }
 
     fn exchange(

@@ -84,7 +84,9 @@ fn prompt_for_user(name: &str) -> Result<String, Failure> {
     let hint = "give it by --password-file FILE, by QUORLITE_USER=NAME:PASSWORD or in a file of \
                 options";
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("{name} has no password, and no terminal: {hint}")));
+        return Err(Failure::usage(format!(
+            "{name} has no password, and there is no terminal to ask on: {hint}"
+        )));
     }
     prompt(&format!("Password of {name}: ")).map_err(|error| {
         if error.kind() == io::ErrorKind::Interrupted {

@@ -11,9 +11,9 @@ use super::settings::Scheme;
 /// The reason why a redirect is not followed. Each variant holds the redirect's URL.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RedirectError {
-    #[error("it redirects to {0}, which is no URL")]
+    #[error("it redirects to {0}, which is not a URL")]
     NoUrl(String),
-    #[error("it redirects to {0}, but an https request is not repeated in clear")]
+    #[error("it redirects to {0}, but an https request is never repeated unencrypted")]
     Downgrade(String),
     #[error("it redirects to {0}, which is neither http nor https")]
     Scheme(String),

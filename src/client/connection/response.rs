@@ -46,9 +46,10 @@ impl ServerResponse {
     /// reason.
     pub(super) fn with_denial(self, user: Option<&str>, settings: &ConnectionSettings) -> Self {
         let denial = || match (user, self.header(Denial::HEADER).and_then(Denial::from_header)) {
-            (None, _) => "it wants a user (-u USER, --password-file FILE)".to_owned(),
+            (None, _) => "it requires a user (-u USER, --password-file FILE)".to_owned(),
             (Some(user), None) => format!(
-                "the user {user} or the password is wrong, or may not do this (-u, --password-file)"
+                "the user {user} or the password is wrong, or a permission is missing (-u, \
+                 --password-file)"
             ),
             (Some(user), Some(Denial::Login)) => format!(
                 "the password of {user} is wrong, or there is no such user (-u, --password-file)"
@@ -69,8 +70,8 @@ impl ServerResponse {
                     ""
                 };
                 format!(
-                    "the password is right, but {user} lacks the permission {lacks}{or_execute}. \
-                     A user ADMIN with the permission settings grants it: {grant}"
+                    "the password is right, but {user} lacks the permission {lacks}{or_execute}. A \
+                     user ADMIN who has the settings permission can grant it: {grant}"
                 )
             }
         };
@@ -151,9 +152,8 @@ impl ServerResponse {
         self.check(|line, text| {
             let hint = match (code, denial) {
                 (_, Some(reason)) => reason,
-                (407, _) => {
-                    "the proxy wants a user (http_proxy=http://USER:PASSWORD@HOST:PORT)".to_owned()
-                }
+                (407, _) => "the proxy requires a user (http_proxy=http://USER:PASSWORD@HOST:PORT)"
+                    .to_owned(),
                 (404, _) => {
                     format!("it has no {path}: are the port (-p) and the prefix (-P) right?")
                 }

@@ -25,7 +25,7 @@ pub(super) enum SendFailure {
 
 /// Returns the failure for a write that may or may not have been applied.
 pub(in crate::client) fn unknown(reason: &str) -> Failure {
-    let text = format!("nobody knows whether it was done, look before you repeat it: {reason}");
+    let text = format!("the outcome is unknown, so check before you retry: {reason}");
     Failure::new(Status::Unknown, text)
 }
 
@@ -55,7 +55,7 @@ pub(super) fn describe(error: &Error) -> String {
             format!("no connection within {}", duration::print(CONNECT_TIMEOUT))
         }
         Error::Timeout(Timeout::PerRead | Timeout::PerWrite) => {
-            format!("nothing moved for {}", duration::print(TRANSFER_IDLE_TIMEOUT))
+            format!("no data was transferred for {}", duration::print(TRANSFER_IDLE_TIMEOUT))
         }
         Error::Timeout(_) => "no answer in time (--http-timeout)".to_owned(),
         Error::Protocol(error) => {
@@ -73,7 +73,7 @@ fn describe_tls(error: &rustls::Error) -> String {
             "the server does not speak TLS (perhaps -s http)".to_owned()
         }
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "the server wants a certificate of this client (-d and -k)".to_owned()
+            "the server requires a client certificate (-d and -k)".to_owned()
         }
         rustls::Error::AlertReceived(AlertDescription::HandshakeFailure) => {
             format!("the server refuses this client: {NOTHING_IN_COMMON}")

@@ -43,31 +43,31 @@ pub(in crate::client) struct ConnectionArguments {
     /// Prefix of all API paths [default: /]
     #[arg(short = 'P', long, global = true, value_name = "PATH")]
     pub(super) prefix: Option<String>,
-    /// Nodes that are tried when the first cannot be reached
+    /// Other nodes to try if the first is unreachable
     #[arg(short, long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(super) alternatives: Vec<String>,
     /// The user; prompts on the terminal if no password is given
     #[arg(short, long, global = true, value_name = "USER[:PASSWORD]")]
     pub(super) user: Option<UserAndPassword>,
-    /// The file whose first line is the password
+    /// Read the password from the first line of this file
     #[arg(long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) password_file: Option<PathBuf>,
-    /// Accept any certificate
+    /// Do not verify the server's certificate
     #[arg(short, long, global = true)]
     pub(super) insecure: bool,
     /// CA certificates (PEM) for verifying servers [default: the system's]
     #[arg(short, long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) ca_cert: Option<PathBuf>,
-    /// This client's own certificate (PEM)
+    /// The client certificate (PEM)
     #[arg(short = 'd', long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) client_cert: Option<PathBuf>,
-    /// The key of that certificate (PEM)
+    /// The private key of the client certificate (PEM)
     #[arg(short = 'k', long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) client_key: Option<PathBuf>,
-    /// Request timeout, except for database transfers and rows that keep coming [default: 30s]
+    /// Request timeout; does not limit database transfers or streaming rows [default: 30s]
     #[arg(short = 't', long, global = true, value_name = "DURATION", value_parser = read_duration)]
     pub(super) http_timeout: Option<Duration>,
-    /// The file of a secret key that opens encrypted backups; may be repeated
+    /// A secret key file for decrypting backups; may be repeated
     #[arg(long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) identity: Vec<PathBuf>,
 }
@@ -327,7 +327,7 @@ impl ConnectionSettings {
 fn normalise_prefix(text: &str) -> Result<String, Failure> {
     let is_path = |c: char| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '"' | '<' | '>');
     if !text.chars().all(is_path) {
-        return Err(Failure::usage(format!("-P: {text} is no path of a URL")));
+        return Err(Failure::usage(format!("-P: {text} is not a URL path")));
     }
     let inner = text.trim_matches('/');
     Ok(if inner.is_empty() { "/".to_owned() } else { format!("/{inner}/") })

@@ -234,7 +234,7 @@ fn server_flag_hint(line: &CommandLine) -> Option<Hint> {
     }
     // Leave the value out of the hint, because it may be a secret.
     let mut hint = config::guess::flag_named(name)?;
-    hint.note("That is no setting of the cluster, but a flag of each node.");
+    hint.note("That is not a setting of the cluster, but a flag of each node.");
     Some(hint)
 }
 

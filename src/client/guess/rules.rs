@@ -159,7 +159,7 @@ backup|backups schedule add|set|create      => backups schedule
 backup schedule|cron                        => backups schedule
 backups schedule|add -o|--output|--to|--dest|--destination|--dir|--target|--url|--path|--from={location} => backups {2} {location}
 backups schedule !--cron                    => backups schedule --cron=nightly
-backups schedule . --cron={when}            => backups add file:///FOLDER?{when} # The schedule is in UTC. An s3:// or gs:// URL works too.
+backups schedule . --cron={when}            => backups add file:///DIRECTORY?{when} # The schedule is in UTC. An s3:// or gs:// URL works too.
 backup --cron={when}                        => backups schedule --cron={when}
 backups {when}                              => backups schedule {2}
 backups {location} --cron={when}            => backups schedule {location} --cron={when}
@@ -222,9 +222,9 @@ rollback|rewind|recover|pitr|reset to       => {1}
 rollback|rewind|undo {number}               => revert {number} # The number is that of an entry, which the command history shows.
 rollback|rewind|recover|pitr|undo|revert|reset|restore {time} . => restore --at={time}
 rollback|undo last                          => revert last
-rollback|rewind|reset . => revert last # To take back your last write:
-                        => restore --at="1 hour ago" # To set the whole database back:
-                        => undo # To take back the last restore:
+rollback|rewind|reset . => revert last # To revert your last write:
+                        => restore --at="1 hour ago" # To restore the whole database to an earlier time:
+                        => undo # To undo the last restore:
 revert --last                               => revert last
 revert --entry|--id|--index={any}           => revert {any}
 revert . !--help        => revert last # The command history lists the entries. For your last write:

@@ -105,7 +105,7 @@ pub(super) fn check_catalogue(
     }
     let text = format!(
         "{name} is not the file that {} describes: it has changed since it was taken (use a copy \
-         of it in another folder if that was on purpose)",
+         of it in another directory if that was on purpose)",
         recorded.origin
     );
     warn_or_fail(rule, Failure::bad_file(text))

@@ -209,7 +209,7 @@ fn copy_of_mirror(path: &Path) -> Result<Option<TempPath>, Failure> {
         match error.into() {
             mirror::MirrorError::Unusable => Failure::bad_file(text),
             _ => Failure::local_file(
-                text + "; its -wal and -shm must be readable, and TMPDIR needs room",
+                text + "; its -wal and -shm must be readable, and TMPDIR needs free space",
             ),
         }
     })?;

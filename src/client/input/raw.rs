@@ -55,7 +55,7 @@ impl RawInput {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
         if metadata.is_dir() {
-            return Err(io::Error::other("it is a folder"));
+            return Err(io::Error::other("it is a directory"));
         }
         let name = path.display().to_string();
         if metadata.is_file() {

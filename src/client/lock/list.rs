@@ -14,8 +14,8 @@ use crate::common::duration;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-A lock is held, kept after a run (--at-least), or overdue: by the leader's clock, its holder has not
-renewed it for a whole lease.
+A lock is either held, kept after a run (--at-least), or overdue. Overdue means that its holder has
+not renewed it for a whole lease, by the leader's clock.
 
 Example: quorlite locks --json";
 

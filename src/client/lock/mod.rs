@@ -53,9 +53,10 @@ const RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// Help text below the options.
 const DETAILS: &str = "\
-Ends with the command's status; with 11 if it did not get the lock, and with 12 if the lease was lost
-and the command was ended. The command gets the name in QUORLITE_LOCK, and a rising number in
-QUORLITE_FENCE. If a holder has vanished, getting the lock takes one lease, also with --no-wait.
+Exits with the command's status, with 11 if the lock was not acquired, or with 12 if the lease was
+lost and the command was killed. The command receives the lock's name in QUORLITE_LOCK, and an
+increasing fencing token in QUORLITE_FENCE. If the previous holder has died, acquiring the lock
+takes one lease period, even with --no-wait.
 
   quorlite lock deploy -- ./migrate.sh
   quorlite -q lock nightly --at-least 1h -- nightly-job
@@ -67,16 +68,16 @@ pub(super) struct LockCommand {
     /// The lock's name
     #[arg(value_parser = read_name)]
     name: String,
-    /// Give up at once if the lock is held
+    /// Fail immediately if the lock is held
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
-    /// Give up after this long
+    /// Stop waiting for the lock after this long
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     timeout: Option<Duration>,
-    /// Keep the lock for this long even after a quick command, and give up if another run keeps it
+    /// Keep the lock for at least this long, and fail if an earlier run still keeps it this way
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     at_least: Option<Duration>,
-    /// How long the lock outlasts a holder that vanishes; it is renewed after a third of that
+    /// How long the lock stays held if its holder dies; it is renewed after a third of this time
     #[arg(long, value_name = "DURATION", value_parser = read_lease, default_value = "1m")]
     lease: Duration,
     /// The command and its arguments
@@ -265,9 +266,9 @@ impl LockCommand {
             held.claim.release(session).ok();
             let reason = held
                 .renewal_error
-                .map_or("this process was held up".to_owned(), |error| error.text);
+                .map_or("this process was stalled".to_owned(), |error| error.text);
             let text =
-                format!("the lock {} is lost, so the command was ended: {reason}", self.name);
+                format!("the lock {} is lost, so the command was killed: {reason}", self.name);
             return Err(Failure::new(Status::LockLost, text));
         };
         held.release(session);

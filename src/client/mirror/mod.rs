@@ -58,9 +58,10 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-Any program can read FILE with SQLite, at any time, also while the cluster is away. What another
-program writes to it is undone. It needs the permission backup. If the cluster is another one, or
-has lost writes, the old content is first kept beside FILE.
+Any program can read FILE with SQLite at any time, even while the cluster is unreachable. Changes
+that other programs make to FILE are overwritten. If FILE came from another cluster, or has writes
+that the cluster has lost, its old contents are first saved next to it. Requires the backup
+permission.
 
   quorlite mirror /var/lib/app/mirror.db &
   sqlite3 -readonly /var/lib/app/mirror.db 'SELECT * FROM settings'
@@ -70,12 +71,12 @@ has lost writes, the old content is first kept beside FILE.
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(super) struct MirrorCommand {
-    /// The SQLite file; it is made if it is missing
+    /// The SQLite file, which is created if it does not exist
     file: PathBuf,
-    /// Bring it up to date, and exit
+    /// Update the file once, and exit
     #[arg(long)]
     once: bool,
-    /// Print the seconds since it was last known to be up to date, and exit; this asks no node
+    /// Print the seconds since the file was last known to be up to date, without contacting a node
     #[arg(long, conflicts_with = "once")]
     age: bool,
 }
@@ -170,7 +171,7 @@ impl MirrorState<'_> {
                 Ok(is_current) => return Ok(is_current.then_some(received_at)),
                 Err(MirrorError::Changed | MirrorError::Unusable) => {
                     terminal::print_error(format_args!(
-                        "{}: {}; putting it right",
+                        "{}: {}; repairing it",
                         self.file.display(),
                         MirrorError::Changed
                     ));
@@ -250,7 +251,7 @@ impl MirrorState<'_> {
         if self.file.exists() {
             let name = self.file.display();
             terminal::print_error(format_args!(
-                "{name} is made anew: its readers must open it again"
+                "{name} was recreated: its readers must open it again"
             ));
             file::Mirror::open(self.file).map(file::Mirror::retire).ok();
         }

@@ -18,21 +18,21 @@ use crate::common::util::advice::advice;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-Exits with 0 when all is well, and with 4 on a problem. With -q it prints only problems, so cron
-sends a mail only then. It needs no leader. See quorlite help operations.
+Exits with status 0 if all is well, and 4 if there is a problem. With -q, only problems are printed,
+which suits a cron job. This command works without a leader. See quorlite help monitoring.
 
 Example: quorlite doctor -q";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(in crate::client) struct DoctorCommand {
-    /// Print the whole judgement as JSON
+    /// Print the full report as JSON
     #[arg(long)]
     json: bool,
     /// Stop counting this finding as a problem, until it changes
     #[arg(long, value_name = "ID", conflicts_with = "unaccept")]
     accept: Option<String>,
-    /// Take an acceptance back
+    /// Count an accepted finding as a problem again
     #[arg(long, value_name = "ID")]
     unaccept: Option<String>,
 }
@@ -48,7 +48,7 @@ impl DoctorCommand {
         let response = session.client.send(ClientCall::get("doctor"))?;
         if response.status == 404 {
             return Err(Failure::refused(
-                "this node cannot judge the cluster: upgrade it, or ask one of release 0.5.0 or \
+                "this node cannot check the cluster: upgrade it, or ask one of release 0.5.0 or \
                  later with -H",
             ));
         }

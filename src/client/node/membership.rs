@@ -35,14 +35,14 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The polling interval while waiting for a takeover or rejoin.
 const RECOVERY_POLL_EVERY: Duration = Duration::from_millis(200);
 
-const RECOVERY_HELP: &str = "It acts on the node in -H alone. See quorlite help two-boxes.";
+const RECOVERY_HELP: &str = "Acts only on the node given with -H. See quorlite help two-boxes.";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct RemoveCommand {
     /// The node's id, as `quorlite nodes --all` shows it
     #[arg(value_name = "NODE_ID")]
     id: String,
-    /// Remove it even if too few of the other nodes are reachable for a quorum
+    /// Remove the node even if too few of the other nodes are reachable for a quorum
     #[arg(long)]
     force: bool,
 }
@@ -66,7 +66,7 @@ pub(in crate::client) struct StepdownCommand {
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct SnapshotCommand {
-    /// Entries of the log to keep [default: 0]
+    /// The number of log entries to keep [default: 0]
     #[arg(long, value_name = "N", value_parser = read_count)]
     trailing_logs: Option<u64>,
 }
@@ -164,7 +164,7 @@ impl SnapshotCommand {
         let response =
             session.client.send(ClientCall::post(&target, CallBody::Empty, SideEffect::None))?;
         if response.status == 204 {
-            session.terminal.remark("the log has nothing to cut");
+            session.terminal.remark("the log has nothing to truncate");
         }
         response.successful().map(drop)
     }
@@ -199,7 +199,7 @@ fn members_if_missing(members: &Value, id: &str) -> Option<String> {
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{RECOVERY_HELP}\n\nExample: quorlite takeover -H db2"))]
 pub(in crate::client) struct TakeoverCommand {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -229,7 +229,8 @@ impl TakeoverCommand {
         } else if session::is_interactive()? {
             session::confirm(warning)?;
         } else {
-            let text = format!("{warning}\nNothing was changed. --yes goes on without a terminal");
+            let text =
+                format!("{warning}\nNothing was changed. Without a terminal, confirm with --yes");
             return Err(Failure::usage(text));
         }
         let id = start_and_wait(session, "takeover", self.wait_option.wait)?.id;
@@ -293,8 +294,8 @@ fn start_and_wait(
         }
     }
     let text = format!(
-        "the node has accepted the {operation}, but has not confirmed its end: see `quorlite ready` \
-         and the node's log. {}",
+        "the node has accepted the {operation}, but has not confirmed that it is complete: see \
+         `quorlite ready` and the node's log. {}",
         accepted.warning.unwrap_or_default()
     );
     Err(Failure::new(Status::Unknown, text))

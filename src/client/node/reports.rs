@@ -25,7 +25,7 @@ use crate::common::util::advice::advice;
 
 /// Help text below the options.
 const EXAMPLE: &str = "\
-A terminal gets a summary on one screen. A pipe gets all values, and so do --json and --format.
+Prints a short summary on a terminal, and all values to a pipe or with --json or --format.
 
   quorlite status --json
   quorlite status store.raft.state store.raft.applied_index";
@@ -44,7 +44,7 @@ const NO_LEADER: &str = "leader does not exist";
 
 /// Help text below the options.
 const READY_EXAMPLE: &str = "\
-Exits with 0 when it is ready, with 4 when it is not, with 3 when it cannot be reached.
+Exits with status 0 if the node is ready, 4 if it is not, and 3 if it is unreachable.
 
   quorlite ready --wait 1m && quorlite execute ...
   quorlite ready >/dev/null && quorlite ready --leader >/dev/null 2>&1 && nightly-job";
@@ -250,10 +250,10 @@ fn or_dash(value: Option<impl ToString>) -> String {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLE)]
 pub(in crate::client) struct StatusCommand {
-    /// Print only these values, one a line, each named by its path such as store.raft.state
+    /// Print only these values, one per line; a key is a path such as store.raft.state
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
-    /// json, or text: a line for each value, with its path
+    /// json, or text for one line per value with its path
     #[arg(short, long, value_name = "FORMAT", hide_possible_values = true)]
     format: Option<StatusFormat>,
     /// The same as --format json
@@ -345,7 +345,7 @@ pub(in crate::client) struct ReadyCommand {
     /// Also require that the node has caught up with the leader
     #[arg(long)]
     sync: bool,
-    /// Also require that this very node is the leader; no other node is asked
+    /// Also require that this node is the leader; no other node is tried
     #[arg(long, conflicts_with = "noleader")]
     leader: bool,
 }

@@ -17,15 +17,16 @@ use crate::client::{backups, terminal};
 use crate::common::duration;
 
 const PS_DETAILS: &str = "\
-It asks all members, and needs no leader. Texts, blobs and parameters are hidden. The work of other
-users needs the permission kill. See quorlite help operations.
+Queries all members, and works without a leader. Text values, blobs and parameters are hidden.
+Listing other users' operations requires the kill permission. See quorlite help operations.
 
 Example:
   quorlite ps --json";
 
 const KILL_DETAILS: &str = "\
-After status 0, nothing of that work is ever written, and its client gets an error. The status is 1
-if it has ended or is committing. The work of other users needs the permission kill.
+Exit status 0 guarantees that the operation commits nothing, and its client receives an error. The
+status is 1 if the operation has already finished or is committing. Killing another user's operation
+requires the kill permission.
 
 Example:
   quorlite kill 3fa9c41e-17";
@@ -33,7 +34,7 @@ Example:
 #[derive(Debug, clap::Args)]
 #[command(after_help = PS_DETAILS)]
 pub(in crate::client) struct PsCommand {
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
 }
@@ -41,7 +42,7 @@ pub(in crate::client) struct PsCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = KILL_DETAILS)]
 pub(in crate::client) struct KillCommand {
-    /// The id that ps or doctor has printed
+    /// The id of the operation, as ps or doctor prints it
     id: String,
 }
 
@@ -88,7 +89,7 @@ fn request<T: DeserializeOwned>(call: ClientCall<'_>, session: &mut Session) -> 
     let response = session.client.send(call)?;
     if response.lacks_route() {
         return Err(Failure::refused(
-            "this node cannot list or end work: upgrade it, or ask an upgraded one with -H",
+            "this node cannot list or kill operations: upgrade it, or ask an upgraded one with -H",
         ));
     }
     backups::read(&response.json()?)

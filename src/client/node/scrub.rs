@@ -44,17 +44,17 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct ScrubCommand {
-    /// Do not wait until it is done
+    /// Do not wait for the check to finish
     #[arg(long)]
     no_wait: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct RepairCommand {
-    /// Take only the damaged pages, from a backup, a URL or a file of targets
+    /// Replace only the damaged pages, from a backup file, a target URL or a file of targets
     #[arg(long, value_name = "URL|FILE", conflicts_with = "no_wait")]
     from: Option<PathBuf>,
-    /// Do not wait until it is done
+    /// Do not wait for the repair to finish
     #[arg(long)]
     no_wait: bool,
 }
@@ -149,7 +149,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
         Some(_) | None => (ArchiveOptions::with_from(from).locations(session)?, None),
     };
     let state = scrub(session)?;
-    let too_old = "this node runs a release that cannot take single pages: upgrade it";
+    let too_old = "this node runs a release that cannot repair single pages: upgrade it";
     let mut wanted = state.pages_unhealed.ok_or_else(|| Failure::refused(too_old))?;
     let (count, mut failure, mut has_unread_target) = (wanted.len(), None, false);
     let mut offer = |page: u32, bytes: &[u8]| {
@@ -184,7 +184,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
     let healed = format!("{} of {count} damaged pages are healed", count - wanted.len());
     if !wanted.is_empty() {
         let reason = if has_unread_target {
-            "a target could not be read: mend that, and try again"
+            "a target could not be read: fix that, and try again"
         } else {
             "the others have changed since that backup, or it is a dump or was vacuumed: try another"
         };

@@ -33,17 +33,17 @@ pub(super) enum RowFormat {
     /// Aligned columns with a border, as rqlite's shell draws them
     #[default]
     Table,
-    /// Separated by commas, quoted where needed; NULL is nothing, and empty text is ""
+    /// Comma-separated, quoted where needed; NULL is an empty field, and empty text is ""
     Csv,
-    /// Separated by tabs; tabs, line ends and backslashes escaped, NULL is \N
+    /// Tab-separated; tabs, line breaks and backslashes are escaped, and NULL is \N
     Tsv,
     /// An array of objects; a duplicate column name gets the suffix :1
     Json,
     /// One JSON object per line
     Jsonl,
-    /// A line for each value
+    /// One line per value
     Line,
-    /// Separated by bars, without a header
+    /// Separated by |, without a header
     List,
     /// INSERT statements
     Insert,

@@ -27,9 +27,9 @@ enum UnreadTarget {
     Url(#[from] ArchiveError),
     #[error("on this machine, its URL leads to another endpoint or key")]
     OtherLocation,
-    #[error("the leader shows no backup in that folder")]
+    #[error("the leader shows no backup in that directory")]
     NoBackup,
-    #[error("on this machine, that folder does not show the leader's newest backup")]
+    #[error("on this machine, that directory does not show the leader's newest backup")]
     OtherDir,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
         Ok(targets) if !targets.specs.is_empty() => return Ok(targets),
         Ok(targets) if targets.unread.is_empty() => "the cluster has no backup target".to_owned(),
         Ok(targets) => targets.unread.join("; "),
-        Err(failure) => format!("the cluster does not tell its targets ({failure})"),
+        Err(failure) => format!("the cluster does not report its targets ({failure})"),
     };
     Err(targets_required(&reason))
 }
@@ -57,7 +57,7 @@ pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
 /// Returns a usage error that asks the user to specify the targets.
 pub(in crate::client) fn targets_required(reason: &str) -> Failure {
     Failure::usage(format!(
-        "{reason}: name a URL or the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"
+        "{reason}: specify a URL or the -auto-backup file with --from, or in {ARCHIVE_VARIABLE}"
     ))
 }
 

@@ -56,7 +56,7 @@ impl FoundState {
             let page = live_cluster::page("db/archive?index=1&no_archive", &mut session.client);
             let oldest = page.ok().and_then(|page: ArchiveAnswer| page.local_oldest);
             if oldest.is_some_and(|oldest| oldest.reaches(moment)) {
-                failure.text += &format!(". To use the node's own past, unset {ARCHIVE_VARIABLE}");
+                failure.text += &format!(". To use the node's undo log, unset {ARCHIVE_VARIABLE}");
             }
             failure
         })?;

@@ -42,7 +42,7 @@ impl NodeState {
         timeline: Option<&str>,
         session: &mut Session,
     ) -> Result<Self, Failure> {
-        let _waiting = session.terminal.spinner("the node looks for that moment");
+        let _waiting = session.terminal.spinner("searching the node's undo log");
         let target = format!("db/backup?{}", parameters(moment, timeline));
         let client = &mut session.client;
         let mut response = client.send(ClientCall { method: "HEAD", ..transfer(&target) })?;
@@ -132,8 +132,8 @@ fn check_response(
 ) -> Result<(Point, ServerResponse), Failure> {
     let unsupported = || {
         Failure::usage(format!(
-            "{} cannot show the past: it or its leader is an older release, or no quorlited. \
-             Upgrade all nodes, or name the file of -auto-backup with --from",
+            "{} does not support time travel: it or its leader is an older release, or is not \
+             quorlited. Upgrade all nodes, or specify the -auto-backup file with --from",
             client.node()
         ))
     };
@@ -146,7 +146,7 @@ fn check_response(
         let status = if is_missing { Status::Usage } else { failure.status };
         let mut text = translate_message(&failure.text);
         if status == Status::Unauthorised {
-            text += ". The past needs the permission backup, and a query of it also query";
+            text += ". Time travel needs the permission backup, and a query of it also needs query";
         }
         Failure::new(status, text)
     })?;

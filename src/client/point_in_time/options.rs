@@ -30,10 +30,11 @@ use crate::replication::storage::copies;
 pub(in crate::client) struct PointInTimeOptions {
     #[command(flatten)]
     pub(in crate::client) origin: ArchiveOptions,
-    /// The state at a time: '2026-12-18 10:42', '1 hour ago', or latest for the end of an archive
+    /// Use this point in time: '2026-12-18 10:42', '1 hour ago', or latest for the end of an
+    /// archive
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     at: Option<Moment>,
-    /// The state just before an entry of the history
+    /// Use the state just before this entry of the history
     #[arg(long, value_name = "ENTRY", conflicts_with = "at")]
     before: Option<u64>,
 }
@@ -131,7 +132,8 @@ impl PointInTimeOptions {
             }
             Some(moment) => FoundState::locate(&self.origin, moment, session).map(Some),
             None if self.origin.is_given() => Err(Failure::usage(
-                "name a moment: --at TIME, --at latest or --before ENTRY. Without an archive, use restore --newest-copy",
+                "specify a point in time: --at TIME, --at latest or --before ENTRY. Without an \
+                 archive, use restore --newest-copy",
             )),
             None => Ok(None),
         }

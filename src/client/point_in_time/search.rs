@@ -39,10 +39,10 @@ pub(in crate::client) const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The options that name an archive.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct ArchiveOptions {
-    /// Read the archive at this URL or in this file of targets, and not the cluster's past
+    /// Read the archive at this URL or in this file of targets, instead of the cluster's undo log
     #[arg(long, value_name = "URL|FILE")]
     pub(super) from: Option<PathBuf>,
-    /// The timeline, as quorlite backups names it, if timelines have diverged or it is another cluster's
+    /// The timeline, as quorlite backups lists it; needed for a diverged one or another cluster's
     #[arg(long, value_name = "NAME")]
     timeline: Option<String>,
 }

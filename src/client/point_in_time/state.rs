@@ -82,8 +82,8 @@ impl StateInArchive {
             .map(|rebuilt| rebuilt.path);
         let built = built.map_err(|error| match error {
             ArchiveError::Local(reason) => ArchiveError::Local(format!(
-                "cannot build the state in {}: {reason}. Nothing was changed. Make room there, or \
-                 choose another disk with -o, TMPDIR or XDG_CACHE_HOME",
+                "cannot build the state in {}: {reason}. Nothing was changed. Free some space \
+                 there, or choose another disk with -o, TMPDIR or XDG_CACHE_HOME",
                 dir.display()
             )),
             error => error,

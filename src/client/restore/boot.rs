@@ -15,9 +15,8 @@ use crate::engine::db::upload::Kind;
 
 /// Help text below the options of `boot`.
 const BOOT_HELP: &str = "\
-This is for a node that is alone, where it is the fastest way to load a large file; restore does the
-same on a cluster. The file is checked first as by restore, and on a terminal boot asks before it
-goes on.
+This is the fastest way to load a large file into a single node. On a cluster, use restore. Like
+restore, boot checks the file first, and asks for confirmation on a terminal.
 
 Example: quorlite boot app.db";
 
@@ -25,7 +24,7 @@ Example: quorlite boot app.db";
 #[derive(Debug, clap::Args)]
 #[command(after_help = BOOT_HELP)]
 pub(in crate::client) struct BootCommand {
-    /// The SQLite file, plain or gzip
+    /// The SQLite file, optionally compressed with gzip
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]

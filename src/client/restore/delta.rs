@@ -32,7 +32,7 @@ const START_BYTES: u64 = 100;
 /// The HTTP status for a delta that does not match the database.
 const CONFLICT: u16 = 409;
 
-const NO_DELTAS: &str = "the server has no deltas";
+const NO_DELTAS: &str = "the server does not support deltas";
 
 /// Why no delta was loaded.
 enum DeltaUploadError {
@@ -66,7 +66,7 @@ fn patch(session: &mut Session, source: &CheckedInput) -> Result<SentUpload, Del
         |error| DeltaUploadError::SendWholeFile(format!("cannot make a delta of {name} ({error})"));
     let start = source.start(START_BYTES).map_err(fall_back)?;
     if !may_be_file(&start) || start.starts_with(&GZIP) {
-        return Err(DeltaUploadError::SendWholeFile(format!("{name} is no plain SQLite file")));
+        return Err(DeltaUploadError::SendWholeFile(format!("{name} is not a plain SQLite file")));
     }
     for _ in 0..ATTEMPTS {
         let waiting = session.terminal.spinner("comparing");

@@ -113,7 +113,7 @@ impl DryRunReport<'_> {
             if let Some(table) = self.conflicting_table() {
                 writeln!(
                     output,
-                    "{table} is live already: it will fail unless it drops it or says IF NOT EXISTS"
+                    "{table} already exists: it will fail unless it drops it or says IF NOT EXISTS"
                 )?;
             }
         }

@@ -60,19 +60,18 @@ pub(super) use undo::UndoCommand;
 
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
-A SQLite file replaces the database of the whole cluster; SQL text is run in it, which adds to what
-is there, unless --replace is given. All of it is done or nothing. Either may be packed with gzip,
-and encrypted (--identity).
+A SQLite file replaces the database of the whole cluster. A SQL dump is run in the existing database
+and adds to it, unless you specify --replace. Either way, the restore is atomic. The file may be
+compressed with gzip, and encrypted (--identity).
 
-The file is checked before anything is sent: every page and index, or every statement, and against
-the sidecar FILE.json of a backup. Then the server checks it too. An invalid file changes nothing.
-Most rows of a large dump are checked only by the server.
+Before anything is sent, the client checks every page and index, or every statement, and compares a
+backup with its sidecar FILE.json. The server then checks the file too, so an invalid file changes
+nothing. Most rows of a large dump are checked only by the server.
 
-On a terminal restore asks before it goes on. It does not ask in a script, where standard input is
-no terminal, or if FILE is -.
+restore asks for confirmation only if standard input is a terminal and FILE is not -.
 
---at and --before take a past state of the cluster in place of FILE. See: quorlite help archive
---from without them takes the end of the log at that target.
+--at and --before restore a point in time instead of FILE. Without them, --from restores the end of
+the archived log at that target. See: quorlite help archive
 
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
@@ -81,20 +80,21 @@ Example: quorlite restore --at '1 hour ago' -o earlier.db";
 #[command(after_help = RESTORE_HELP)]
 #[command(group = clap::ArgGroup::new("vouched").args(Confirmations::IDS).multiple(true).requires("tables"))]
 pub(super) struct RestoreCommand {
-    /// The file; `-` is standard input, which only the server checks unless it is encrypted
+    /// The file, or `-` for standard input, which only the server checks unless it is encrypted
     #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy", "pin"])]
     #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     past: PointInTimeOptions,
-    /// The newest undamaged scheduled backup at the targets of --from, without any log
+    /// Restore the newest intact scheduled backup at the targets of --from, without the archived
+    /// log
     #[arg(long, conflicts_with_all = ["file", "at", "before"])]
     newest_copy: bool,
-    /// The backup that `backups now --pin` has stored under this name
+    /// Restore the backup that `backups now --pin` stored under this name
     #[arg(long, value_name = "NAME", value_parser = PinName::parse)]
     #[arg(conflicts_with_all = ["file", "at", "before", "timeline", "newest_copy"])]
     pin: Option<PinName>,
-    /// Write the past state to this new file, and leave the cluster alone
+    /// Write the restored database to this new file, and leave the cluster unchanged
     #[arg(short, long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
     output: Option<PathBuf>,
@@ -104,25 +104,25 @@ pub(super) struct RestoreCommand {
     /// With --dry-run: do not contact the server
     #[arg(long, requires = "dry_run")]
     offline: bool,
-    /// If an index is broken, build the indexes anew from the tables, in a temporary copy
+    /// If an index is corrupt, rebuild the indexes in a temporary copy and restore that
     #[arg(long, conflicts_with = "no_verify")]
     reindex: bool,
     /// Replace the whole database with a dump, instead of adding to it; `undo` reverts that
     #[arg(long, conflicts_with_all = ["output", "tables"])]
     replace: bool,
-    /// Send only the pages that the live database lacks
+    /// Send only the pages that differ from the live database
     #[arg(long, conflicts_with_all = ["dry_run", "tables"])]
     delta: bool,
-    /// Give a new cluster only the rows, and not the users and settings of an encrypted target
+    /// Restore only the data to a new cluster, not the users and settings in an encrypted target
     #[arg(long, conflicts_with_all = ["file", "output", "tables"])]
     no_settings: bool,
     /// Restore only this table, after showing what changes; may be repeated
     #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
     tables: Vec<String>,
-    /// With --table: only add the rows that are gone, and keep newer rows and changes
+    /// With --table: add only the missing rows, and keep newer rows and changes
     #[arg(long, requires = "tables")]
     only_missing: bool,
-    /// With --table: restore the proved rows, and write those in doubt to this new SQLite file
+    /// With --table: restore the conflict-free rows, and write the others to this new SQLite file
     #[arg(long, value_name = "FILE", requires = "tables")]
     conflicts: Option<Option<PathBuf>>,
     #[command(flatten)]
@@ -470,7 +470,7 @@ fn confirm_replacement(
             format!("This runs {name}{contents} in the database of {node}{live}.")
         }
         Some(Kind::Database | Kind::Empty) => {
-            format!("This replaces the database of {node}{live} by {name}{contents}.")
+            format!("This replaces the database of {node}{live} with {name}{contents}.")
         }
         // An unverified file may be SQL or a database.
         None => format!("This puts {name} into the database of {node}{live}, or replaces it."),

@@ -40,16 +40,16 @@ const BY_HAND: &str = "\nNothing can be restored while these conflicts remain. C
 /// What only the user can know, for `restore --table` and for `revert`.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Confirmations {
-    /// Vouch that no key was reused, so that a row which has changed is still the same row
+    /// Assume that no key was reused, so that a changed row is still the same row
     #[arg(long)]
     same_rows: bool,
-    /// Another name for it
+    /// An alias of --same-rows
     #[arg(long, hide = true)]
     same_parents: bool,
-    /// The same, for one table
+    /// Like --same-rows, for one table
     #[arg(long, value_name = "NAME", hide = true)]
     trust_keys: Vec<String>,
-    /// Vouch that tables and columns with the same names are the same ones after a migration
+    /// Assume that tables and columns with the same names are the same ones after a migration
     #[arg(long)]
     same_columns: bool,
 }
@@ -194,7 +194,8 @@ impl RestoreCommand {
             conflicts.fill(&mut written.reader(), written.length())?;
         }
         if plan.is_empty() {
-            let reason = if counts.in_doubt == 0 { "no differences" } else { "no row is proved" };
+            let reason =
+                if counts.in_doubt == 0 { "no differences" } else { "no row is conflict-free" };
             session.terminal.remark(format_args!("{reason}; nothing was changed"));
         }
         Ok(RehearsedRestore {
@@ -324,8 +325,8 @@ fn apply(
     }
     let Some(table) = same.recheck_parents(session) else { return Ok(Ok(())) };
     let text = format!(
-        "the tables are restored, but a write at the same moment may have reused a key of their \
-         parent {table}. Check the rows of the last writes in quorlite history"
+        "the tables are restored, but a concurrent write may have reused a key of their parent \
+         {table}. Check the rows of the last writes in quorlite history"
     );
     Err(Failure::new(Status::Unknown, text))
 }

@@ -20,13 +20,13 @@ use crate::engine::db::history::later_writes::LaterWrites;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-When a SQLite file replaces the database, each node keeps the previous one. undo loads it again, so
-it also takes back every write since, and says how many. A second undo takes back the first.
+When a SQLite file replaces the database, each node keeps the previous database. undo loads it
+again, which discards all later writes, and reports how many. A second undo reverses the first.
 
-restore --replace loads a dump as such a file. Other SQL text, statements and restore --table are
-ordinary writes: quorlite revert last takes one back.
+A dump loaded with restore --replace counts as such a file. Other SQL text, statements and
+restore --table are ordinary writes. To revert one of those, run: quorlite revert last
 
-On a terminal undo asks before it goes on.
+On a terminal, undo asks for confirmation.
 
 Example: quorlite undo --dry-run";
 
@@ -60,7 +60,7 @@ impl UndoCommand {
         let has_no_previous = response.status == 409;
         let response = response.successful().map_err(|mut failure| {
             if has_no_previous {
-                failure.text += ". To take back a statement, run: quorlite revert last";
+                failure.text += ". To revert a statement, run: quorlite revert last";
             }
             failure
         })?;
@@ -75,8 +75,8 @@ impl UndoCommand {
         let again = session.client.settings().with_connection_options(advice!("quorlite undo"));
         let how_to_reverse = format!("Until another file is loaded, `{again}` reverses this");
         let description = format!(
-            "This replaces the database of {node} by the one from before the last load of a whole \
-             file ({bytes} bytes, last written {last_written}). It takes back {later_writes}. \
+            "This replaces the database of {node} with the one from before the last load of a \
+             whole file ({bytes} bytes, last written {last_written}). It discards {later_writes}. \
              {how_to_reverse}."
         );
         if !self.dry_run {
@@ -93,7 +93,7 @@ impl UndoCommand {
             let done = PreviousDatabase::deserialize(&printed);
             let reverted = done.map_or(later_writes, |done| done.later_writes);
             let text = format!(
-                "{node} has the database of {last_written} again, which takes back {reverted}. \
+                "{node} has the database of {last_written} again, which discards {reverted}. \
                  {how_to_reverse}"
             );
             if reverted.count > 0 { warn(text) } else { session.terminal.remark(text) }

@@ -17,9 +17,9 @@ use crate::recovery::revert::{RevertOptions, RevertTarget};
 
 /// Help text below the options.
 const DETAILS: &str = "\
-It takes back all that the entry did, with cascades and the work of triggers, in one transaction.
-If later writes leave rows in doubt, it changes nothing and offers --conflicts. It needs the permissions backup
-and load.
+Reverts everything that the entry changed, including the effects of cascades and triggers, in one
+transaction. If later writes conflict with the revert, it changes nothing and suggests --conflicts.
+Requires the backup and load permissions.
 
   quorlite revert last
   quorlite history --grep delete
@@ -40,16 +40,16 @@ enum RevertArg {
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(in crate::client) struct RevertCommand {
-    /// The entry, as quorlite history lists it; FROM..TO for several; last for your last command
+    /// The entry, as quorlite history lists it; FROM..TO for a range; last for your last command
     #[arg(value_parser = parse_entry_arg)]
     entry: RevertArg,
-    /// Revert the proved rows, and write those in doubt to this new file [default: conflicts.db]
+    /// Revert the conflict-free rows, and write the others to this new file [default: conflicts.db]
     #[arg(long, value_name = "FILE")]
     conflicts: Option<Option<PathBuf>>,
     /// Show and check the changes, but change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before the changes are made
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
     /// Print the preview and the outcome as JSON
@@ -57,30 +57,30 @@ pub(in crate::client) struct RevertCommand {
     json: bool,
     #[command(flatten)]
     origin: ArchiveOptions,
-    /// Take back only this request of the entry, if it has several
+    /// Revert only this request, if the entry has several
     #[arg(long, value_name = "NUMBER", conflicts_with = "whole_entry")]
     request: Option<usize>,
-    /// Take back all requests of the entry or the range, whoever has sent them
+    /// Revert all requests in the entry or range, whoever sent them
     #[arg(long, visible_alias = "whole-range")]
     whole_entry: bool,
-    #[command(flatten, next_help_heading = "Options that decide a doubt")]
+    #[command(flatten, next_help_heading = "Options that resolve conflicts")]
     vouching: Confirmations,
-    /// Keep the present value of a column that the entry changed and a later write set again
+    /// Keep the current value of a column that the entry changed and a later write set again
     #[arg(long)]
     keep_columns: bool,
-    /// Keep a later value that may follow from the wrong one; you must then correct it
+    /// Keep later values that may be computed from the wrong one; you must correct them yourself
     #[arg(long)]
     keep_computed: bool,
-    /// Leave the rows as they are that the entry changed and that still conflict
+    /// Skip the rows that the entry changed and that still conflict
     #[arg(long)]
     skip_rows: bool,
-    /// Revert although that may undo what the listed later statements were meant to do
+    /// Revert even if that may undo the intended effect of the listed later statements
     #[arg(long)]
     skip_statements: bool,
-    /// Set a column back even where a later write set the entry's value again
+    /// Revert a column even if a later write stored the entry's value again
     #[arg(long)]
     reset_columns: bool,
-    /// Give free ids to newer rows that have the ids of deleted ones; their children follow
+    /// Assign new ids to newer rows that reuse the ids of deleted ones, and update their child rows
     #[arg(long)]
     new_ids: bool,
     /// Delete the rows that the entry inserted even if later writes have edited them
@@ -156,7 +156,7 @@ impl RevertCommand {
         };
         dialogue.run_from_archive(target, &self.origin, session).map_err(|mut failure| {
             if is_foreign && dialogue.printed.is_none() {
-                failure.text += ". To use the node's own past, unset QUORLITE_ARCHIVE";
+                failure.text += ". To use the node's undo log, unset QUORLITE_ARCHIVE";
             }
             failure
         })

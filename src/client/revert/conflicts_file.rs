@@ -69,12 +69,12 @@ impl ConflictsFile {
         // The database has been changed by now, so keep the file even if the rename fails.
         temporary.forget();
         let message =
-            format!("the rows in doubt are in {}, which cannot be renamed", from.display());
+            format!("the conflicting rows are in {}, which cannot be renamed", from.display());
         copies::rename_new(&from, &Path::new(".").join(&name))
             .map_err(|error| Failure::local(message, &error))?;
         if counts.in_doubt + counts.statements > 0 {
             warn(format_args!(
-                "{counts}. The rows in doubt stay as they are. To see what is left to you:"
+                "{counts}. The conflicting rows are unchanged. To see what you need to resolve:"
             ));
         }
         if counts.in_doubt > 0 {
@@ -96,7 +96,7 @@ impl ConflictsFile {
     /// command, without its `options`.
     pub(in crate::client) fn offer(command: Advice, options: &RevertOptions) -> String {
         format!(
-            "\nThis takes back the proved rows, and writes the rest to a file:\n  {}",
+            "\nThis reverts the conflict-free rows, and writes the rest to a file:\n  {}",
             with_file(command, options)
         )
     }

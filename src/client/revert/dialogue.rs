@@ -22,9 +22,9 @@ use crate::recovery::revert::{
     RevertTarget, list_statements,
 };
 
-const KEPT_WARNING: &str = "these later statements set values of the entry again, and those values stay. \
-    --reset-columns sets them back too. To use it after the revert, first revert the revert's own \
-    entry, which quorlite history --grep revert lists";
+const KEPT_WARNING: &str = "these later statements set values of the entry again, and those values \
+    stay. --reset-columns reverts them too. To use it after the revert, first revert the revert's \
+    own entry, which quorlite history --grep revert lists";
 
 const REPEAT_WARNING: &str = "after the revert, repeat those of these statements that were meant for its \
     rows, and only on those rows: they have already run on the others";
@@ -138,7 +138,9 @@ impl RevertDialogue {
                 let reason = failure.text.split("; compare it with").next().unwrap_or_default();
                 Failure::new(
                     Status::Unknown,
-                    format!("{reason}. This reverts nothing twice, and gets the file: {again}"),
+                    format!(
+                        "{reason}. This command fetches the file, and never reverts twice: {again}"
+                    ),
                 )
             }
             (Status::Unknown, Some(target)) => {
@@ -204,7 +206,7 @@ impl RevertDialogue {
             } else if let Some(earlier) = self.report.reverted_by {
                 format!("entry {earlier} has reverted {name} already; nothing was changed")
             } else if self.file.is_some() {
-                format!("no row of {name} is proved; nothing was changed")
+                format!("no row of {name} is conflict-free; nothing was changed")
             } else {
                 format!("{name} can be reverted; nothing was changed")
             });

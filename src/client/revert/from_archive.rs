@@ -202,7 +202,9 @@ impl From<Failure> for RevertFailure<Failure> {
 pub(in crate::client) fn file_failure(error: DiffError) -> Failure {
     let DiffError::Output(reason) = error else { return error.into() };
     let dir = inspect::temp_file_dir();
-    let text =
-        format!("cannot write in {}: {reason}; set TMPDIR to a folder with room", dir.display());
+    let text = format!(
+        "cannot write in {}: {reason}; set TMPDIR to a directory with more free space",
+        dir.display()
+    );
     Failure::local_file(text)
 }

@@ -30,9 +30,9 @@ use crate::recovery::revert::{RefusalKind, RevertReport, RevertStep};
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 const NO_CONFLICTS: &str =
-    "the leader's release lacks --conflicts. Upgrade it, or name an archive with --from";
-const OLD_LEADER: &str = "the leader's release keeps no local past. Upgrade it, or give the \
-    entry's number and name an archive with --from";
+    "the leader's release does not support --conflicts. Upgrade it, or name an archive with --from";
+const OLD_LEADER: &str = "the leader's release keeps no undo log. Upgrade it, or give the entry's \
+    number and name an archive with --from";
 
 impl RevertDialogue {
     /// Requests the preview from the leader and then, if it is to be applied, the revert.

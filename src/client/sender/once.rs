@@ -40,13 +40,13 @@ const KEY_APART: &str = "the word after --once is not taken as its key: write --
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(in crate::client) struct OnceOptions {
-    /// Write exactly once: repeat until the outcome is known. A later run with the same KEY changes
-    /// nothing, and prints the first result
+    /// Write exactly once, retrying until the outcome is known. A later run with the same KEY
+    /// changes nothing, and prints the first result
     #[arg(long, value_name = "KEY", num_args = 0..=1, require_equals = true)]
     #[arg(value_parser = OsStringValueParser::new().try_map(|name| read_key(&name)))]
     #[expect(clippy::option_option, reason = "that is how clap gives an optional value")]
     once: Option<Option<String>>,
-    /// With --once: how long to repeat, before the status is 6 and the key is printed
+    /// With --once: how long to retry before printing the key and exiting with status 6
     #[arg(long, value_name = "DURATION", value_parser = read_duration, default_value = "1m")]
     #[arg(requires = "once")]
     once_for: Duration,

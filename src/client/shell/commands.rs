@@ -23,7 +23,7 @@ const DESCRIPTION_COLUMN: usize = 46;
 pub(super) const COMMANDS: [DotCommand; 30] = [
     DotCommand { name: ".backup", pattern: "FILE", description: "Copy the database into FILE, as a SQLite file", run: files::backup },
     DotCommand { name: ".blobarray", pattern: "[on|off]", description: "Show BLOBs as arrays of numbers", run: options::blobarray },
-    DotCommand { name: ".boot", pattern: "FILE", description: "Give a single node the SQLite file FILE as its database", run: files::boot },
+    DotCommand { name: ".boot", pattern: "FILE", description: "Replace the database of a single node with the SQLite file FILE", run: files::boot },
     DotCommand { name: ".changes", pattern: "[on|off]", description: "Show the last insert ID after every write", run: options::changes },
     DotCommand { name: ".consistency", pattern: "[none|weak|linearizable|strong]", description: "Show or set how fresh reads must be", run: options::consistency },
     DotCommand { name: ".dump", pattern: "FILE [TABLE,...]", description: "Write the database, or some tables of it, into FILE as SQL text", run: files::dump },
@@ -47,7 +47,7 @@ pub(super) const COMMANDS: [DotCommand; 30] = [
     DotCommand { name: ".show", pattern: "", description: "Show the current settings", run: options::show },
     DotCommand { name: ".snapshot", pattern: "[N]", description: "Have the node take a snapshot, and keep N entries of its log", run: node::snapshot },
     DotCommand { name: ".status", pattern: "", description: "Show the node's status", run: node::status },
-    DotCommand { name: ".stepdown", pattern: "[NODEID]", description: "Have the leader hand over, to NODEID if given", run: node::stepdown },
+    DotCommand { name: ".stepdown", pattern: "[NODEID]", description: "Transfer leadership, to NODEID if given", run: node::stepdown },
     DotCommand { name: ".sysdump", pattern: "FILE", description: "Write the status of all nodes into FILE", run: node::sysdump },
     DotCommand { name: ".tables", pattern: "", description: "List the tables", run: statement::tables },
     DotCommand { name: ".timer", pattern: "[on|off]", description: "Show how long statements take", run: options::timer },

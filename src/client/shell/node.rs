@@ -191,7 +191,7 @@ fn dump(client: &mut Client, url: &str, target: &str, file: &mut dyn Write) -> i
 }
 
 fn malformed(_: serde_json::Error) -> ShellError {
-    let text = "the answer is not what a server of this API gives";
+    let text = "the answer is not from a Quorlite or rqlite server";
     Failure::refused(text).into()
 }
 
@@ -246,7 +246,7 @@ mod tests {
             assert_eq!(parse_node_url(used, url), Ok((scheme, "a:1".to_owned())), "{url}");
         }
         let refused = parse_node_url(https, "http://a:1").unwrap_err().to_string();
-        assert!(refused.contains("not asked in clear"), "{refused}");
+        assert!(refused.contains("does not send unencrypted"), "{refused}");
         assert!(
             parse_node_url(https, "http://u:p@a:1").is_err()
                 && parse_node_url(http, "a:1").is_err()

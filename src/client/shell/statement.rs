@@ -239,7 +239,8 @@ impl Shell<'_> {
 
     /// Refuses a command that would write outside the open transaction.
     pub(super) fn check_no_transaction(&self) -> ShellResult {
-        let text = "a transaction cannot take this back: end it with COMMIT or ROLLBACK first";
+        let text =
+            "this cannot be rolled back with the transaction: end it with COMMIT or ROLLBACK first";
         if self.is_in_transaction() { Err(ShellError::Sql(Failure::refused(text))) } else { Ok(()) }
     }
 

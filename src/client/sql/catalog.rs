@@ -29,7 +29,7 @@ JOIN sqlite_schema USING (name) GROUP BY 1 ORDER BY 2 DESC'";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct SchemaCommand {
-    /// Only these tables, indexes, views and triggers, and what belongs to these tables
+    /// Print only these objects; a table includes its indexes and triggers
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]

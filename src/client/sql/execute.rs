@@ -27,11 +27,14 @@ use crate::engine::db::scan::contains;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-Prints what each statement changed, and the rows of RETURNING. With json or jsonl that is an object,
-as {\"last_insert_id\":4,\"rows_affected\":1}; with csv, tsv, list and insert it goes to standard error.
-Several statements run one after the other, also after one that failed, unless --transaction is given.
-PRAGMA foreign_keys sets the cluster, except with --transaction or at the start of a piped dump.
-Standard input of over 64 MiB, or a dump that writes sqlite_schema, runs as with `script`.
+Prints what each statement changed, and any RETURNING rows. With json or jsonl, the summary is an
+object such as {\"last_insert_id\":4,\"rows_affected\":1}. With csv, tsv, list and insert, it goes
+to standard error.
+
+Statements run in order, and continue after an error unless you specify --transaction.
+PRAGMA foreign_keys applies to the whole cluster, except with --transaction or at the start of a
+piped dump. Standard input larger than 64 MiB, or a dump that writes sqlite_schema, runs as with
+`script`.
 
   quorlite execute 'INSERT INTO users(name, zip) VALUES(?, ?)' Ann 01234
   quorlite execute --transaction 'DELETE FROM a; DELETE FROM b'
@@ -41,11 +44,11 @@ Standard input of over 64 MiB, or a dump that writes sqlite_schema, runs as with
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(in crate::client) struct ExecuteCommand {
-    /// The statement; - or nothing reads it from standard input
+    /// The SQL; if omitted or -, it is read from standard input
     sql: Option<String>,
     #[command(flatten)]
     parameters: ParameterOptions,
-    /// Run all statements or none of them
+    /// Run all statements in one transaction
     #[arg(long)]
     transaction: bool,
     #[command(flatten)]
@@ -53,13 +56,13 @@ pub(in crate::client) struct ExecuteCommand {
     /// Queue the write and return before it is applied; SQL errors are reported only with --wait
     #[arg(long, conflicts_with_all = ["transaction", "once"])]
     queue: bool,
-    /// With --queue: wait until it is done
+    /// With --queue: wait until the write is applied
     #[arg(long, requires = "queue")]
     wait: bool,
-    /// Run it although the server's disk is full, to delete rows
+    /// Run even if the server's disk is full, in order to delete rows
     #[arg(long, conflicts_with = "queue")]
     use_reserve: bool,
-    /// Longest time to wait for the queue, or for the leader when another node is asked
+    /// How long to wait for the queue, or for the leader when the request is forwarded
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     timeout: Option<Duration>,
     #[command(flatten)]

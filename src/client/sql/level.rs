@@ -11,10 +11,10 @@ pub(super) struct ReadLevelOptions {
     /// The read consistency level [default: weak; none on a read replica]
     #[arg(long, value_name = "LEVEL")]
     level: Option<LevelOption>,
-    /// With --level none: how old the data may be
+    /// With --level none: the maximum age of the data
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     freshness: Option<Duration>,
-    /// With --freshness: count the age from when the leader took the write
+    /// With --freshness: measure the age from when the leader accepted the write
     #[arg(long, requires = "freshness")]
     freshness_strict: bool,
 }

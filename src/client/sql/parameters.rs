@@ -18,12 +18,12 @@ use crate::replication::command::hex_literal;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct ParameterOptions {
-    /// Values for the parameters of the statement: a number as SQLite writes it (3, -1.5) is a number,
-    /// all else (01234, 1.50, 1e5) is text
+    /// Values for the statement's parameters. A number written as SQLite prints it (3, -1.5) is
+    /// bound as a number, and anything else (01234, 1.50, 1e5) as text
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
     #[arg(id = PARAMETERS, value_parser = read_parameter)]
     given: Vec<String>,
-    /// Each PARAM is text, also 3 and -1.5
+    /// Bind every PARAM as text, even 3 and -1.5
     #[arg(long, conflicts_with = "json_params")]
     text_params: bool,
     /// Each PARAM is JSON: 5, 2.5, null, true, "text", or an array of bytes for a blob
@@ -111,7 +111,7 @@ impl ParameterOptions {
             Failure::usage(format!("the parameter {given:?} is not JSON: {text}"))
         })?;
         if value.get().starts_with('{') {
-            let text = "an object is no value: use --named for names";
+            let text = "an object is not a value: use --named for names";
             return Err(Failure::usage(format!("the parameter {given:?}: {text}")));
         }
         if let Ok(text) = serde_json::from_str::<String>(value.get()) {

@@ -14,10 +14,10 @@ use crate::common::util::sql_cause::SqlCause;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Output")]
 pub(super) struct PrintOptions {
-    /// How rows are printed
+    /// The output format
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     format: RowFormat,
-    /// Print the names of the columns, also with list and insert
+    /// Print column names, even with list and insert
     #[arg(long, overrides_with = "no_headers")]
     headers: bool,
     /// Do not print column names
@@ -26,14 +26,14 @@ pub(super) struct PrintOptions {
     /// The text to print for NULL; not for json, jsonl and insert
     #[arg(long, value_name = "TEXT")]
     null: Option<String>,
-    /// With --format insert: the table that the statements name
+    /// With --format insert: the table to insert into
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
     /// Print dates, booleans and 2.0 as they are stored; json and jsonl then keep every value, and
     /// `import` reads such jsonl back exactly
     #[arg(long)]
     stored: bool,
-    /// With --format csv: put ' before text that a spreadsheet would run as a formula, as
+    /// With --format csv: put ' before text that a spreadsheet would run as a formula, such as
     /// =HYPERLINK(...)
     #[arg(long)]
     no_formulas: bool,

@@ -36,7 +36,7 @@ const STACK_BYTES: usize = 8 << 20;
 /// Help text below the options.
 const DETAILS: &str = "\
 Options may come before or after the SQL. Put non-numeric arguments that begin with a dash after --.
-Several statements are printed one after the other; PARAM is for a single one.
+The results of several statements are printed in order. PARAM requires a single statement.
 
   quorlite query 'SELECT name FROM users WHERE zip = ?' 01234
   quorlite query --named 'SELECT :a || :b' a=x b=y
@@ -51,9 +51,9 @@ Several statements are printed one after the other; PARAM is for a single one.
 #[command(group = clap::ArgGroup::new("local").args(["file", "at", "before"])
     .conflicts_with_all(["level", "freshness", "freshness_strict"]))]
 pub(in crate::client) struct QueryCommand {
-    /// The statement; - or nothing reads it from standard input
+    /// The SQL; if omitted or -, it is read from standard input
     sql: Option<String>,
-    /// Query this backup instead of a server: a SQLite file or a dump, packed or not
+    /// Query this backup instead of a server: a SQLite file or a dump, optionally compressed
     #[arg(long = "in", value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]

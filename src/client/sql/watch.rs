@@ -37,11 +37,11 @@ const RESULT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Help text below the options.
 const DETAILS: &str = "\
-The result is printed at once, and again after each change. Changes in quick succession may show as
-one, and an empty result as an empty line. After the first answer, watch outlasts restarts and
-changes of the leader.
+The result is printed immediately, and again after each change. Changes in quick succession may be
+combined, and an empty result may appear as an empty line. After the first result, watch keeps
+running across restarts and leader changes.
 
-Exits with 0 when --once or --until is met, and with 10 if --timeout passes first.
+Exits with status 0 when --once or --until is satisfied, and 10 if --timeout expires first.
 
   quorlite watch -f json 'SELECT name, value FROM settings'
   quorlite watch -f tsv --no-headers 'SELECT address, name FROM hosts' \\
@@ -61,7 +61,7 @@ pub(in crate::client) struct WatchCommand {
     /// Exit once this query or expression is true
     #[arg(long, value_name = "SQL")]
     until: Option<String>,
-    /// Give each result to this shell command on its standard input; if it fails, exit with 1
+    /// Pipe each result to this shell command; if it fails, exit with status 1
     #[arg(long, value_name = "COMMAND", requires = "sql")]
     exec: Option<String>,
     /// Stop waiting after this long

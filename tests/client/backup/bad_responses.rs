@@ -293,7 +293,7 @@ fn max_age_fails_if_the_server_does_not_support_it() {
         options: age,
         response,
         status: 1,
-        message: "no bound",
+        message: "does not support --max-age",
     });
     assert_eq!(requests, 1);
     let response = sized(&good, good.len(), &[("X-QUORLITE-RAFT-INDEX", "7")]);

@@ -159,7 +159,7 @@ fn a_backup_fails_over_when_its_node_dies() {
         // The kill came too late, so try again.
         leader.start();
     };
-    assert!(stderr.contains("once more") && stderr.contains("verified"), "{stderr}");
+    assert!(stderr.contains("trying again") && stderr.contains("verified"), "{stderr}");
     let rows = database::rows(&database::open(&path), "SELECT count(*) FROM big");
     assert_eq!(rows, ["Integer(60000)"]);
     assert_ne!(sidecar(&path).unwrap()["node"], leader.http().to_string());

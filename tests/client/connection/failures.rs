@@ -56,7 +56,7 @@ fn only_read_only_requests_are_retried() {
     let before = next.heads().len();
     let ran = run(home.path(), &[&arguments[..], &["stepdown"]].concat(), &[]);
     ran.fails(6, "closed without an answer");
-    assert!(ran.stderr.contains("look before you repeat it"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("check before you retry"), "{}", ran.stderr);
     assert_eq!(next.heads().len(), before, "it is not sent twice");
 }
 
@@ -93,7 +93,7 @@ fn responses_map_to_exit_statuses() {
             reply("401 Unauthorized", &[], b""),
             "leader",
             5,
-            "answered 401 Unauthorized; it wants a user (-u",
+            "answered 401 Unauthorized; it requires a user (-u",
         ),
         (
             reply("404 Not Found", &[], b""),
@@ -101,7 +101,7 @@ fn responses_map_to_exit_statuses() {
             1,
             "404 Not Found; it has no /leader: are the port (-p)",
         ),
-        (reply("200 OK", &outcome, lost), "stepdown", 6, "repeat it: leadership lost\n"),
+        (reply("200 OK", &outcome, lost), "stepdown", 6, "retry: leadership lost\n"),
         (reply("500 X", &outcome, b"no word from it"), "stepdown", 6, "no word from it"),
         (reply("200 OK", &[("Content-Length", "99")], b"{"), "leader", 3, "cut short"),
         (b"SSH-2.0-OpenSSH\r\n\r\n".to_vec(), "leader", 3, "does not speak HTTP"),
@@ -167,7 +167,7 @@ fn a_signal_during_a_write_reports_an_unknown_outcome() {
         let stderr = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(9), "{stderr}");
         assert_eq!(
-            stderr.contains("nobody knows whether it was done"),
+            stderr.contains("the outcome is unknown, so check"),
             is_outcome_unknown,
             "{stderr}"
         );

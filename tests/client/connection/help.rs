@@ -70,7 +70,7 @@ fn commands_are_grouped_and_all_have_a_manual_and_completions() {
     let help = run(home.path(), &["--help"], &[]).expect();
     let (_, rest) = help.split_once("\nCommands:\n").unwrap();
     let (list, _) = rest.split_once("\nOptions").unwrap();
-    assert!(list.starts_with(" Every day\n  shell "), "{list}");
+    assert!(list.starts_with(" Common commands\n  shell "), "{list}");
     assert!(list.lines().nth(13).unwrap().starts_with(" More "), "a dozen come first: {list}");
     let listed: Vec<&str> =
         list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
@@ -190,7 +190,7 @@ fn usage_errors_exit_with_status_2() {
     for (line, complaint) in [
         ("dance", "unrecognized subcommand 'dance'"),
         ("--bad", "unexpected argument '--bad'"),
-        ("--batch leader", "--batch is for the shell alone"),
+        ("--batch leader", "--batch applies only to the shell"),
         ("leader now", "unexpected argument 'now'"),
         ("remove", "<NODE_ID>"),
         ("bench a b", "unexpected argument 'b'"),

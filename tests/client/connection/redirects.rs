@@ -53,7 +53,7 @@ fn looping_and_invalid_redirects_fail() {
     let home = tempfile::tempdir().unwrap();
     let looping = redirecting("301 M", "/again".to_owned());
     let ran = run(home.path(), &["-p", &port(&looping), "leader"], &[]);
-    ran.fails(3, "it redirects without end");
+    ran.fails(3, "too many redirects");
     assert_eq!(looping.heads().len(), 22);
     let aimless = Fake::start(|_| reply("301 Moved", &[], b""));
     run(home.path(), &["-p", &port(&aimless), "leader"], &[]).fails(1, "answered 301");

@@ -214,7 +214,7 @@ fn the_client_presents_a_certificate_when_required() {
     assert_eq!(run(&["-d", &mine, "-k", &key, "leader"]).expect(), "safe x\n");
     // A failed handshake executes nothing, so the outcome is known even for a write.
     for command in ["leader", "stepdown"] {
-        run(&[command]).fails(3, "wants a certificate of this client (-d and -k)");
+        run(&[command]).fails(3, "requires a client certificate (-d and -k)");
         run(&["-d", &strange, "-k", &other, command]).fails(3, "refuses this client");
     }
     run(&["-d", &mine, "-k", &other, "leader"]).fails(8, "it is not the key of");
@@ -273,7 +273,7 @@ fn a_redirect_from_https_to_http_is_refused() {
     let server = FakeTlsServer::start(&authority.issue(|_| {}), None, answer);
     let mut port = String::new();
     let options = server.options(&mut port, &["-i", "-u", "me:sesame", "leader"]);
-    run(home.path(), &options, &[]).fails(3, "is not repeated in clear");
+    run(home.path(), &options, &[]).fails(3, "is never repeated unencrypted");
     assert!(target.heads().is_empty());
     // A redirect from http to https is allowed.
     let safe = FakeTlsServer::plain(&authority.issue(|_| {}));

@@ -54,8 +54,8 @@ fn only_a_yes_replaces_the_database() {
     let node = server.http();
     let before = digest(&server);
     let question = format!(
-        "This replaces the database of {node} (1 table, 1 row) by file (1 table, 1000 rows). \
-         Go on? [y/N] "
+        "This replaces the database of {node} (1 table, 1 row) with file (1 table, 1000 rows). \
+         Continue? [y/N] "
     );
     for typed in ["\n", "n\n", "yo\n", "\u{4}"] {
         for call in ["restore", "boot"] {
@@ -117,7 +117,7 @@ fn with_stderr_redirected_the_yes_option_is_required() {
     let (status, _) = with_errors_to(errors(), &server, &["restore", "file"], "y\n");
     let stderr = std::fs::read_to_string(&log).expect("it is there");
     assert_eq!(status, Some(2), "{stderr}");
-    assert!(stderr.contains("standard error is no terminal; --yes goes on"), "{stderr}");
+    assert!(stderr.contains("standard error is not a terminal; use --yes"), "{stderr}");
     assert_eq!(digest(&server), before);
     let (status, _) = with_errors_to(errors(), &server, &["restore", "--yes", "file"], "");
     assert_eq!(status, Some(0));
@@ -132,7 +132,7 @@ fn a_file_replaced_during_the_prompt_is_not_sent() {
     let before = digest(&server);
     let port = server.http().port().to_string();
     let mut terminal = Pty::start(server.temp_dir(), &["-p", &port, "restore", "file"]);
-    terminal.expect("Go on? [y/N]");
+    terminal.expect("Continue? [y/N]");
     std::fs::rename(server.temp_dir().join("other"), server.temp_dir().join("file")).unwrap();
     terminal.press("y\n");
     terminal.expect("file was replaced or written to since it was looked at");

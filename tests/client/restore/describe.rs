@@ -186,7 +186,7 @@ pragma user_version: 9 in the file, 0 live
     assert!(live.ends_with(end), "{live}");
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
     let made = quorlite(&server, &["restore", "--dry-run", "-"]).input("CREATE TABLE t(a);").run();
-    assert!(made.stdout.contains("\nt is live already: it will fail unless"));
+    assert!(made.stdout.contains("\nt already exists: it will fail unless"));
     assert_eq!(made.status, Some(1), "{}", made.stderr);
     let made = quorlite(&server, &["restore", "--dry-run", "--json", "-"]);
     let made = made.input("CREATE TABLE t(a);").run();

@@ -124,8 +124,8 @@ fn an_unreadable_file_is_a_local_failure() {
     std::fs::write(home.path().join("file"), b"x").unwrap();
     for (arguments, words) in [
         (["restore", "missing"], "cannot read missing: No such file or directory"),
-        (["restore", "."], "cannot read .: it is a folder"),
-        (["boot", "."], "cannot read .: it is a folder"),
+        (["restore", "."], "cannot read .: it is a directory"),
+        (["boot", "."], "cannot read .: it is a directory"),
         (["restore", "file/inside"], "cannot read file/inside: Not a directory"),
     ] {
         quorlite_alone(home.path(), &arguments).run().fails(8, words);

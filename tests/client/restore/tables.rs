@@ -29,7 +29,7 @@ fn shop() -> Server {
 pub(super) fn start_until_prompt(server: &Server, words: &[&str]) -> Pty {
     let node = server.http().to_string();
     let mut terminal = Pty::start(server.temp_dir(), &[&["-H", &node], words].concat());
-    terminal.expect("Go on? [y/N]");
+    terminal.expect("Continue? [y/N]");
     terminal
 }
 

@@ -141,7 +141,7 @@ fn a_server_that_ignores_the_point_in_time_is_detected() {
         ] {
             let host = fake.address.to_string();
             let ran = quorlite_alone(home.path(), &[words, &["-H", &host]].concat()).run();
-            ran.fails(2, "cannot show the past");
+            ran.fails(2, "does not support time travel");
             assert_eq!(ran.stdout, "");
         }
         assert!(!fake.heads().iter().any(|head| head.contains("/db/load")));

@@ -71,14 +71,14 @@ fn an_unknown_outcome_is_status_6_and_reports_its_lines() {
 fn a_write_with_an_incomplete_response_is_status_6() {
     let late = reply("408 Request Timeout", &[], b"queue wait timeout\n").leak();
     let queued = ["execute", "--queue", "--wait", "INSERT INTO t VALUES(1)"];
-    against(late, &queued, "").fails(6, "nobody knows whether it was done");
+    against(late, &queued, "").fails(6, "the outcome is unknown, so check");
     against(late, &["query", "SELECT 1"], "").fails(1, "queue wait timeout");
     for answer in [r#"{"results":["#, "<html>", "{}", r#"{"results":[]}"#] {
         let run = |arguments: &[&str], input| against_json(answer, "", arguments, input);
-        run(&["execute", "DELETE FROM t"], "").fails(6, "nobody knows whether it was done");
-        run(&["script", "-"], "DELETE FROM t").fails(6, "nobody knows whether it was done");
+        run(&["execute", "DELETE FROM t"], "").fails(6, "the outcome is unknown, so check");
+        run(&["script", "-"], "DELETE FROM t").fails(6, "the outcome is unknown, so check");
         let ran = run(&["import", "-", "t"], "a\n1\n");
-        ran.fails(6, "nobody knows whether it was done");
+        ran.fails(6, "the outcome is unknown, so check");
         assert!(!ran.stderr.contains("nothing was imported"), "{}", ran.stderr);
         run(&["query", "SELECT 1"], "").fails(1, "the answer");
         run(&["tables"], "").fails(1, "the answer");

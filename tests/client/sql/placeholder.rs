@@ -61,7 +61,7 @@ fn a_placeholder_that_was_removed_or_replaced_is_refused_until_the_advice_is_fol
     let call = || quorlite(&server, &["sqlite3", "app.db", "SELECT a FROM t"]);
     let read = || call().environment(VARIABLE, path.to_str().unwrap()).run();
     call().environment(VARIABLE, "app.db").run().fails(2, "give the full path");
-    read().fails(2, "is no file");
+    read().fails(2, "is not a file:");
     fs::write(&path, "\n").unwrap();
     read().fails(2, "is empty");
     fs::write(&path, server.get("/db/backup").body).unwrap();

@@ -75,7 +75,7 @@ impl ImportCommand {
             (follow::from_file(self, session, &pipe), pipe)
         } else if self.source.is_some() {
             let name = self.input_name();
-            return Err(Failure::usage(format!("--source is for a file, and {name} is none")));
+            return Err(Failure::usage(format!("--source is for a file, and {name} is not one")));
         } else {
             match Pipe::open(self)? {
                 Some(pipe) if self.follow => (follow::from_pipe(self, session, &pipe), pipe),
@@ -138,7 +138,7 @@ impl ImportCommand {
         }
         if notes.nulls > 0 {
             terminal.remark(format_args!(
-                "values that were no numbers and became NULL: {}",
+                "values that were not numbers and became NULL: {}",
                 notes.nulls
             ));
         }

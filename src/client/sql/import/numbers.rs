@@ -59,8 +59,8 @@ impl SeparatorHint {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadNumber {
     #[error(
-        "the number {0:?} may have decimals or thousands: say which sign stands before the \
-         decimals, with --decimal comma or --decimal point"
+        "the number {0:?} may have decimals or thousands: specify the decimal separator with \
+         --decimal comma or --decimal point"
     )]
     Ambiguous(String),
     #[error(

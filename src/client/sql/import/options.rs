@@ -12,32 +12,33 @@ use crate::common::text::Utf8;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-All rows go in or none. An import of over 4 MiB of SQL is streamed to /db/load, for which the user
-needs the permission `load`; with --batch the permission `execute` is enough, but the batches before
-an error stay in.
+By default, an import is atomic. More than 4 MiB of SQL is streamed to /db/load, which requires the
+`load` permission. With --batch, the `execute` permission is enough, but the batches before an error
+remain committed.
 
-With --follow, a pipe is a logger. Each line is one row, and is stored within a second, exactly once
-and in order. In an outage the lines wait in memory. A bad line is reported and left out, and the
-status at the end is then 7. The same holds for the value of a JSON key that has no column. If no
-line fits, the import ends. With --follow or --batch, a signal stores what was read from a pipe, or
-prints the lines that are lost.
+With --follow, each line from a pipe is stored as one row within a second, exactly once and in
+order. During an outage, lines are buffered in memory. An invalid line, or the value of a JSON key
+that has no column, is reported and skipped, and the final exit status is then 7. If no line fits
+the table, the import stops. With --follow or --batch, a signal makes the import store what it has
+read from a pipe, or print the lines that it could not store.
 
-With --follow, a FILE is read as it grows. Its position is stored with the rows, so the import goes
-on at the right line after a restart or a rotation. That also needs the permission `query`.
+With --follow, a FILE is read as it grows. Its position is stored with the rows, so the import
+resumes at the right line after a restart or a rotation. This also requires the `query` permission.
 
-Values are sent as text, which numeric columns convert. A field that is empty and not quoted is
-NULL, and \"\" is empty text, just as `query --format csv` writes them; with --null TEXT it is TEXT
-without quotes that is NULL. In a column of numbers an empty field is NULL, quoted or not, but for
---tsv. Blobs are base64 in a CSV, and stay so: `query --format insert` keeps them.
+Values are sent as text, which numeric columns convert. An empty unquoted field is NULL, and \"\" is
+empty text, as in the output of `query --format csv`. With --null TEXT, unquoted TEXT is NULL
+instead. In a numeric column, an empty field is NULL even if quoted, except with --tsv. Blobs in a
+CSV file are base64 text and are not decoded; to preserve blobs, use `query --format insert`.
 
-Files of spreadsheets are read as they are saved, also in UTF-16, with semicolons or tabs, and with
-decimal commas where the column holds numbers. What could be read in two ways is refused, with the
-option that decides. So is text in a column of numbers, a title above the header, and a total.
+CSV files saved by a spreadsheet need no conversion: UTF-16, semicolons, tabs, and decimal commas in
+numeric columns are detected. Ambiguous input is refused, and the error suggests the option that
+resolves it. Text in a numeric column, a title above the header and a total row are also refused.
 
-JSON is an array of objects, or JSON Lines with one object per line. The keys name columns, and
-values keep their types. `query --format jsonl --stored` writes a file that comes back exactly.
+JSON input is an array of objects, or JSON Lines with one object per line. Keys are column names,
+and values keep their types. The output of `query --format jsonl --stored` is imported exactly.
 
-A name finds its column in any case and with blanks, - or _: \"Sold On\" goes into sold_on.
+Column names are matched ignoring case, and spaces, - and _ are equivalent: \"Sold On\" matches
+sold_on.
 
 Example: quorlite import --create sales.csv sales
          sensor | quorlite import --follow --stamp at - readings
@@ -49,7 +50,7 @@ pub(in crate::client) struct ImportCommand {
     /// The file; - is standard input
     #[arg(value_name = "FILE")]
     pub(super) file: String,
-    /// The table
+    /// The table to import into
     pub(super) table: String,
     /// The target column of each field, in order, instead of the names in the first line [default:
     /// the first line]
@@ -58,14 +59,14 @@ pub(in crate::client) struct ImportCommand {
     /// The first line is data; without --columns, fields follow the table's column order
     #[arg(long)]
     pub(super) no_header: bool,
-    /// Create the table, if it does not exist; its columns are TEXT, or without a type for JSON
+    /// Create the table if it does not exist, with TEXT columns (untyped columns for JSON)
     #[arg(long)]
     pub(super) create: bool,
     /// The field separator; tab or \t for a tab [default: detected, else a comma]
     #[arg(long, value_name = "CHARACTER", value_parser = read_separator)]
     pub(super) separator: Option<u8>,
-    /// The file is as `query --format tsv` writes it: tabs, no quotes, \N for NULL, and \t, \n, \r and
-    /// \\ in text
+    /// Read the format of `query --format tsv`: tabs, no quotes, \N for NULL, and the escapes \t,
+    /// \n, \r and \\
     #[arg(long, conflicts_with = "separator")]
     pub(super) tsv: bool,
     /// The encoding, such as windows-1252 [default: UTF-8, or UTF-16 if detected]
@@ -81,27 +82,27 @@ pub(in crate::client) struct ImportCommand {
     /// How to treat rows that look like a total of the rows above
     #[arg(long, value_name = "WHAT")]
     pub(super) total_rows: Option<TotalRows>,
-    /// Leave out these lines of the file, such as a title or units: 1-3,5
+    /// Skip these lines of the file, such as a title or units: 1-3,5
     #[arg(long, value_name = "LINES")]
     pub(super) skip_lines: Option<LineRanges>,
-    /// How to treat text in a column of numbers, such as n/a or $5 [default: refuse it]
+    /// How to treat text in a numeric column, such as n/a or $5 [default: refuse it]
     #[arg(long, value_name = "WHAT")]
     pub(super) misfits: Option<MismatchPolicy>,
-    /// The unquoted field that is NULL
+    /// The unquoted text that stands for NULL
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(super) null: String,
     /// Commit this many rows per transaction, or fewer when a pipe pauses
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) batch: Option<u32>,
-    /// Store each line of a pipe or a growing file as it comes, exactly once, through failovers and outages
+    /// Store each line of a pipe or a growing file as it arrives, exactly once, even across outages
     #[arg(long)]
     pub(super) follow: bool,
-    /// With --follow: put each line's time of arrival into this column, as Unix seconds, or as UTC
-    /// text if it holds text or dates
+    /// With --follow: store each line's arrival time in this column, as Unix seconds, or as UTC
+    /// text in a text or date column
     #[arg(long, value_name = "COLUMN", requires = "follow")]
     pub(super) stamp: Option<String>,
-    /// With --follow: the name under which the position in FILE is stored [default: made of this
-    /// box and the path]
+    /// With --follow: the name under which the position in FILE is stored [default: derived from
+    /// this machine and the path]
     #[arg(long, value_name = "NAME", requires = "follow")]
     pub(super) source: Option<String>,
 }

@@ -100,8 +100,8 @@ pub(super) enum ConversionError {
     TooLong(String),
     /// A column of numbers would get text.
     #[error(
-        "column {column:?} holds numbers, and {value:?} is none: correct the file, or store such \
-         values as NULL with --misfits null, or as text with --misfits keep"
+        "column {column:?} holds numbers, and {value:?} is not one: correct the file, or store \
+         such values as NULL with --misfits null, or as text with --misfits keep"
     )]
     NoNumber { column: String, value: String },
     /// A column of blobs would get text that may be a blob in base64.

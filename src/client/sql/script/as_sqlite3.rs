@@ -26,22 +26,22 @@ use crate::engine::db::splitter::{Splitter, count_lines};
 
 /// Help text below the options.
 pub(super) const DETAILS: &str = "\
-A FILE means the cluster if it is a placeholder: a file with a line of text.
+FILE stands for the cluster if it is a placeholder: a file with a line of text.
 Name it in QUORLITE_PLACEHOLDER, or with --placeholder=FILE in the settings
 file, ~/.config/quorlite/config. Separate several names with colons.
-The real sqlite3 gets all other files.
+All other files are passed to the real sqlite3.
 Always set a placeholder. Without one, even a scratch file such as test.db may
 mean the live cluster.
 Without SQL or dot-commands as arguments, it reads standard input.
-The options of the connection stand before the word sqlite3.
+Connection options go before the word sqlite3.
 
-After it: -bail -batch -cmd COMMAND -init FILE -readonly -version
+Supported options: -bail -batch -cmd COMMAND -init FILE -readonly -version
   -list -csv -tabs -json -line -column -quote -ascii -header -noheader
   -separator TEXT -newline TEXT -nullvalue TEXT
 Dot-commands: .backup .bail .dump .exit .headers .import .indexes .mode
   .nullvalue .once .output .parameter .print .quit .read .restore .schema
   .separator .tables .timeout .width
-Anything else is refused by name and ends the script, with status 2. So are
+Anything else stops the script with an error and exit status 2, as do
 ATTACH, EXPLAIN and :memory:. `help client` lists the differences.
 .backup and VACUUM INTO write a verified file on this machine.
 
@@ -54,7 +54,7 @@ After the old app.db has been loaded and moved away:
 #[command(after_help = DETAILS)]
 #[command(override_usage = "quorlite sqlite3 [OPTIONS OF SQLITE3] FILE [SQL]...")]
 pub(in crate::client) struct Sqlite3Command {
-    /// The command line of sqlite3
+    /// The arguments, as for sqlite3
     #[arg(allow_hyphen_values = true)]
     words: Vec<String>,
 }

@@ -48,15 +48,17 @@ const AUTOCOMMIT_BYTES_MAX: usize = 1 << 20;
 /// Help text below the options.
 const DETAILS: &str = "\
 Runs the file in one session, as `sqlite3 -bail` does: temporary tables,
-pragmas, savepoints and last_insert_rowid() last until its end.
-Stops at the first error, with FILE:LINE and status 1: what came before it is
-done. A transaction is done whole or not at all. One that is left open is rolled
-back, with status 1.
-A PRAGMA foreign_keys holds for the rest of the script, and for nobody else.
+pragmas, savepoints and last_insert_rowid() last until the end of the file.
+
+The script stops at the first error, reports FILE:LINE and exits with status 1.
+Earlier statements stay committed, but each transaction is atomic. A transaction
+that is left open is rolled back, with status 1.
+
+PRAGMA foreign_keys applies only to the rest of the script, unless it is the
+only statement, in which case it applies to the whole cluster.
 With --transaction, ON never makes DROP TABLE cascade: see `help sqlite`.
-A script with nothing but that pragma sets the cluster.
 Pragmas that only tune a local file, such as journal_mode, are skipped.
-It takes the dot-commands of `quorlite sqlite3`; --format overrides .mode.
+The dot-commands of `quorlite sqlite3` are accepted; --format overrides .mode.
 
 Example: quorlite script --transaction migration.sql";
 

@@ -117,10 +117,10 @@ fn is_same_file(first: &Path, second: &Path) -> bool {
 /// Fails unless `placeholder` is an absolute path to a file that SQLite cannot use as a database.
 fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
     let problem = if placeholder.is_relative() {
-        "is relative, and a script may change its folder: give the full path"
+        "is relative, and a script may change its working directory: give the full path"
     } else if !fs::is_file(placeholder) {
-        "is no file: correct the path, or write a line of text to it. Removing it deletes nothing \
-         in the cluster"
+        "is not a file: correct the path, or write a line of text to it. Removing it deletes \
+         nothing in the cluster"
     } else {
         let start = inspect::start_of(placeholder, SQLITE_MAGIC.len() as u64);
         match start.map_err(|error| Failure::unreadable(placeholder.display(), &error))? {
@@ -135,7 +135,7 @@ fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
                 .iter()
                 .any(|suffix| fs::is_file(&with_suffix(placeholder, suffix))) =>
             {
-                "has a -wal or -journal file beside it, from which SQLite would read old data: \
+                "has a -wal or -journal file next to it, from which SQLite would read old data: \
                  move that to the old database"
             }
             _ => return Ok(()),
@@ -163,7 +163,7 @@ fn exec_sqlite3(words: &[String], Placeholders { paths, source }: &Placeholders)
         let names: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
         return Failure::usage(format!(
             "only {} means the cluster ({source}). Another database needs the real sqlite3: \
-             install it in a folder of PATH",
+             install it in a directory in PATH",
             names.join(" or ")
         ));
     };

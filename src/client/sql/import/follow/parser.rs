@@ -259,7 +259,9 @@ impl<'t> LineParser<'t> {
         if width > 0 && self.layout.header.as_ref().is_some_and(|header| header.as_bytes() == line)
         {
             if self.number > 1 && (has_given_names || width == 1) {
-                terminal::print_error(self.bad_line("this line repeats the header, and is no row"));
+                terminal::print_error(
+                    self.bad_line("this line repeats the header, and is not a row"),
+                );
             }
             return Ok(true);
         }
@@ -295,7 +297,8 @@ impl<'t> LineParser<'t> {
             if count > 0 {
                 return Err(Failure::refused(message));
             }
-            let text = format!("{message}, so this is no header: if none comes, give --no-header");
+            let text =
+                format!("{message}, so this is not a header: if none comes, give --no-header");
             self.no_header.get_or_insert(message);
             return Err(Failure::bad_file(text));
         }
@@ -304,7 +307,7 @@ impl<'t> LineParser<'t> {
         if !is_like_header && !starts_new_file {
             Ok(false)
         } else if is_cut {
-            Err(self.bad_line("this line has a piece of the header, and is no row"))
+            Err(self.bad_line("this line has a piece of the header, and is not a row"))
         } else if has_given_names {
             Err(self.bad_line(CHECK_COLUMNS))
         } else {

@@ -123,9 +123,9 @@ impl<'t> OnceSender<'t> {
                 }
                 Delivery::Unknown => {
                     terminal::print_error(
-                        "nobody knows whether these rows are stored: their answer was lost, and \
-                         their key has since expired or gone with a restore. Look, and run what \
-                         is missing:",
+                        "it is unknown whether these rows are stored: the response was lost, and \
+                         their key has since expired or been removed by a restore. Check, and run \
+                         what is missing:",
                     );
                     for insert in inserts {
                         let (line, sql) = (insert.line, self.missing.statement(insert));

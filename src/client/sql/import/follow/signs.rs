@@ -89,8 +89,8 @@ impl<'r> RowContext<'r> {
 
     fn warn(self, number: &RowNumber<'_>, what: &str) {
         terminal::print_error(format_args!(
-            "{}:{}: the number {:?} {what}: give --decimal comma or --decimal point to say which \
-             sign stands before the decimals",
+            "{}:{}: the number {:?} {what}: give --decimal comma or --decimal point to specify the \
+             decimal separator",
             self.input, self.record.line, number.text
         ));
     }

@@ -123,7 +123,7 @@ impl FileFollower<'_> {
         self.replan(&position)?;
         if let Some(cursor) = self.plan.cursors.iter().rfind(|cursor| cursor.has_rows) {
             let (path, line) = (cursor.listed.path.display(), cursor.mark.end().line);
-            session.terminal.remark(format_args!("going on after line {line} of {path}"));
+            session.terminal.remark(format_args!("resuming after line {line} of {path}"));
         }
         Ok(())
     }
@@ -247,7 +247,7 @@ impl FileFollower<'_> {
         if !is_sent {
             terminal::print_error(format_args!(
                 "{name}: a restore or another import has changed the stored position, so this \
-                 import goes on from there"
+                 import resumes from there"
             ));
             return self.resume(session);
         }

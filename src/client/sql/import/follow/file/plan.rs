@@ -53,13 +53,14 @@ pub(super) struct ReadingPlan {
 pub(super) enum FileWarning {
     #[error(
         "{0}: the file that was read up to line {1} is gone or rewritten, so later lines of it may \
-         be missing. A new file is read from line 1. If boxes share a name, give each its own --source"
+         be missing. A new file is read from line 1. If machines share a name, give each its own \
+         --source"
     )]
     Gone(PathBuf, u64),
     #[error(
         "{0}: the file was moved or removed, and is read to its end. A new file is read from line \
          1, even if it repeats lines. After two moves, lines may be missing: rotate it to a number \
-         or a date in the same folder"
+         or a date in the same directory"
     )]
     Moved(PathBuf),
     #[error(

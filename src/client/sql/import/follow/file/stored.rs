@@ -139,8 +139,9 @@ impl<'i> StoredPosition<'i> {
         }
         let Some((source, path, line)) = same_content else { return Ok(None) };
         Err(Failure::usage(format!(
-            "{path} begins with {line} lines that are stored from another box or path. If it is \
-             the same file, go on with --source {source}. If not, store it whole with --source {}",
+            "{path} begins with {line} lines that are stored from another machine or path. If it \
+             is the same file, continue with --source {source}. If not, store it whole with \
+             --source {}",
             self.source
         )))
     }
