@@ -1,4 +1,4 @@
-//! Runs the commands of the manual page "Three boxes" exactly as printed, on three simulated hosts.
+//! Runs the commands of the manual page `three-boxes` exactly as printed, on three simulated hosts.
 //!
 //! Each host is a network namespace with a Debian-style `/etc/hosts` and its own `/etc`, `/var/lib`
 //! and `/mnt`. Shell functions stand in for `sudo` and `dpkg`, and run the server as the user
@@ -60,7 +60,7 @@ impl SimulatedHosts {
     }
 
     fn host_dir(&self, number: usize) -> PathBuf {
-        self.dir.path().join(format!("box{number}"))
+        self.dir.path().join(format!("db{number}"))
     }
 
     fn kill(&self, number: usize) {
@@ -89,8 +89,8 @@ impl SimulatedHosts {
             fs::create_dir_all(root.join(name)).unwrap();
         }
         let line = |other| match other == number {
-            true => format!("127.0.1.1 box{other}\n"),
-            false => format!("{} box{other}\n", self.namespaces.address(other)),
+            true => format!("127.0.1.1 db{other}\n"),
+            false => format!("{} db{other}\n", self.namespaces.address(other)),
         };
         let hosts = format!("127.0.0.1 localhost\n{}", (1..=3).map(line).collect::<String>());
         fs::write(root.join("etc/hosts"), hosts).unwrap();
@@ -113,7 +113,7 @@ impl SimulatedHosts {
             &format!("{PRELUDE}{command_line}"),
         ]);
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin");
-        command.env("BOX", self.host_dir(number)).env("NAME", format!("box{number}"));
+        command.env("BOX", self.host_dir(number)).env("NAME", format!("db{number}"));
         command.env("PROGRAMS", Path::new(server_program()).parent().unwrap());
         let output = command.stdin(Stdio::null()).output().unwrap();
         (
@@ -125,10 +125,10 @@ impl SimulatedHosts {
     fn run(&mut self, number: usize, command_line: &str) -> String {
         let (succeeded, printed) = self.try_run(number, command_line);
         if std::env::var_os("TRANSCRIPT").is_some() {
-            write!(std::io::stdout(), "box{number}$ {command_line}\n{printed}").unwrap();
+            write!(std::io::stdout(), "db{number}$ {command_line}\n{printed}").unwrap();
         }
         let log = fs::read_to_string(self.host_dir(number).join("log")).unwrap_or_default();
-        assert!(succeeded, "box{number}$ {command_line}\n{printed}\n{log}");
+        assert!(succeeded, "db{number}$ {command_line}\n{printed}\n{log}");
         for (start, kept) in [("quorlite1.", &mut self.token), ("age1", &mut self.key)] {
             if let Some(line) = printed.lines().find(|line| line.starts_with(start)) {
                 line.clone_into(kept);
@@ -154,7 +154,7 @@ impl SimulatedHosts {
         for line in lines {
             let (prompt, command_line) = line.split_once("$ ").unwrap();
             for number in
-                (1..=last).filter(|host| prompt == "all" || prompt == format!("box{host}"))
+                (1..=last).filter(|host| prompt == "all" || prompt == format!("db{host}"))
             {
                 printed = self.run(number, command_line);
             }
@@ -190,21 +190,21 @@ fn the_walk_through_works_as_printed() {
     let crontab =
         quorlite::manual::find("recipes").unwrap().text.split("0 3 * * * ").nth(1).unwrap();
     let job = crontab.lines().next().unwrap().replace("nightly-job", "echo ran");
-    eventually("the job runs on one box", TIMEOUT, || {
+    eventually("the job runs on one host", TIMEOUT, || {
         ((1..=3).map(|number| hosts.try_run(number, &job).1).collect::<String>() == "ran\n")
             .then_some(())
     });
     hosts.reinstall(1);
     hosts.step_on(1, 1);
     hosts.step(5);
-    hosts.await_three(1, "box1-");
+    hosts.await_three(1, "db1-");
     (1..=3).for_each(|number| hosts.reinstall(number));
     hosts.step(1);
     let notes = hosts.step(6);
     assert!(notes.contains("first") && notes.contains("second"), "{notes}");
     hosts.run(
         1,
-        "curl -fsS --cacert /var/lib/quorlite/setup/ca.pem -K login https://box2:4001/readyz",
+        "curl -fsS --cacert /var/lib/quorlite/setup/ca.pem -K login https://db2:4001/readyz",
     );
     assert_eq!(hosts.run(2, "quorlite backups sync"), "target 1: synced\ntarget 2: synced\n");
 }
@@ -227,12 +227,12 @@ fn a_running_node_follows_a_change_of_its_ip_address() {
 #[ignore = "long: scripts/check --all runs it"]
 fn the_commands_of_the_cluster_page_form_a_cluster() {
     let Some(mut hosts) = SimulatedHosts::new() else { return };
-    let page = quorlite::manual::find("cluster").unwrap().text.replace("machine", "box");
+    let page = quorlite::manual::find("cluster").unwrap().text;
     let block = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
-    let (variables, commands) = block.split_once("box1$ ").unwrap();
+    let (variables, commands) = block.split_once("db1$ ").unwrap();
     for (number, line) in (1..=3).zip(commands.lines()) {
-        let command_line = line.trim_start_matches(&format!("box{number}$ "));
+        let command_line = line.trim_start_matches(&format!("db{number}$ "));
         hosts.run(number, &format!("{variables}{command_line} > ../log 2>&1 & echo $! > ../pid"));
     }
-    hosts.await_three(3, "http://box1:4001");
+    hosts.await_three(3, "http://db1:4001");
 }
