@@ -26,7 +26,7 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            {{ $labels.instance }} knows no leader, so writes through it fail. To see which voters
+            {{ $labels.instance }} has no leader, so writes through it fail. To see which voters
             are missing, run on that machine: quorlite doctor
 
       - alert: QuorliteMemberDown
@@ -37,7 +37,7 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            Node {{ $labels.member }} does not answer another member. Start or reconnect it. For the
+            Node {{ $labels.member }} is unreachable from a member. Start or reconnect it. For the
             error, run on another node: quorlite doctor
 
       # Only the leader takes backups. The gauge of a follower dates from the time when it led.
@@ -76,7 +76,7 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            The archive lacks recent writes. To send them or see why that fails, run:
+            The archive is missing recent writes. To upload them or see why that fails, run:
             quorlite backups sync
 
       - alert: QuorliteDiskSpaceLow
@@ -106,7 +106,7 @@ groups:
         annotations:
           summary: >-
             The cluster has lost acknowledged writes, which {{ $labels.instance }} keeps in a file.
-            For the commands that bring them back, run: quorlite doctor
+            For the commands that recover them, run: quorlite doctor
 
       - alert: QuorliteProblems
         expr: max without (instance) (quorlite_problems) > 0

@@ -103,7 +103,7 @@ fn an_installation_is_complete_and_is_removed_completely() {
     // A reinstall keeps the administrator's settings.
     fs::write(root.join(expected[0]), "QUORLITED_ARGS=\"-fk\"\n").unwrap();
     let printed = succeed(&script("install"), &install_flags);
-    assert!(printed.contains("stays as it is"), "{printed}");
+    assert!(printed.contains("was not changed"), "{printed}");
     assert_eq!(files(root), expected);
     assert_eq!(fs::read_to_string(root.join(expected[0])).unwrap(), "QUORLITED_ARGS=\"-fk\"\n");
     // Uninstalling keeps the data unless `--purge` is given.
@@ -127,7 +127,7 @@ fn an_installation_is_complete_and_is_removed_completely() {
     succeed(&script("uninstall"), &purge);
     assert_eq!(files(root), [""; 0]);
     let output = run(&script("uninstall"), &uninstall_flags);
-    assert!(!output.status.success() && text(&output).contains("is not there"));
+    assert!(!output.status.success() && text(&output).contains("does not exist"));
 }
 
 /// A pre-existing user may also run other services.
@@ -150,7 +150,7 @@ fn a_purge_leaves_a_user_that_the_installation_has_not_made() {
     let removes =
         |printed: &str| printed.contains("userdel daemon") || printed.contains("deluser daemon");
     assert!(
-        printed.contains("the user daemon was there before") && !removes(&printed),
+        printed.contains("the user daemon was kept") && !removes(&printed),
         "{printed}"
     );
     fs::write(&manifest, format!("user daemon\n{listed}")).unwrap();
@@ -169,7 +169,7 @@ fn a_purge_of_the_wrong_directory_is_refused() {
     fs::write(temp.path().join("srv/photo"), "").unwrap();
     let printed =
         succeed(&script("uninstall"), &["--destdir", destdir, "--datadir", "/srv", "--purge"]);
-    assert!(printed.contains("/srv is not the data directory of a node"), "{printed}");
+    assert!(printed.contains("/srv was kept because it is not the data directory"), "{printed}");
     assert!(temp.path().join("srv/photo").exists());
     for bad in [&["--prefix", "relative"][..], &["--user", "a b"], &["--init", "upstart"], &["-x"]]
     {
@@ -240,7 +240,7 @@ fn the_init_script_starts_and_stops() {
     crate::support::eventually("it serves", Duration::from_secs(60), || is_up().then_some(()));
     let pid = fs::read_to_string(root.join("pid")).unwrap();
     assert!(succeed(&init, &["status"]).contains(pid.trim()));
-    assert!(succeed(&init, &["start"]).contains("runs already"), "twice");
+    assert!(succeed(&init, &["start"]).contains("is already running"), "twice");
     assert_eq!(fs::metadata(root.join("data")).unwrap().permissions().mode() & 0o777, 0o700);
     // OpenRC calls a script in this way.
     succeed(&init, &["--lockfd", "4", "restart"]);
