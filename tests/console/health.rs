@@ -133,7 +133,7 @@ fn the_page_of_a_replica_reports_each_problem() {
         let mut leader = leader_with_duties(None);
         let Some(browser) = Browser::open(&format!("http://{}/", leader.http())) else { return };
         browser.await_text("The cluster is up");
-        browser.await_text("The node runs alone");
+        browser.await_text("This is a single node");
         let id = leader.get("/doctor").json()["notes"][0]["id"].as_str().unwrap().to_owned();
         browser.await_text(&format!("quorlite doctor --accept {id}"));
         assert_eq!(leader.post("/accepted", &json!({ "id": id })).status(), 200);
@@ -143,7 +143,7 @@ fn the_page_of_a_replica_reports_each_problem() {
         browser.await_text("Target nas");
         browser.await_text("_app.db");
         browser.await_text("What can be restored");
-        browser.await_text("Every moment from");
+        browser.await_text("Any point in time from");
         browser.press("Back up now");
         browser.await_text("Target nas is up to date");
         browser.view("Status");

@@ -80,10 +80,10 @@ fn a_runaway_write_ends_by_stop_or_from_the_list() {
         browser.await_text("Nothing was written");
         browser.run(&runaway);
         browser.view("Running");
-        browser.await_text("holds up writes");
+        browser.await_text("blocks writes");
         // The list is redrawn continually, so one script both finds and clicks the button.
         browser.script("document.querySelector('main .danger').click()", &[]);
-        browser.press("End it");
+        browser.press("Kill it");
         browser.await_text("Nothing is running");
         server.execute(&["CREATE TABLE t (a)"]);
     });
@@ -253,7 +253,7 @@ fn the_timeline_reverts_an_entry() {
         let Some(browser) = Browser::open(&url) else { return };
         browser.press(&format!("Revert entry {entry}"));
         browser.press("Revert this entry");
-        browser.press("Take it back");
+        browser.press("Revert now");
         browser.await_text("is reverted");
         assert_eq!(server.value("SELECT count(*) FROM customers"), 3);
         browser.press("All changes");
@@ -284,7 +284,7 @@ fn time_travel_and_revert_work_by_default_on_a_narrow_screen() {
             return frame.scrollWidth <= frame.clientWidth";
         assert_eq!(browser.script(is_shown, &[]), true, "all columns are on the screen");
         browser.press("Revert this entry");
-        browser.press("Take it back");
+        browser.press("Revert now");
         browser.await_text("is reverted");
         assert_eq!(names(), "fiona,declan,ann");
         browser.press("All changes");
@@ -309,8 +309,8 @@ fn a_revert_shows_the_later_statement_that_it_may_undo() {
         browser.await_text("changed nothing");
         browser.press(&format!("Revert entry {entry}"));
         browser.await_text("The revert may undo these later statements");
-        browser.press("Revert the proved rows");
-        browser.press("Take it back");
+        browser.press("Revert conflict-free rows");
+        browser.press("Revert now");
         browser.await_text("is reverted");
         assert_eq!(server.value("SELECT count(*) FROM customers"), 2);
     });
@@ -330,7 +330,7 @@ fn no_data_is_lost_without_a_warning() {
         let url = format!("http://{}/console/#query", server.http());
         let Some(browser) = Browser::open(&url) else { return };
         for (text, words) in [
-            ("BEGIN; DELETE FROM ch; typo; DROP TABLE ch; COMMIT", "1 to 2 were taken back"),
+            ("BEGIN; DELETE FROM ch; typo; DROP TABLE ch; COMMIT", "1 to 2 were rolled back"),
             ("BEGIN; DELETE FROM ch; SELECT 1", "Add COMMIT"),
             ("BEGIN SELECT 1; DELETE FROM ch; COMMIT", "none is open"),
             ("SAVEPOINT a; DELETE FROM ch", "Add COMMIT"),
@@ -365,7 +365,7 @@ fn no_data_is_lost_without_a_warning() {
         browser.view("Restore");
         for (name, content, words) in [
             ("drop.sql", b"DROP TABLE IF EXISTS PA;".to_vec(), "pa removed"),
-            ("same.gz", server.get("/db/backup?compress").body, "Undo can take that back"),
+            ("same.gz", server.get("/db/backup?compress").body, "Undo can reverse that"),
         ] {
             let file = server.temp_dir().join(name);
             std::fs::write(&file, content).unwrap();

@@ -42,7 +42,7 @@ export function download(place, { statement, parameters }, name) {
     if (file) return [save(file, `${name}.csv`)];
     if (stopper.signal.aborted) throw new Failure("You stopped the request");
     throw new Failure(
-      "The rows broke off, or the browser has no room for them. Try the command quorlite query",
+      "The rows broke off, or the browser has no space for them. Try the command quorlite query",
     );
   });
 }

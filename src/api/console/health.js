@@ -37,7 +37,7 @@ export function problemLine({ check, text, fix, id, can_accept }) {
 
 /** @param {Accepted} accepted */
 function acceptedLine({ check, text, id }) {
-  const undo = adviceLine("To take that back: ", `quorlite doctor --unaccept ${id}`);
+  const undo = adviceLine("To undo that: ", `quorlite doctor --unaccept ${id}`);
   return el("span", {}, sentence(`${check}: ${text}`), ...undo);
 }
 

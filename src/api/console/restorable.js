@@ -28,7 +28,7 @@ function describe({ name, rank, log, copies }) {
     );
   /** @param {any} span */
   const covered = ({ from, to }) =>
-    el("p", {}, `Every moment from ${moment(from)} to ${moment(to)}`);
+    el("p", {}, `Any point in time from ${moment(from)} to ${moment(to)}`);
   const heads = ["Taken", "File", "Size", "Rows", "Health"].map((head) =>
     el("th", ["Size", "Rows"].includes(head) ? "number" : "", head),
   );

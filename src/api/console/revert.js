@@ -18,7 +18,7 @@ import { number, sentence } from "./format.js";
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
 
 const STAY =
-  "The rows in doubt stay as they are. You get an SQLite file of them, with the later statements that may need repeating.";
+  "Conflicting rows are left unchanged. You get an SQLite file of them, with the later statements that may need repeating.";
 
 /** Lines that a notice lists. They fit on a screen. */
 const LISTED_MAX = 20;
@@ -66,7 +66,7 @@ function control({ entry, tag, shown, shared, request, doubts, new_ids }, onChan
       const keep = () => fill(outcome, save(file, `conflicts-${entry}.db`));
       fill(
         element,
-        notice("good", "Each proved row is reverted", STAY),
+        notice("good", "Each conflict-free row is reverted", STAY),
         row(button("Save the file again", keep)),
         outcome,
       );
@@ -81,13 +81,14 @@ function control({ entry, tag, shown, shared, request, doubts, new_ids }, onChan
     return [];
   };
   const revert = async () => {
-    const question = `This takes back ${shared ? "all requests of " : part}entry ${entry} on every
+    const question = `This reverts ${shared ? "all requests of " : part}entry ${entry} on every
       node. ${later} The revert becomes an entry of its own, which you can revert too.`;
-    if (!(await ask(`Revert ${part}entry ${entry}?`, question, "Take it back"))) return;
+    if (!(await ask(`Revert ${part}entry ${entry}?`, question, "Revert now"))) return;
     await attempt(outcome, { doing: "Reverting the entry", failed: "Cannot revert" }, send);
   };
   const label = shared ? "Revert the whole entry" : `Revert this ${request ? "request" : "entry"}`;
-  fill(element, row(button(doubts ? "Revert the proved rows" : label, revert, "danger")), outcome);
+  const caption = doubts ? "Revert conflict-free rows" : label;
+  fill(element, row(button(caption, revert, "danger")), outcome);
   return element;
 }
 
@@ -105,7 +106,7 @@ export function revertView(preview, onChange, choose) {
   const hasButton = !refusal || preview.can_revert_part !== false;
   const heads = [el("th", {}, "What the revert changes"), el("th", "number", "Rows")];
   return card(
-    shared && notice("warn", "Several requests share this entry", "Take back one, or all."),
+    shared && notice("warn", "Several requests share this entry", "Revert one, or all."),
     ...requests.flatMap((text, at) => [el("pre", {}, text), only(numbers[at])]),
     changes.length > 0 &&
       table("Changes", heads, el("tbody", {}, ...changes.map(line)), "comparison"),
@@ -115,7 +116,7 @@ export function revertView(preview, onChange, choose) {
     listed("The revert may undo these later statements", preview.doubtful_statements),
     refusal &&
       preview.doubts &&
-      notice("warn", "Later writes are in the way", ...withoutOptions(refusal, hasButton)),
+      notice("warn", "Later writes conflict", ...withoutOptions(refusal, hasButton)),
     refusal && !preview.doubts
       ? notice("bad", "This entry cannot be reverted", ...sentence(refusal).split("\n"))
       : hasButton && control(preview, onChange),

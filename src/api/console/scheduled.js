@@ -78,7 +78,7 @@ export async function scheduledBackups() {
 }
 
 /** @type {Record<string, string>} */
-const SOURCES = { cluster: "the cluster", file: "this box's file", both: "both; the file counts" };
+const SOURCES = { cluster: "the cluster", file: "this node's file", both: "both; the file wins" };
 
 export async function targetList() {
   /** @type {{ targets: any[] }} */

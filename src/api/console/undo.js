@@ -5,7 +5,7 @@ import { ask, button, notice, row, stack } from "./dom.js";
 import { bytes } from "./format.js";
 
 // A leader of release 0.5.0 sends no warning.
-const UNCOUNTED = "That removes every write since the restore. A second undo takes this back.";
+const UNCOUNTED = "That removes every write since the restore. A second undo reverses this.";
 
 /** @param {() => void} [onUndone] */
 export function undoControl(onUndone) {

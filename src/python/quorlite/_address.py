@@ -103,7 +103,7 @@ def parse(text: str) -> Address:
     if "://" in text and not text.startswith(("file:", "sqlite:")):
         raise cannot_open("an address begins with http://, https:// or unix:")
     raise cannot_open(
-        "unable to open database file: quorlite takes an address such as http://localhost:4001 "
+        "unable to open database file: quorlite needs an address such as http://localhost:4001 "
         "or unix:/PATH, not a file name. To move a file in, see: quorlite help moving"
     )
 
@@ -113,7 +113,7 @@ def parse_node(text: str, default_port: int = PORT) -> Node:
         port = int(found[3] or default_port)
         if 0 < port < 1 << 16:
             return Node((found[1] or found[2]).lower(), port)
-    raise cannot_open("the address is malformed: it should be like https://box1:4001,box2:4001")
+    raise cannot_open("the address is malformed: it should be like https://db1:4001,db2:4001")
 
 
 def socket_node(path: str) -> Node:
@@ -137,5 +137,5 @@ def _parse_query(query: str) -> dict[str, Any]:
     pairs = (pair.partition("=") for pair in query.split("&") if pair)
     options = {name: unquote(value) for name, _, value in pairs}
     if options.keys() - OPTIONS:
-        raise cannot_open(f"an address takes only the options {', '.join(sorted(OPTIONS))}")
+        raise cannot_open(f"an address accepts only the options {', '.join(sorted(OPTIONS))}")
     return options

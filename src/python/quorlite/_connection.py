@@ -341,7 +341,7 @@ class Connection(_Base):
         if session.loss:
             raise session.loss.exception()
         if session.has_written:
-            raise sqlite3.OperationalError("a copy would lack the open transaction: commit first")
+            raise sqlite3.OperationalError("a copy would omit the open transaction: commit first")
         return _backup.verified_copy(session.nodes)
 
     def _dump(self, keywords: dict[str, str]) -> Iterator[str]:

@@ -87,7 +87,7 @@ class Download:
             offset = sum(self._waiting[-1]) if self._waiting else 0
             self._file.seek(offset)
             if self._file.write(packed) != len(packed):
-                raise OSError(f"{tempfile.gettempdir()} has no room for its rows")
+                raise OSError(f"{tempfile.gettempdir()} has no free space for its rows")
             self._waiting.append((offset, len(packed)))
             self._changed.notify_all()
 

@@ -85,7 +85,7 @@ def lost(why: str) -> Failure:
 
 
 def unknown(why: str) -> Failure:
-    advice = "Call rollback(), and look before you repeat it"
+    advice = "Call rollback(), and check the data before you repeat it"
     return Failure(UNKNOWN, f"the write may have committed: {why}. {advice}")
 
 

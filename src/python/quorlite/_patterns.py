@@ -42,7 +42,7 @@ _REFUSED = {
 
 COMPUTED_PATTERN = (
     "Quorlite cannot match a regular expression that the query computes. "
-    "Give the pattern as a string."
+    "Pass the pattern as a string."
 )
 
 

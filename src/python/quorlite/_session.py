@@ -182,7 +182,7 @@ class Session:
                 steps, unserved.failure, was_open, is_in_doubt
             ).exception() from None
         except BaseException as error:
-            failure = Failure(UNKNOWN, f"{type(error).__name__} has ended a request")
+            failure = Failure(UNKNOWN, f"{type(error).__name__} has interrupted a request")
             self._give_up(steps, failure, was_open, may_commit)
             raise
         finally:

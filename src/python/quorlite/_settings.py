@@ -105,13 +105,13 @@ def _address_of(options: dict[str, str]) -> Address:
     scheme = options.get("scheme", "")
     if url := re.fullmatch(r"(?:(\w+):)?//(.*)", host):
         if scheme and url[1] not in (None, scheme):
-            raise cannot_open("the client's --host and --scheme name different schemes")
+            raise cannot_open("the client's --host and --scheme specify different schemes")
         scheme, host = url[1] or scheme, url[2]
     if scheme not in ("", "http", "https") or not port.isdecimal():
         raise cannot_open("the client's settings need the scheme http or https, and a port number")
     first = _node_of(host, int(port))
     if "port" in options and first.port not in (None, int(port)):
-        raise cannot_open("the client's --host and --port name different ports")
+        raise cannot_open("the client's --host and --port specify different ports")
     others = [parse_node(node) for node in options.get("alternatives", "").split(",") if node]
     return Address([first, *others], scheme == "https")
 

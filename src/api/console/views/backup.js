@@ -60,9 +60,9 @@ export function backupView() {
     return choice;
   });
   const switches = {
-    compress: checkbox("Compress", "Packs the file with gzip."),
+    compress: checkbox("Compress", "Compresses the file with gzip."),
     vacuum: checkbox("Vacuum", "Leaves out free pages. This takes longer."),
-    noleader: checkbox("From this node", "Needs no leader. May lack the newest writes."),
+    noleader: checkbox("From this node", "Needs no leader. May miss the newest writes."),
   };
   const tables = el("input", {
     className: "grow",
@@ -97,7 +97,7 @@ export function backupView() {
     ),
     row(
       button("Download", start, "primary"),
-      el("small", {}, "The backup is of one moment. Writes go on meanwhile."),
+      el("small", {}, "The backup is a consistent snapshot. Writes continue meanwhile."),
     ),
   );
   const element = stack(heading("Backup"), form, outcome);

@@ -85,7 +85,7 @@ function rolledBack(statements, at, error) {
     [
       `Nothing was changed. The whole text was rolled back at statement ${at + 1} (${sql}).`,
       sentence(error),
-      at > 0 ? `${undone} taken back.` : "",
+      at > 0 ? `${undone} rolled back.` : "",
       at + 1 < statements.length ? "The rest was not run." : "",
     ].join(" "),
   );

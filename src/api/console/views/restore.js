@@ -21,9 +21,9 @@ import { undoControl } from "../undo.js";
 /** @typedef {keyof typeof KINDS} Kind */
 
 const REPLACES =
-  "A SQLite file replaces the whole database on every node. Undo can take that back.";
+  "A SQLite file replaces the whole database on every node. Undo can reverse that.";
 const RUNS =
-  "SQL text runs in the live database, all of it or nothing. Undo cannot take that back.";
+  "SQL text runs in the live database, all of it or nothing. Undo cannot reverse that.";
 const KINDS = {
   database: { name: "SQLite file", effect: REPLACES },
   sql: { name: "SQL text", effect: RUNS },
@@ -44,7 +44,7 @@ async function sniff(file) {
   if (begins("\x1f\x8b", "\x28\xb5\x2f\xfd")) return "packed";
   // Only text in UTF-16 has zero bytes.
   if (!start.includes("\0") || begins("\xff\xfe", "\xfe\xff")) return "sql";
-  throw new Failure("It is no SQLite file and no SQL text, plain or packed with gzip or zstd");
+  throw new Failure("It is not a SQLite file or SQL text, plain or compressed with gzip or zstd");
 }
 
 /**
@@ -89,7 +89,7 @@ function dryRun(file, output, learn) {
     return [
       notice(
         found.risks?.length ? "" : "good",
-        `${found.kind === "sql" ? "The SQL is valid" : "The file is sound"}. Nothing was changed`,
+        `${found.kind === "sql" ? "The SQL is valid" : "The file is valid"}. Nothing was changed`,
         `It holds ${totals(found)}. ${form}`,
       ),
       found.warnings.length > 0 &&
@@ -153,7 +153,7 @@ export function restoreView() {
     el(
       "small",
       {},
-      "A SQLite file or SQL text, plain or packed. Nothing changes before you confirm.",
+      "A SQLite file or SQL text, plain or compressed. Nothing changes before you confirm.",
     ),
   );
   const chosen = stack();

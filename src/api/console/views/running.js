@@ -32,11 +32,11 @@ function workCard(work, end) {
   const title = row(
     el("b", {}, work.id),
     badge("", work.state),
-    work.blocks_writes && badge("warn", "holds up writes"),
+    work.blocks_writes && badge("warn", "blocks writes"),
     el("span", "quiet grow", facts),
-    Object.assign(button("End", end, "danger"), {
+    Object.assign(button("Kill", end, "danger"), {
       id: `end-${work.id}`,
-      ariaLabel: `End ${work.id}`,
+      ariaLabel: `Kill ${work.id}`,
     }),
   );
   return card(stack(title, subject(work)));
@@ -48,10 +48,10 @@ export function runningView() {
   /** @param {Work} work */
   const end = async (work) => {
     const text = el("p", {}, "Its changes are rolled back, and its client gets an error.");
-    if (!(await ask(`End this ${work.kind}?`, stack(subject(work), text), "End it"))) return;
-    await attempt(outcome, { doing: "Ending it", failed: "The request failed" }, async () => {
+    if (!(await ask(`Kill this ${work.kind}?`, stack(subject(work), text), "Kill it"))) return;
+    await attempt(outcome, { doing: "Killing it", failed: "The request failed" }, async () => {
       await json(`kill?id=${work.id}`, { method: "POST" });
-      return [notice("good", `The ${work.kind} ${work.id} is ended`)];
+      return [notice("good", `The ${work.kind} ${work.id} was killed`)];
     });
     refresh.click();
   };

@@ -185,7 +185,7 @@ export function statusView() {
     members.draw(nodes.map(described));
     details.hidden = false;
     details.classList.remove("stale");
-    const who = nodes.length > 1 ? `All ${nodes.length} nodes answer` : "The node runs alone";
+    const who = nodes.length > 1 ? `All ${nodes.length} nodes answer` : "This is a single node";
     const well = verdict.ok && `${who}, and ${overview.leader} leads.`;
     const problems = verdict.problems.map(problemLine);
     return stack(notice(verdict.tone, verdict.title, well, ...problems), ...otherFindings(verdict));

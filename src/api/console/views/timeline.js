@@ -149,7 +149,7 @@ function wayBack(state, preview, onChange) {
   };
   const goBack = async () => {
     const question = `The state of ${moment(state.unix_ms)} (${totals(state)}) replaces the whole
-      database on every node. That takes back every later write, in all tables. You can undo it
+      database on every node. That discards every later write, in all tables. You can undo it
       until the next restore.`;
     if (!(await ask("Go back to this point?", question, "Replace the data"))) return;
     await attempt(outcome, { doing: "Loading the state", failed: "Cannot go back" }, load);
@@ -235,7 +235,7 @@ function detailView(overview, onChange) {
       history.pushState(step, "");
     }
     stopper = new AbortController();
-    const sign = waiting("Reading the past");
+    const sign = waiting("Reading the earlier state");
     const content = stack(sign);
     const back = button("All changes", () => history.back());
     [overview.hidden, element.hidden] = [true, false];

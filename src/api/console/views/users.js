@@ -4,7 +4,7 @@ import { attempt, json } from "../api.js";
 import { button, card, el, heading, stack, textTable } from "../dom.js";
 
 /** @type {Record<string, string>} */
-const SOURCES = { cluster: "the cluster", file: "this box's file", default: "the default" };
+const SOURCES = { cluster: "the cluster", file: "this node's file", default: "the default" };
 
 /** @param {any} user */
 const cells = ({ username, perms, tokens, source }) => [

@@ -19,7 +19,7 @@ def login_options(settings: dict[str, Any]) -> dict[str, Any]:
     # Django overrides only NAME for tests, so no other setting may specify the cluster.
     if settings["HOST"] or settings["PORT"] or "database" in settings["OPTIONS"]:
         raise ImproperlyConfigured(
-            "Quorlite takes its address only from NAME, such as 'https://box1:4001,box2:4001'. "
+            "Quorlite reads its address only from NAME, such as 'https://db1:4001,db2:4001'. "
             "Remove HOST, PORT and the option 'database'."
         )
     return {"user": settings["USER"], "password": settings["PASSWORD"], **settings["OPTIONS"]}
@@ -52,7 +52,7 @@ class DatabaseClient(BaseDatabaseClient):
                 command += ["--" + option.replace("_", "-"), str(options[option])]
 
         if "token" in options and not {"-u", "--user"} & set(parameters):
-            raise CommandError("The shell takes no token. Name a user: dbshell -- --user NAME")
+            raise CommandError("The shell accepts no token. Specify a user: dbshell -- --user NAME")
         # Pass the login in the environment, because other users can read a command line. Disable
         # the client's configuration file, because it may specify another cluster.
         login = ":".join(options[part] for part in ("user", "password") if part in options)
