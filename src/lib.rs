@@ -55,7 +55,7 @@
 //! that `quorlite help` prints, `python` the Python driver, and `released` adapters that keep the
 //! Rust items of earlier releases working.
 //!
-//! The manual's page `internals` describes the design, and where to add a feature.
+//! In the manual, `architecture` describes the design, and `contributing` where to add a feature.
 
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod api;

@@ -1,9 +1,9 @@
-//! Keeps older releases on the page `upgrading`.
+//! Keeps older releases on the pages `upgrading` and `releases`.
 
 use super::{Finding, all, assert_tidy};
 
-/// The page that may speak of older releases.
-const WITH_RELEASES: &str = "upgrading.md";
+/// The pages that may speak of older releases.
+const WITH_RELEASES: [&str; 2] = ["upgrading.md", "releases.md"];
 
 /// Words that speak of older releases without a number.
 const PHRASES: [&str; 5] =
@@ -11,7 +11,7 @@ const PHRASES: [&str; 5] =
 
 /// Finds the lines that name a release before the present one.
 fn old_releases(path: &str, text: &str) -> Vec<Finding> {
-    if path == WITH_RELEASES {
+    if WITH_RELEASES.contains(&path) {
         return Vec::new();
     }
     let present: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().expect("it is a number");
@@ -26,7 +26,7 @@ fn old_releases(path: &str, text: &str) -> Vec<Finding> {
 }
 
 #[test]
-fn one_page_speaks_of_older_releases() {
+fn only_two_pages_speak_of_older_releases() {
     let planted = "A node before 0.3.0.\nOlder releases fail.\n10.0.3.0 or 0.10.0 or 9.2.1\n";
     let lines: Vec<_> = old_releases("api.md", planted).iter().map(|(line, _)| *line).collect();
     assert_eq!(lines, [1, 2]);

@@ -3,7 +3,15 @@
 //!
 //! The server has no routing: each connection has a thread, on which a `Handler` processes its
 //! requests. httparse parses request heads. `tiny_http` only supplies the message types and formats
-//! response heads, because its own server has no timeouts or limits.
+//! response heads, because its own server (version 0.12) is not safe to expose to a network:
+//!
+//! * It has no timeouts and no limits.
+//! * One request with a huge `Content-Length` aborts the process.
+//! * One error from `accept` ends its accept loop.
+//! * The HTTP/2 preface leaks a thread.
+//! * A body that the handler does not read is executed as the next request.
+//!
+//! A relay in front of that server could filter the requests, but was slower in a trial.
 //!
 //! ```text
 //!  listener -> registry -> pool -> connection: head -> body -> Handler -> reply
