@@ -17,17 +17,17 @@ const ENVIRONMENT: [(&str, &str); 14] = [
     ("QUORLITE_HOST", "the node, as http://HOST:PORT or HOST:PORT, unless -H, -p or -s is given"),
     ("RQLITE_HOST", "the same, as http://HOST:PORT, where QUORLITE_HOST is not set"),
     ("QUORLITE_USER", "NAME:PASSWORD, unless -u is given"),
-    ("QUORLITE_IDENTITY", "files of secret keys, with colons, unless --identity is given"),
+    ("QUORLITE_IDENTITY", "files of secret keys, separated by colons, unless --identity is given"),
     ("QUORLITE_CONFIG", "the file of options; empty for none"),
-    ("QUORLITE_CALLER", "a name; revert last takes the last command that had the same name"),
-    ("QUORLITE_PLACEHOLDER", "for sqlite3: the one file that means the cluster"),
+    ("QUORLITE_CALLER", "a name; revert last reverts the last command that ran with the same name"),
+    ("QUORLITE_PLACEHOLDER", "for sqlite3: the one file name that stands for the cluster"),
     ("XDG_CONFIG_HOME, HOME", "where the user's own files are"),
     ("HTTP_PROXY, HTTPS_PROXY", "the proxy for each scheme; not used for this machine"),
-    ("NO_PROXY", "hosts, domains and networks that are reached without a proxy, by commas"),
+    ("NO_PROXY", "hosts, domains and networks that are reached without a proxy, separated by commas"),
     ("NO_COLOR", "set to anything: no colours"),
     (
         "QUORLITE_EXTENSIONS",
-        "SQLite extensions for local files: libraries and folders, with commas",
+        "SQLite extensions for local files: libraries and directories, separated by commas",
     ),
     ("QUORLITE_HISTFILESIZE", "lines of the shell's history that are kept; 0 for none"),
     ("RQLITE_HISTFILESIZE", "the same, where QUORLITE_HISTFILESIZE is not set"),
@@ -47,12 +47,12 @@ const FILES: [(&str, &str); 3] = [
 
 /// The PASSWORDS section: who can see a password.
 const PASSWORDS: [(&str, &str); 2] = [
-    ("-u NAME:PASSWORD", "shows in the machine's list of processes; --password-file does not"),
+    ("-u NAME:PASSWORD", "is visible in the machine's process list; --password-file is not"),
     (
         "Redirects",
-        "a node may send a request on to the leader: name and password go along to whatever address \
-         it gives, by http for all of the network to read; what is asked by https never goes on by \
-         http",
+        "a node may redirect a request to the leader, and the client then sends the user name and \
+         password to that address, unencrypted if it uses http; an https request is never \
+         redirected to http",
     ),
 ];
 

@@ -30,7 +30,7 @@ pub(crate) struct PackedPage {
 /// Defines `PAGES` and `PACKED_PAGES` from the file name and the summary of each page.
 macro_rules! pages {
     ($(($name:literal, $about:literal),)*) => {
-        /// All pages: the guides, and then the reference.
+        /// All pages, in the order of the list of topics.
         pub static PAGES: &[Page] =
             &[$(Page { name: $name, about: $about, text: include_str!(concat!($name, ".md")) }),*];
 
@@ -40,48 +40,59 @@ macro_rules! pages {
     };
 }
 
-/// How many pages at the start of `PAGES` are guides, which are meant to be followed from top to
-/// bottom.
-const GUIDES: usize = 6;
+/// The headings of the list of topics, each with the name of its first page.
+const SECTIONS: [(&str, &str); 4] = [
+    ("Guides", "start"),
+    ("Backup and recovery", "recovery"),
+    ("Concepts", "promises"),
+    ("Reference", "client"),
+];
+
+/// Other names of pages: the title of `histories`, and the released name of `architecture`.
+const ALIASES: [(&str, &str); 2] = [("timelines", "histories"), ("internals", "architecture")];
 
 pages![
-    ("start", "Getting started: run a node, first statements"),
-    ("three-boxes", "A secure cluster by init and join, with backups and losses"),
-    ("applications", "Connect a program or an ORM, and know what to retry"),
-    ("recipes", "Scripts: a job queue, a nightly job, a watcher, a migration"),
-    ("rescue", "Disaster recovery: from what went wrong to the one command"),
-    ("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
-    ("promises", "What you can rely on, and the limits of each promise"),
-    ("install", "Services, packages for boards, containers"),
-    ("upgrading", "The steps from an older release"),
-    ("operations", "Health, large tables, blocked writes, disks, memory, damage"),
-    ("users", "Users, permissions, TLS, certificates and the cluster's secret"),
-    ("settings", "What the cluster keeps, and how files and flags combine with it"),
+    ("start", "Start a node, run SQL and take a first backup"),
+    ("install", "Build, package and install the service; containers"),
+    ("three-boxes", "Set up a three-node cluster with TLS, passwords and backups"),
+    ("two-boxes", "Manual failover with two nodes: takeover and rejoin"),
+    ("users", "Add users, passwords and tokens; TLS and certificates"),
+    ("applications", "Connect from Python, JavaScript or Rust; what to retry"),
+    ("recipes", "Shell scripts: job queue, cron job, migration, sensor logging"),
+    ("moving", "Migrate from rqlite, a SQLite file, Litestream or libSQL"),
+    ("monitoring", "Health checks, doctor, Prometheus metrics, alerts and logs"),
+    ("operations", "Disk space, blocked writes, slow queries, memory, corruption"),
+    ("upgrading", "Upgrade a node or a cluster to a new release"),
+    ("recovery", "Overview: how backups work, and which command to use when"),
+    ("backups", "Back up and restore by hand: files, cron, HTTP, SQL dumps"),
+    ("targets", "Scheduled backups to a directory or S3, and their retention"),
+    ("offsite", "Encrypt and verify backups; several or append-only targets"),
+    ("deltas", "Incremental backups for slow links; resume a download"),
+    ("archive", "Point-in-time recovery: query or restore an earlier state"),
+    ("revert", "Revert a wrong DELETE, UPDATE or DROP, keeping later writes"),
+    ("compare", "Compare backups, restore one table, undo a restore"),
+    ("rescue", "Disaster recovery: total loss, lost data, stolen machines"),
+    ("promises", "What Quorlite guarantees, and the limits of each guarantee"),
+    ("cluster", "Replication, failover, read consistency; add or replace nodes"),
+    ("transactions", "Isolation, timeouts, schema migrations and tested ORMs"),
+    ("histories", "Timelines: which backup is the newest after a divergence"),
+    ("architecture", "Components and threads; how writes, backups and restores work"),
+    ("client", "The client: commands, exit statuses, CSV import, locks, shell"),
+    ("console", "The web console: monitor, query and restore in a browser"),
+    ("api", "HTTP endpoints, parameters, error codes and permissions"),
+    ("python", "The Python package: sqlite3, asyncio, SQLAlchemy and Django"),
     ("flags", "All flags of the server, by topic"),
-    ("cluster", "Replication and high availability: members, reads, leaders"),
-    ("two-boxes", "Two machines: manual failover by takeover and rejoin"),
-    ("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
-    ("backups", "Backup and restore: in one command, to files, over HTTP"),
-    ("targets", "Scheduled backups: every night, to a folder or S3, retention"),
-    ("archive", "Point-in-time recovery: query or restore any moment"),
-    ("revert", "Take back one write, and keep the later ones"),
-    ("compare", "Query and compare backups, get a table back, undo a restore"),
-    ("histories", "Timelines: list the backups, and which one is the newest"),
-    ("offsite", "Encrypted backups, several targets, append-only buckets"),
-    ("deltas", "Incremental backups for slow links, resumed downloads"),
-    ("client", "The command quorlite: jobs for scripts and cron, the shell"),
-    ("console", "The page in the browser: queries, backups, the history"),
-    ("api", "The HTTP API: all endpoints and parameters"),
-    ("transactions", "Sessions: guarantees, migrations, limits, tested clients"),
-    ("python", "The package for Python: sqlite3's interface, asyncio, SQLAlchemy, Django"),
-    ("cdc", "Change data capture: send every changed row to an endpoint"),
-    ("extensions", "Loading SQLite extensions"),
-    ("sqlite", "Where SQL differs from plain SQLite, and why"),
-    ("rqlite", "What is the same as in rqlite, and what is not"),
-    ("performance", "Measured speed, with commands and hardware"),
+    ("settings", "Cluster settings, reloading files and the audit log"),
+    ("discovery", "Find nodes through the LAN, DNS, Consul or etcd"),
+    ("cdc", "Change data capture: send changed rows to an endpoint"),
+    ("extensions", "Load SQLite extensions"),
+    ("sqlite", "Differences from plain SQLite"),
+    ("rqlite", "Differences from rqlite"),
+    ("performance", "Measured speed, memory and disk wear, with their methods"),
     ("formats", "The files that Quorlite stores, and their versions"),
-    ("internals", "How it works, and how it is tested"),
-    ("glossary", "The terms of this manual, and of the output"),
+    ("glossary", "Terms, and other words in option names and JSON"),
+    ("releases", "Release notes: what each version offers"),
+    ("contributing", "Build, test and release Quorlite; where to add a feature"),
 ];
 
 /// The page with this name.
@@ -96,21 +107,19 @@ pub(crate) fn text(name: &str) -> Option<String> {
 }
 
 fn position(name: &str) -> Option<usize> {
-    // The page titled "Timelines" was released under the name "histories".
-    let name = if name == "timelines" { "histories" } else { name };
+    let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, page)| page);
     PACKED_PAGES.iter().position(|page| page.name == name)
 }
 
-/// Lists all pages, one per line, under the headings for the guides and the reference.
+/// Lists all pages, one per line, under the headings of their sections.
 #[must_use]
 pub fn topics() -> String {
     let mut text = String::new();
-    let (guides, reference) = PACKED_PAGES.split_at(GUIDES);
-    for (heading, pages) in [(" Guides\n", guides), (" Reference\n", reference)] {
-        text.push_str(heading);
-        for PackedPage { name, about, .. } in pages {
-            writeln!(text, "  {name:<12} {about}").expect("a String takes everything");
+    for PackedPage { name, about, .. } in PACKED_PAGES {
+        if let Some((heading, _)) = SECTIONS.iter().find(|(_, first)| first == name) {
+            writeln!(text, " {heading}").expect("writing to a String cannot fail");
         }
+        writeln!(text, "  {name:<12} {about}").expect("writing to a String cannot fail");
     }
     text
 }
@@ -130,5 +139,18 @@ mod tests {
         }
         assert_eq!(find("timelines").map(|page| page.name), Some("histories"));
         assert!(find("nonsense").is_none(), "no page answers to every name");
+        assert!(SECTIONS.iter().all(|(heading, _)| topics().contains(&format!(" {heading}\n"))));
+    }
+
+    #[test]
+    fn every_released_name_finds_a_page() {
+        let released = "api applications archive backups cdc client cluster compare console deltas \
+            discovery extensions flags formats glossary histories install internals \
+            moving offsite operations performance promises python recipes rescue \
+            revert rqlite settings sqlite start targets three-boxes transactions \
+            two-boxes upgrading users";
+        for name in released.split(' ') {
+            assert!(text(name).is_some(), "{name}");
+        }
     }
 }
