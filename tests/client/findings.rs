@@ -9,6 +9,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::doctor::{WAIT_MAX, await_no_problems, run, run_until_ok};
 use crate::backups::gcs::Mock;
@@ -119,6 +120,32 @@ fn the_lack_of_a_backup_target_can_be_accepted() {
     assert_eq!(node.get("/readyz?backup_max_age=26h").status(), 503);
 }
 
+/// Acceptances are stored by id, so an id that changed would cancel them during an upgrade.
+#[test]
+fn findings_keep_the_ids_of_release_0_6_0() {
+    let mut node = Options::default().flags(&["-node-id=1", "-tx-idle-timeout=1m"]).start();
+    assert_eq!(await_finding(&node, "problems", "no-backups")[0], "no-backups-1a7b6605");
+
+    let dir = node.temp_dir().join("nas");
+    run_until_ok(&node, &format!("backups add file://{}", dir.display()));
+    run_until_ok(&node, "settings set tx-idle-timeout 2m");
+    node.restart();
+    fs::set_permissions(node.directory(), fs::Permissions::from_mode(0o755)).unwrap();
+    assert_eq!(await_finding(&node, "notes", "readable-file")[0], "readable-file-5111ff34");
+    assert_eq!(await_finding(&node, "notes", "flag-overridden")[0], "flag-overridden-2addb3e3");
+
+    // This id depends on the temporary directory, so compute it from the released text.
+    let digest = Sha256::digest(format!(
+        "Node 1\ntarget 1: {} is on the disk of the data, so one failure destroys both",
+        dir.display()
+    ));
+    let hash = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+    assert_eq!(await_finding(&node, "notes", "same-disk")[0], format!("same-disk-{hash:08x}"));
+
+    let _second = start_joined(&node, "2");
+    assert_eq!(await_finding(&node, "problems", "few-voters")[0], "few-voters-997dc730");
+}
+
 #[test]
 fn a_warning_stays_a_note_until_its_fix_is_followed() {
     let mut node = with_backups(Options::default().flags(&["-tx-idle-timeout=1m"]));
@@ -126,7 +153,7 @@ fn a_warning_stays_a_note_until_its_fix_is_followed() {
     node.restart();
     fs::set_permissions(node.directory(), fs::Permissions::from_mode(0o755)).unwrap();
     await_no_problems(&node);
-    assert!(run(&node, &["doctor"]).stdout.contains("is on the disk of the data"));
+    assert!(run(&node, &["doctor"]).stdout.contains("is on the same disk as the data"));
     shell(&node, &await_finding(&node, "notes", "readable-file")[1]);
     run_until_ok(
         &node,

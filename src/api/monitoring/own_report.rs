@@ -127,9 +127,11 @@ fn cleartext_finding(api: &Api) -> Option<Finding> {
         || api.settings.tls.is_some()
         || targets.iter().any(ClusterTarget::has_secret)
         || api.node.setting_values().cluster_value(Setting::CDC).is_some_and(cdc::has_secret);
-    let text = "passwords and keys go to the other members in the clear";
+    let text = "passwords and keys are sent to the other members unencrypted";
+    // The text of release 0.6.0, which keeps the id stable.
+    let essence = "passwords and keys go to the other members in the clear";
     let fix = "restart all nodes with -node-cert, -node-key and -node-ca-cert: quorlite help users";
-    has_secrets.then(|| Finding::new(FindingKind::Cleartext, text, fix))
+    has_secrets.then(|| Finding::new(FindingKind::Cleartext, text, fix).identified_by(essence))
 }
 
 /// Returns the section of `/status` that an optional component has added under `key`, or null.

@@ -61,8 +61,19 @@ impl Finding {
         Self { essence: Some(essence.to_string()), ..self }
     }
 
+    /// Prepends `prefix` to the text and to the essence, so that it is always part of the id.
+    pub(crate) fn with_prefix(self, prefix: &str) -> Self {
+        let essence = self.essence.map(|essence| format!("{prefix}{essence}"));
+        Self { text: format!("{prefix}{}", self.text), essence, ..self }
+    }
+
     /// Returns the id, which is equal on all members. `subject` is the member or the backup target
     /// that the finding is about.
+    ///
+    /// Acceptances are stored by id, so rewording the text of a finding that can be accepted
+    /// cancels them at the next upgrade. To avoid that, pass the released text to
+    /// [`Self::identified_by`]. The subject, an existing essence, and any error message that is
+    /// embedded in the hashed text must keep their wording for the same reason.
     pub(crate) fn id(&self, subject: &str) -> String {
         let essence = self.essence.as_deref().unwrap_or(&self.text);
         // Ignore the text of a failure that cannot be accepted, because it often includes a running

@@ -395,7 +395,8 @@ impl Archiver {
         self.sync_with_catalogue()?;
         let Some(writer) = &mut self.writer else { return Ok(()) };
         if let Some((thread, pair)) = self.verification.take_if(|running| running.0.is_finished()) {
-            let panicked = |_| Err(ArchiveError::Local("the verification has crashed".to_owned()));
+            // This wording is part of the id of the finding `not-proven`.
+            let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
             let mut skip_reason = None;
             let pause = std::mem::replace(&mut self.verify_pause, VERIFY_RETRY);
             match thread.join().unwrap_or_else(panicked) {

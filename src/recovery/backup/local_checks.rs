@@ -71,12 +71,16 @@ impl BackupRunner {
             if disk.as_ref().is_some_and(|disk| disk.has_data) { self.target_dir() } else { None };
         self.check_known_disk(disk.as_ref());
         self.status.with(|state| state.disk = disk);
-        let problem = dir_on_data_disk.map(|dir| {
+        let finding = dir_on_data_disk.map(|dir| {
             let shown = dir.display();
-            let text = format!("{shown} is on the disk of the data, so one failure destroys both");
-            (text, OTHER_DISK_FIX.to_owned())
+            let text =
+                format!("{shown} is on the same disk as the data, so one failure destroys both");
+            // The text of release 0.6.0, which keeps the id stable.
+            let essence =
+                format!("{shown} is on the disk of the data, so one failure destroys both");
+            Finding::new(FindingKind::SameDisk, &text, OTHER_DISK_FIX).identified_by(essence)
         });
-        self.status.set_finding(FindingKind::SameDisk, problem);
+        self.status.replace_finding(FindingKind::SameDisk, finding);
     }
 
     /// Reports a directory that had its own disk under earlier leaders but is now on the data disk.
@@ -87,26 +91,32 @@ impl BackupRunner {
             (&self.target.context.folder, self.status.archive(|log| log.key.clone()));
         let is_missing = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
             && TargetFacts::new(data_dir, key).get(TargetFact::OwnDisk).is_some();
-        let text = "earlier leaders had a disk of its own at that folder, but the backups now go \
-                    to the disk of the data";
+        let text = "earlier leaders had a separate disk mounted at that directory, but the backups \
+                    now go to the same disk as the data";
+        // The text of release 0.6.0, which keeps the id stable.
+        let essence = "earlier leaders had a disk of its own at that folder, but the backups now \
+                       go to the disk of the data";
         let fix = "mount that disk on the leader's machine; then: quorlite backups now";
-        self.status.set_finding(
-            FindingKind::OtherDisk,
-            is_missing.then(|| (text.to_owned(), fix.to_owned())),
-        );
+        let finding = Finding::new(FindingKind::OtherDisk, text, fix).identified_by(essence);
+        self.status.replace_finding(FindingKind::OtherDisk, is_missing.then_some(finding));
     }
 
     /// Reports a directory in which backups are not durable, because it is in memory or cannot be
     /// synced.
     fn check_folder_sync(&self) {
-        let text = self.target_dir().and_then(|dir| {
+        let kind = FindingKind::FolderNotSynced;
+        // The text of release 0.6.0, which keeps the id stable.
+        let essence = "its file system cannot sync folders: after a power cut the newest copy may \
+                       be missing there, and a deleted one may reappear";
+        let finding = self.target_dir().and_then(|dir| {
             if copies::is_in_memory(&dir) {
-                return Some(format!("{} is {}", dir.display(), copies::IN_MEMORY));
+                let text = format!("{} is {}", dir.display(), copies::IN_MEMORY);
+                return Some(Finding::new(kind, &text, OTHER_DISK_FIX));
             }
-            (!copies::can_sync(&dir)).then(|| copies::NOT_SYNCED.to_owned())
+            let finding = Finding::new(kind, copies::NOT_SYNCED, OTHER_DISK_FIX);
+            (!copies::can_sync(&dir)).then(|| finding.identified_by(essence))
         });
-        let problem = text.map(|text| (text, OTHER_DISK_FIX.to_owned()));
-        self.status.set_finding(FindingKind::FolderNotSynced, problem);
+        self.status.replace_finding(kind, finding);
     }
 
     fn target_dir(&self) -> Option<PathBuf> {

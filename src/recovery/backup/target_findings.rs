@@ -17,15 +17,25 @@ const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backu
     in keep removes them in time if this cluster was restored from that one, so a recovery needs \
     no action. Give each running cluster its own location";
 
+/// The wording of [`OTHER_CLUSTER`] in release 0.6.0, which keeps the finding's id stable.
+const OTHER_CLUSTER_ESSENCE: &str = "another cluster writes to this target, or has backups there. \
+    A span in keep removes them only if this cluster has replaced that one. Give each cluster its \
+    own location, and delete unneeded backups by hand";
+
 const BROKEN_INDEX: &str = "the backup is stored, but it has a broken index: run REINDEX";
 
 impl TargetStatus {
     /// Sets the text and the fix of this target's finding of the given kind, or clears it with
     /// `None`. The finding stays until the next call, even across a change of leader.
     pub(super) fn set_finding(&self, kind: FindingKind, problem: Option<(String, String)>) {
+        self.replace_finding(kind, problem.map(|(text, fix)| Finding::new(kind, &text, &fix)));
+    }
+
+    /// Like [`Self::set_finding`], but takes a complete finding, which must be of the given kind.
+    pub(super) fn replace_finding(&self, kind: FindingKind, finding: Option<Finding>) {
         self.with(|state| {
             state.findings.retain(|finding| finding.kind != kind);
-            state.findings.extend(problem.map(|(text, fix)| Finding::new(kind, &text, &fix)));
+            state.findings.extend(finding);
         });
     }
 
@@ -103,10 +113,8 @@ impl TargetStatus {
             LOCAL_KINDS.into_iter().filter_map(|kind| self.finding(kind)).collect();
         let dir = self.with(|state| state.real_dir.clone());
         findings.extend(dir.and_then(|dir| pinned_disk(&dir)));
-        for finding in &mut findings {
-            finding.text = format!("target {}: {}", self.plan.label, finding.text);
-        }
-        findings
+        let prefix = format!("target {}: ", self.plan.label);
+        findings.into_iter().map(|finding| finding.with_prefix(&prefix)).collect()
     }
 }
 
@@ -142,6 +150,10 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
         _ => "fix the cause; then: quorlite backups now",
     };
     let finding = Finding::new(kind, text, fix);
-    // Keep the id stable, although the count in the text falls with each backup that expires.
-    if kind == FindingKind::NotEncrypted { finding.identified_by("") } else { finding }
+    match kind {
+        // Keep the id stable, although the count in the text falls with each backup that expires.
+        FindingKind::NotEncrypted => finding.identified_by(""),
+        FindingKind::FormerCluster => finding.identified_by(OTHER_CLUSTER_ESSENCE),
+        _ => finding,
+    }
 }

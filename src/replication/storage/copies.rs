@@ -18,8 +18,8 @@ use super::durable::{self, at};
 use crate::common::os::fs::{self, File};
 
 /// The warning for a backup directory that cannot be synced.
-pub const NOT_SYNCED: &str = "its file system cannot sync folders: after a power cut the newest \
-     copy may be missing there, and a deleted one may reappear";
+pub const NOT_SYNCED: &str = "its file system cannot sync directories: after a power failure the \
+     newest backup may be missing, and a deleted one may reappear";
 
 /// The warning for a directory for which [`is_in_memory`] is true. It follows the directory's name.
 pub(crate) const IN_MEMORY: &str = "in memory (tmpfs), so a reboot destroys the backups";

@@ -251,7 +251,7 @@ fn a_backup_succeeds_in_a_directory_that_cannot_be_synced() {
     // The first two syncs are for files, the rest for the directory.
     let (status, stderr) = run_with_injection(&fixture, "fsync:error=EINVAL:when=3+");
     assert_eq!(status, Some(0), "{stderr}");
-    assert_eq!(stderr.matches("cannot sync folders").count(), 1, "{stderr}");
+    assert_eq!(stderr.matches("cannot sync directories").count(), 1, "{stderr}");
     assert!(fixture.assert_intact("not synced"));
 }
 

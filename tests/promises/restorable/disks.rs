@@ -60,7 +60,7 @@ fn client_doctor_with_a_box_that_lacks_the_shared_disk() {
         enter(&all[0], SYNC).expect();
         let output = enter(&all[0], "quorlite doctor");
         assert!(
-            output.status == Some(4) && output.stdout.contains("node 3 has another disk"),
+            output.status == Some(4) && output.stdout.contains("node 3 has an unexpected disk"),
             "{output:?}"
         );
     }

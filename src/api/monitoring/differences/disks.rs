@@ -25,12 +25,17 @@ pub(super) fn unexpected_disks<'a>(
         let disks: Vec<_> = all.iter().map(|(_, disk)| *disk).collect();
         for (node, _) in all.iter().filter(|(_, disk)| is_unexpected(disk, &disks)) {
             let text = format!(
+                "node {node} has an unexpected disk at {location}, so the backups would stay on \
+                 its own machine while it is the leader"
+            );
+            // The text of release 0.6.0, which keeps the id stable.
+            let essence = format!(
                 "node {node} has another disk at {location} than expected, so the backups would \
                  stay on its box while it leads"
             );
             let fix =
                 format!("mount the disk on the machine of node {node}; then: quorlite doctor");
-            findings.push(Finding::new(FindingKind::OtherDisk, &text, &fix));
+            findings.push(Finding::new(FindingKind::OtherDisk, &text, &fix).identified_by(essence));
         }
     }
     findings

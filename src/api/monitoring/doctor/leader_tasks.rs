@@ -175,12 +175,21 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
     } else if !lacks_key && let Some(explanation) = &log.not_proven_because {
         // The explanation may contain a number of free bytes. Drop the digits, so that an
         // acceptance survives changes in that number.
-        let reason = explanation.replace(|c: char| c.is_ascii_digit(), "");
+        let reason = with_released_wording(explanation).replace(|c: char| c.is_ascii_digit(), "");
         let finding =
             target_finding(FindingKind::NotProven, &format!("it is not verified: {explanation}"));
         check.push(finding.identified_by(reason));
     }
     check
+}
+
+/// Converts a verification error to its wording in release 0.6.0, which keeps the id of the finding
+/// `not-proven` stable.
+fn with_released_wording(error: &str) -> String {
+    error
+        .replace("not enough free space for the file", "no room for the file")
+        .replace("must be free, but only ", "must be free, ")
+        .replace("was killed: ", "was ended: ")
 }
 
 fn cdc(facts: &ClusterFacts<'_>, status: Option<&CdcReport>) -> HealthCheck {

@@ -131,11 +131,14 @@ fn check_files(check: &mut HealthCheck, report: &MemberReport) {
         check.add(FindingKind::NotInEffect, text, fix);
     }
     if report.is_join_user_refused {
-        let text = "a command has removed or changed its user of -join-as, so no box can join as \
-                   that user";
+        let text = "a command has removed or changed the user that its -join-as specifies, so no \
+                    node can join as that user";
+        // The text of release 0.6.0, which keeps the id stable.
+        let essence = "a command has removed or changed its user of -join-as, so no box can join \
+                       as that user";
         let fix = "give that user the permission join and the password in the node's users file; \
                    for a removed one: quorlite users add NAME join --new-password-file - --force";
-        check.add(FindingKind::CannotJoin, text, fix);
+        check.push(Finding::new(FindingKind::CannotJoin, text, fix).identified_by(essence));
     }
 }
 

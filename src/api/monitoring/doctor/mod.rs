@@ -239,9 +239,12 @@ fn separate_disks(facts: &ClusterFacts<'_>) -> Option<Finding> {
         voters += usize::from(!disk_ids.is_empty());
         seen.extend(disk_ids);
     }
-    let text = "each box backs up to a disk of its own, so only the leader's has the newest writes";
+    let text = "each node backs up to a different disk, so only the leader's has the newest writes";
+    // The text of release 0.6.0, which keeps the id stable.
+    let essence =
+        "each box backs up to a disk of its own, so only the leader's has the newest writes";
     let fix = "add a target that all machines share: quorlite backups add URL";
-    (voters > 1).then(|| Finding::new(FindingKind::SeparateDisks, text, fix))
+    (voters > 1).then(|| Finding::new(FindingKind::SeparateDisks, text, fix).identified_by(essence))
 }
 
 fn releases(facts: &ClusterFacts<'_>) -> HealthCheck {

@@ -444,7 +444,8 @@ pub(super) fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
 fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a file")) }
+    // This wording is part of the ids of the findings `out-of-reach` and `not-proven`.
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }
 }
 
 /// Locks a file before its removal, so that no reader can start on it. Returns `None` if the file

@@ -103,7 +103,7 @@ fn planted_symlinks_are_not_followed_and_fifos_do_not_block() {
         optional(target.read("b.gz.catalogue.json"))
             .unwrap_err()
             .to_string()
-            .contains("it is not a file")
+            .contains("it is no file")
     );
     let (name, source) = ("b.gz.catalogue.json", &mut &b"catalogue"[..]);
     target
