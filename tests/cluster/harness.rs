@@ -63,6 +63,8 @@ pub(crate) struct Plan {
     pub(crate) is_on_disk: bool,
     /// Overrides the data directory of the last node.
     pub(crate) last_directory: Option<PathBuf>,
+    /// The server that the nodes run in place of the one under test, such as an older release.
+    pub(crate) program: Option<String>,
 }
 
 impl Default for Plan {
@@ -80,6 +82,7 @@ impl Default for Plan {
             election_timeout: "1s",
             is_on_disk: false,
             last_directory: None,
+            program: None,
         }
     }
 }
@@ -174,7 +177,8 @@ impl Cluster {
         }
         let election = ["-raft-election-timeout", self.plan.election_timeout];
         let flags = election.iter().chain(&self.plan.flags).map(|&flag| flag.to_owned()).collect();
-        node.launch_options = LaunchOptions { flags, ..LaunchOptions::default() };
+        let program = self.plan.program.clone();
+        node.launch_options = LaunchOptions { flags, program, ..LaunchOptions::default() };
         if let Some(namespaces) = &self.namespaces {
             node.launch_options.prefix = namespaces.prefix(number);
         }

@@ -32,6 +32,8 @@ const LOG_LINES_SHOWN: usize = 40;
 pub(crate) struct LaunchOptions {
     /// A wrapper command that precedes the program.
     pub(crate) prefix: Vec<String>,
+    /// The server to run in place of the one under test.
+    pub(crate) program: Option<String>,
     /// Extra environment variables.
     pub(crate) environment: Vec<(String, String)>,
     /// Flags other than the addresses and the join list.
@@ -113,7 +115,7 @@ impl Node {
 
     fn command(&self) -> Command {
         let mut words: Vec<&str> = self.launch_options.prefix.iter().map(String::as_str).collect();
-        words.push(server_program());
+        words.push(self.launch_options.program.as_deref().unwrap_or(server_program()));
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).args(["-node-id", &self.id()]);
         command.args(["-http-addr", &self.http.to_string()]);

@@ -4,6 +4,9 @@
 //! The clients of `workload` check linearizability. An archive, backups, reverts, a logger, a
 //! mirror, a watch, a lock and a Python application run concurrently with them. Node 1 is never
 //! killed, so that any leak in it accumulates.
+//!
+//! If `SOAK_FROM` is the path of an older `quorlited`, the nodes start with that program, and the
+//! test begins with a rolling upgrade under the same load.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -27,6 +30,9 @@ const DISK_MEGABYTES: u32 = 256;
 /// The checks after a fault take the rest of the minute.
 const SECONDS_BEFORE_FAULT: u64 = 35;
 const SECONDS_OF_FAULT: u64 = 15;
+
+/// How long the load runs before each step of a rolling upgrade.
+const SECONDS_BEFORE_UPGRADE: u64 = 20;
 
 const LINES_PER_SECOND: u64 = 5;
 
@@ -249,6 +255,25 @@ fn assert_no_growth(rounds: &[Usage]) {
     }
 }
 
+/// Restarts one node after the other with the server under test, the leader last. Returns the
+/// cluster and the number of acknowledged writes.
+fn upgrade(cluster: Cluster, operator: &mut Operator) -> (Cluster, u64) {
+    let leader = cluster.leader();
+    let order = cluster.others(leader).into_iter().chain([leader]);
+    let mut scenario = Scenario::from_cluster("rolling upgrade", cluster, seed());
+    for number in order {
+        operator.feed(SECONDS_BEFORE_UPGRADE);
+        let node = scenario.cluster.node_mut(number);
+        node.terminate();
+        node.launch_options.program = None;
+        scenario.spawn(number);
+        scenario.cluster.await_all_ready(CONVERGE_MAX);
+        scenario.await_writes(20);
+        operator.do_chores();
+    }
+    scenario.end()
+}
+
 #[test]
 #[ignore = "an hour: scripts/testing/soak runs it"]
 fn three_small_nodes_lose_and_leak_nothing() {
@@ -256,10 +281,15 @@ fn three_small_nodes_lose_and_leak_nothing() {
     let target = &*format!("file://{}", dir.path().display()).leak();
     let flags = vec!["-memory-max", "64M", "-auto-backup", target];
     let megabytes = DISK_MEGABYTES;
-    let plan = Plan { flags, has_faults: true, megabytes, seed: seed(), ..Plan::default() };
+    let program = std::env::var("SOAK_FROM").ok();
+    let is_upgraded = program.is_some();
+    let plan = Plan { flags, has_faults: true, megabytes, seed: seed(), program, ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     let mut operator = Operator::begin(&cluster);
     let (mut survivor, mut written) = (Vec::new(), 0);
+    if is_upgraded {
+        (cluster, written) = upgrade(cluster, &mut operator);
+    }
     let (first, minutes) = (cluster.node(1).pid(), environment_number("SOAK_MINUTES", 60));
     for (minute, (name, inject)) in (1..=minutes).zip(FAULTS.iter().cycle()) {
         let mut scenario =
