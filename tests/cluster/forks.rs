@@ -140,7 +140,10 @@ fn a_term_that_is_used_twice_is_noticed_and_the_lost_writes_are_reported() {
     await_names(&mut cluster, &names(["new"]));
     let file = cluster.node(1).directory().join("lost-writes-1.sqlite");
     assert_eq!(names_in(&file), names(["paid"]));
-    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "does not have entries", "past-keep"]);
+    assert_doctor_reports(
+        &cluster,
+        &["lost-writes-1.sqlite", "does not have entries", "past-keep"],
+    );
 }
 
 fn assert_doctor_reports(cluster: &Cluster, phrases: &[&str]) {
@@ -255,18 +258,56 @@ fn forked_members_explain_their_stalemate_and_the_advice_works() {
     fork(&mut cluster, |cluster| insert(cluster, &[1, 2], "paid"));
     cluster.kill9(2);
     cluster.spawn(1);
+    let message = await_stalemate(&cluster);
+    assert!(quorlite(&cluster, 1, &["doctor"]).stdout.contains("takeover -H"));
+    follow_advice(&cluster, &message);
+    assert_both_sides_are_kept(&mut cluster);
+}
+
+/// Node 1 has already seen node 3 lead on the other side of the fork, and so tries to rejoin by
+/// itself. After the takeover it must wait for the `rejoin` that the operator was told to run.
+#[test]
+fn a_forked_member_leaves_the_rejoin_after_a_takeover_to_the_operator() {
+    let mut cluster = start(Plan::default());
+    fork(&mut cluster, |cluster| insert(cluster, &[1, 2], "paid"));
+    // A longer log makes node 3 the one whose data the advice keeps.
+    (0..20).for_each(|_| insert(&cluster, &[2, 3], "new"));
+    cluster.links().set(1, 3, Rule { is_refused: true, ..Rule::default() });
+    cluster.links().set(2, 1, Rule { is_refused: true, ..Rule::default() });
+    if cluster.leader() != 3 {
+        cluster.transfer(2, 3);
+    }
+    cluster.spawn(1);
+    cluster.node(1).await_line("node n3 does not answer as the leader");
+    cluster.kill9(2);
+    cluster.heal_network();
+    let message = await_stalemate(&cluster);
+    let (takeover, rejoin) = message.split_once("Then run").unwrap();
+    follow_advice(&cluster, takeover);
+    eventually("node 1 waits for the operator", CONVERGE_MAX, || {
+        readiness_report(&cluster, 1).contains("has taken over").then_some(())
+    });
+    follow_advice(&cluster, rejoin);
+    assert_both_sides_are_kept(&mut cluster);
+}
+
+/// Waits until nodes 1 and 3 explain why there is no leader, and returns their message.
+fn await_stalemate(cluster: &Cluster) -> String {
     let [message, other] = [1, 3].map(|number| {
         eventually("it explains why there is no leader", CONVERGE_MAX, || {
-            Some(readiness_report(&cluster, number)).filter(|text| text.contains("cannot elect"))
+            Some(readiness_report(cluster, number)).filter(|text| text.contains("cannot elect"))
         })
     });
     assert_eq!(message, other, "both nodes give the same advice");
-    assert!(quorlite(&cluster, 1, &["doctor"]).stdout.contains("takeover -H"));
-    follow_advice(&cluster, &message);
-    let live = names_on(&cluster, 1);
+    message
+}
+
+/// Asserts that the cluster has the row of one side of the fork, and a saved file the other.
+fn assert_both_sides_are_kept(cluster: &mut Cluster) {
+    let live = names_on(cluster, 1);
     cluster.converge(CONVERGE_MAX);
-    assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "does not have entries"]);
-    let saved = [1, 3].map(|number| saved_names(&cluster, number));
+    assert_doctor_reports(cluster, &["lost-writes-1.sqlite", "does not have entries"]);
+    let saved = [1, 3].map(|number| saved_names(cluster, number));
     let all: Names = saved.into_iter().flatten().chain(live.clone()).collect();
     assert_eq!((live.len(), all), (1, names(["new", "paid"])));
 }

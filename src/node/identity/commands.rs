@@ -152,9 +152,17 @@ impl IdentityMonitor {
         let facts = self.facts();
         let answers = self.ask_others(&facts);
         let own = &facts.own;
-        let forked = match self.diverged_leader() {
-            Some(leader) => Some(rules::find_leader(&facts, &answers, &leader)?),
-            None => facts.forked_leader(&answers).filter(|_| facts.successor.is_none()),
+        let diverged_leader = self.diverged_leader();
+        let successor = diverged_leader.as_ref().and_then(|_| facts.successor_in(&answers));
+        let forked = match (diverged_leader, successor) {
+            // The operator who ran the takeover was told to run `rejoin` here. That command would
+            // fail if this node had rejoined by itself.
+            (Some(_), Some((successor, _))) if cause == RejoinCause::Fork => {
+                return Err(RecoveryRefusal::TakenOver(successor.node));
+            }
+            (Some(_), Some(_)) => None,
+            (Some(leader), None) => Some(rules::find_leader(&facts, &answers, &leader)?),
+            (None, _) => facts.forked_leader(&answers).filter(|_| facts.successor.is_none()),
         };
         let (node, address, leader) = if let Some(leader) = forked {
             let (node, address) = (leader.member.id.clone(), leader.member.raft_address.clone());
@@ -231,7 +239,9 @@ impl IdentityMonitor {
             format!("some entries up to {last}")
         };
         let settings = lost_settings.map(|lost| format!(" Note that {lost}.")).unwrap_or_default();
-        Some(format!("The cluster does not have {entries} of this node's former log. {effect}{settings}"))
+        Some(format!(
+            "The cluster does not have {entries} of this node's former log. {effect}{settings}"
+        ))
     }
 
     /// Describes how the users, targets and settings of the cluster at `address` differ from this
