@@ -23,7 +23,10 @@ const ENVIRONMENT: [(&str, &str); 14] = [
     ("QUORLITE_PLACEHOLDER", "for sqlite3: the one file name that stands for the cluster"),
     ("XDG_CONFIG_HOME, HOME", "where the user's own files are"),
     ("HTTP_PROXY, HTTPS_PROXY", "the proxy for each scheme; not used for this machine"),
-    ("NO_PROXY", "hosts, domains and networks that are reached without a proxy, separated by commas"),
+    (
+        "NO_PROXY",
+        "hosts, domains and networks that are reached without a proxy, separated by commas",
+    ),
     ("NO_COLOR", "set to anything: no colours"),
     (
         "QUORLITE_EXTENSIONS",

@@ -255,7 +255,9 @@ impl MemberError {
     /// Returns the error for a leadership transfer whose successor did not begin its election
     /// within an election timeout.
     pub(super) fn transfer_timeout() -> Self {
-        Self::Refused("leadership was not taken over in time; this node remains the leader".to_owned())
+        Self::Refused(
+            "leadership was not taken over in time; this node remains the leader".to_owned(),
+        )
     }
 
     pub(crate) fn is_transfer_timeout(&self) -> bool {

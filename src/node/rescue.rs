@@ -197,12 +197,13 @@ fn salvage_damaged(
     losses.extend(salvage::copy_rows(&state, &database, Box::new(|| true)).map_err(start_error)?);
     match integrity_warnings(&database) {
         Ok(warnings) => notes.extend(warnings),
-        Err(error) => losses.push(format!("Repair the file with sqlite3 before a restore: {error}")),
+        Err(error) => {
+            losses.push(format!("Repair the file with sqlite3 before a restore: {error}"))
+        }
     }
     if losses.is_empty() {
         notes.push(
-            "The database was damaged, but no row was lost. The indexes were rebuilt"
-                .to_owned(),
+            "The database was damaged, but no row was lost. The indexes were rebuilt".to_owned(),
         );
     } else {
         losses.push(DAMAGED_PAGES.to_owned());
@@ -343,7 +344,7 @@ fn report(directory: &Path, file: &Path, state: &RescuedState) -> String {
     lines.push(format!(
         "{directory} is unchanged. To continue from {file}, start a node with a new data directory \
          and run: {}",
- advice!("quorlite restore {}", file)
+        advice!("quorlite restore {}", file)
     ));
     lines.join("\n") + "\n"
 }

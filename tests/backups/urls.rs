@@ -167,7 +167,9 @@ fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
         client(&node_with(&url, &url).start(), &[], "backups sync", 0);
     }
     write_two_rows(&node_with(&url, &url).start());
-    assert!(client(&node_with(&url, "").start(), &[], "backups sync", 1).contains("database is empty"));
+    assert!(
+        client(&node_with(&url, "").start(), &[], "backups sync", 1).contains("database is empty")
+    );
     assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
 }
 

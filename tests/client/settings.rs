@@ -67,7 +67,9 @@ fn limits_and_schedules_follow_without_a_restart() {
     let join = ["-node-id", "gone", "-raft-non-voter", "-join", &server.raft().to_string()];
     Options::default().flags(&join).start().kill9();
     set("raft-reap-read-only-node-timeout 1s");
-    eventually("the replica is removed", START_MAX, || server.log().find("unreachable for too long"));
+    eventually("the replica is removed", START_MAX, || {
+        server.log().find("unreachable for too long")
+    });
 }
 
 #[test]

@@ -117,7 +117,11 @@ fn three_nodes_with_different_damaged_pages_heal_each_other() {
         let node = scenario.cluster.node(number);
         assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), text), 1);
         assert_eq!(scrub_status(&scenario.cluster, number)["pages_healed"], 1);
-        assert!(node.is_ready() && !node.log_text().contains("replaced with the leader's"), "{}", node.log_text());
+        assert!(
+            node.is_ready() && !node.log_text().contains("replaced with the leader's"),
+            "{}",
+            node.log_text()
+        );
     }
     scenario.await_writes(50);
     scenario.end();

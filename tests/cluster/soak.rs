@@ -283,7 +283,8 @@ fn three_small_nodes_lose_and_leak_nothing() {
     let megabytes = DISK_MEGABYTES;
     let program = std::env::var("SOAK_FROM").ok();
     let is_upgraded = program.is_some();
-    let plan = Plan { flags, has_faults: true, megabytes, seed: seed(), program, ..Plan::default() };
+    let plan =
+        Plan { flags, has_faults: true, megabytes, seed: seed(), program, ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     let mut operator = Operator::begin(&cluster);
     let (mut survivor, mut written) = (Vec::new(), 0);

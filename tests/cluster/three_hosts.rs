@@ -153,8 +153,7 @@ impl SimulatedHosts {
         let mut printed = String::new();
         for line in lines {
             let (prompt, command_line) = line.split_once("$ ").unwrap();
-            for number in
-                (1..=last).filter(|host| prompt == "all" || prompt == format!("db{host}"))
+            for number in (1..=last).filter(|host| prompt == "all" || prompt == format!("db{host}"))
             {
                 printed = self.run(number, command_line);
             }

@@ -100,7 +100,8 @@ fn a_follower_queries_restores_and_undoes_a_historical_state() {
     };
     assert_eq!(read("/db/archive/query?at=latest"), 0);
     assert_eq!(read(&before("query")), 2);
-    for (moment, words) in [("", "one point in time"), ("before=9999", "ends at"), ("at=soon", "not a valid time")]
+    for (moment, words) in
+        [("", "one point in time"), ("before=9999", "ends at"), ("at=soon", "not a valid time")]
     {
         assert_refused(
             &follower.post_bytes(&format!("/db/archive/restore?{moment}"), b""),

@@ -149,10 +149,7 @@ fn a_purge_leaves_a_user_that_the_installation_has_not_made() {
     let printed = succeed(&script("uninstall"), &dry);
     let removes =
         |printed: &str| printed.contains("userdel daemon") || printed.contains("deluser daemon");
-    assert!(
-        printed.contains("the user daemon was kept") && !removes(&printed),
-        "{printed}"
-    );
+    assert!(printed.contains("the user daemon was kept") && !removes(&printed), "{printed}");
     fs::write(&manifest, format!("user daemon\n{listed}")).unwrap();
     let printed = succeed(&script("uninstall"), &dry);
     assert!(removes(&printed), "{printed}");

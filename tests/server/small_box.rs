@@ -136,7 +136,8 @@ fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> ClientRes
         });
         let text = reply.ok().filter(|_| status == 500).map(|reply| reply.text());
         assert!(
-            text.as_ref().is_none_or(|text| text.contains("disk") || text.contains("was cancelled")),
+            text.as_ref()
+                .is_none_or(|text| text.contains("disk") || text.contains("was cancelled")),
             "{target}: {text:?}"
         );
         assert!(!target.starts_with("/status") || status == 200, "{target}: {status}");

@@ -102,7 +102,8 @@ impl Consensus {
         }
         let describe = |id: &NodeId| {
             let is_full = transfer.refusers.contains(id);
-            let problem = if is_full { "does not have enough disk space" } else { "does not respond" };
+            let problem =
+                if is_full { "does not have enough disk space" } else { "does not respond" };
             format!("node {} {problem}", id_of(id))
         };
         let unable = configuration.voters().iter().filter(|id| !may_hold(id));

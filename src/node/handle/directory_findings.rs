@@ -62,7 +62,8 @@ impl Handle {
             }
         };
         let names: Vec<_> = deleted.iter().map(|path| absolute(path)).collect();
-        let text = format!("somebody has deleted {} while the node is running", names.join(" and "));
+        let text =
+            format!("somebody has deleted {} while the node is running", names.join(" and "));
         Some(Finding::new(FindingKind::FileDeleted, &text, fix))
     }
 }
@@ -117,7 +118,10 @@ fn few_inodes(dir: &Path) -> Option<Finding> {
     if disk.f_files == 0 || disk.f_favail >= FREE_INODES_MIN {
         return None;
     }
-    let text = format!("its disk is running out of inodes: only {} more files can be created", disk.f_favail);
+    let text = format!(
+        "its disk is running out of inodes: only {} more files can be created",
+        disk.f_favail
+    );
     let count = advice!("df -i {}", absolute(dir));
     let fix = format!("remove other files from that disk; to count them, on that machine: {count}");
     // The finding's id changes only when the number of free inodes crosses a power of two.

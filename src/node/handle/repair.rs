@@ -40,7 +40,9 @@ impl Handle {
     pub fn repair(&self, waits: bool) -> Result<(), String> {
         if self.cluster().members.len() < 2 {
             let remedy = REMEDY_ALONE;
-            return Err(format!("this is a single node, so it cannot be repaired from others; {remedy}"));
+            return Err(format!(
+                "this is a single node, so it cannot be repaired from others; {remedy}"
+            ));
         }
         // This sets `is_repairing` before it returns, so that a polling client cannot conclude that
         // the repair is done before it has begun.

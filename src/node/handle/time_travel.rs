@@ -37,7 +37,8 @@ impl Handle {
         let snapshot = self.pin().map_err(UndoError::Unavailable)?.snapshot;
         if !log.has_written(snapshot.at().index) {
             let advice = os::space_advice(self.folder(), os::MOVE_DATA);
-            let reason = format!("the disk has no free space for the newest part of the undo log. {advice}");
+            let reason =
+                format!("the disk has no free space for the newest part of the undo log. {advice}");
             return Err(UndoError::Unavailable(reason));
         }
         UndoReader::new(snapshot, &log)

@@ -63,7 +63,9 @@ pub(super) struct OwnFacts {
 pub(super) enum NoSource {
     #[error("no other member answers that runs this release")]
     NoAnswer,
-    #[error("{sound} of the other voters are healthy and have all its writes, and it needs {needed}")]
+    #[error(
+        "{sound} of the other voters are healthy and have all its writes, and it needs {needed}"
+    )]
     TooFew { sound: usize, needed: usize },
     #[error("the other voters have not applied their logs yet")]
     Unapplied,

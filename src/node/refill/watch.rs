@@ -66,7 +66,9 @@ fn request_refill(handle: &Handle) -> io::Result<()> {
         return Err(io::Error::other(reason));
     }
     durable::replace(&handle.folder().join(REQUEST_FILE), b"")?;
-    log::warn!("there is not enough free space for a second database: this node restarts to fetch a delta");
+    log::warn!(
+        "there is not enough free space for a second database: this node restarts to fetch a delta"
+    );
     (process.restart)();
     Ok(())
 }

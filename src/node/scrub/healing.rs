@@ -76,8 +76,10 @@ impl Scrubber {
         if os::free_bytes(directory)? < snapshot.bytes() + os::margin(directory, FREE_BYTES_MIN) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let loss =
-            format!("This node's data had diverged from the cluster's before entry {}.", mismatch.index);
+        let loss = format!(
+            "This node's data had diverged from the cluster's before entry {}.",
+            mismatch.index
+        );
         let mut pages = Pages::uniform(snapshot, Journal::Delete, 0)?;
         let file = self.handle.monitor().save_lost_writes(&mut pages, &loss)?;
         log::error!("{loss} It is kept as {}", file.display());

@@ -181,7 +181,9 @@ impl DiskSpace {
             return false;
         }
         match self.reserve.give_up() {
-            Ok(()) => log::warn!("the disk is full: the disk reserve is released to free some space"),
+            Ok(()) => {
+                log::warn!("the disk is full: the disk reserve is released to free some space")
+            }
             Err(error) => log::error!("the disk reserve cannot be released: {error}"),
         }
         self.released_at = Some(os::now());

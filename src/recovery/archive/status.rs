@@ -415,8 +415,16 @@ impl ArchiveStatus {
             ("archive_lag_entries", "Applied entries that are not archived yet.", entries),
             ("archive_lag_seconds", "How long the oldest of them has waited.", seconds),
             ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
-            ("archive_losses", "Files or series of files that the daily check found missing.", losses),
-            ("archive_proof_failed", "1 if the archive failed its last verification.", has_failed.into()),
+            (
+                "archive_losses",
+                "Files or series of files that the daily check found missing.",
+                losses,
+            ),
+            (
+                "archive_proof_failed",
+                "1 if the archive failed its last verification.",
+                has_failed.into(),
+            ),
         ]
     }
 }

@@ -338,7 +338,10 @@ fn log(
         "prove needs identity_file in encrypt. Add it, or leave prove out and run quorlite verify \
          on a machine that has the key",
     )?;
-    forbid(!plan.timestamp, "log needs \"timestamp\": true, or each backup would erase the earlier states")?;
+    forbid(
+        !plan.timestamp,
+        "log needs \"timestamp\": true, or each backup would erase the earlier states",
+    )?;
     forbid(plan.vacuum, "log cannot be applied to vacuumed backups: leave out vacuum")?;
     address.open(BackendPurpose::Archive, &context.stop)?;
     Ok(Some(archive::ArchiveSettings {

@@ -100,7 +100,8 @@ impl Archive {
                 }
             }
         }
-        let reason = unusable.unwrap_or_else(|| "there is no backup for that point in time".to_owned());
+        let reason =
+            unusable.unwrap_or_else(|| "there is no backup for that point in time".to_owned());
         Err(ArchiveError::Damaged(format!(
             "{reason}, and there is no older one. Try a later point in time"
         )))
@@ -157,7 +158,9 @@ impl Archive {
             return Ok(());
         }
         let (old, new) = (&old.name, &new.name);
-        Err(ArchiveError::Damaged(format!("{old} and the log do not reproduce the database of {new}")))
+        Err(ArchiveError::Damaged(format!(
+            "{old} and the log do not reproduce the database of {new}"
+        )))
     }
 
     /// Downloads a backup and opens it so that entries can be applied.
@@ -295,7 +298,9 @@ impl Archive {
         });
         checked.map_err(|error| match error {
             LoadError::Read(_) | LoadError::Stopped => local_error(error),
-            _ => ArchiveError::Damaged(format!("at that point in time {error}. Try an earlier one")),
+            _ => {
+                ArchiveError::Damaged(format!("at that point in time {error}. Try an earlier one"))
+            }
         })?;
         durable::sync_file(&database)?;
         Ok(BuiltState { path: database, file, has_foreign_keys })

@@ -85,8 +85,11 @@ impl TimelineOptions {
         }
         let archives: Vec<_> = contents.archives.iter().flatten().collect();
         let exact = named_head.filter(|head| head.timeline().is_some()).map(|head| {
-            format!("\nThe name {name} is not enough, because an earlier start has continued from \
-                it. To restore the end of that timeline itself, add --before {}", head.backup.index + 1)
+            format!(
+                "\nThe name {name} is not enough, because an earlier start has continued from \
+                it. To restore the end of that timeline itself, add --before {}",
+                head.backup.index + 1
+            )
         });
         Err(FetchError::Diverged(format!(
             "{}{}",

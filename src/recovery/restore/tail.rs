@@ -98,7 +98,8 @@ impl ArchiveTail {
             last_matching(all.into_iter().map(|archive| archive.index.timeline).collect())
         };
         let Some(name) = last_matching(store.timelines()?).or_else(unlisted) else {
-            let reason = format!("{} is unavailable, or has no archive of this node", store.describe());
+            let reason =
+                format!("{} is unavailable, or has no archive of this node", store.describe());
             return Err(ArchiveError::Target(reason));
         };
         let mut index = store.index_or_rebuilt(&name)?.map_err(ArchiveDamage::fatal)?;

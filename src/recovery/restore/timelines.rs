@@ -40,7 +40,9 @@ impl<'s> KnownTimelines<'s> {
     ) -> Result<Self, ArchiveError> {
         let lines = match named {
             Some(name) if is_name(name) => vec![name.to_owned()],
-            Some(name) => return Err(ArchiveError::Usage(format!("{name} is not the name of a timeline"))),
+            Some(name) => {
+                return Err(ArchiveError::Usage(format!("{name} is not the name of a timeline")));
+            }
             None => store.timelines()?,
         };
         let (indexed, catalogue) = (store.listed_timelines()?, store.catalogue());

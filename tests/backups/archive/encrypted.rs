@@ -76,7 +76,9 @@ fn a_node_with_only_the_public_key_stores_no_data_unencrypted() {
         (&backup_status["log"]["timeline"], &backup_status["log"]["gaps"]),
         (&timeline, &json!([]))
     );
-    assert!(backup_status["encrypt"]["off_without_identity"].as_str().unwrap().contains("verification"));
+    assert!(
+        backup_status["encrypt"]["off_without_identity"].as_str().unwrap().contains("verification")
+    );
     assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 200);
     assert_eq!(server.post_bytes(&format!("/db/archive/state?before={first}"), b"").status(), 409);
 

@@ -157,7 +157,11 @@ fn a_stale_target_does_not_stand_in_for_a_later_one_that_is_damaged() {
     server.kill9();
     fs::rename(stale.sibling("away"), stale.dir()).unwrap();
     fs::write(log_files(&later).iter().nth_back(1).unwrap(), "damaged").unwrap();
-    assert_refused(restored(&stale, &["--at", "latest"]), 7, &["last restorable state", "--timeline="]);
+    assert_refused(
+        restored(&stale, &["--at", "latest"]),
+        7,
+        &["last restorable state", "--timeline="],
+    );
 }
 
 #[test]

@@ -54,7 +54,8 @@ fn a_failed_proxy_tunnel_counts_as_not_sent() {
         assert!(matches!(ran.status, Some(5 | 6)), "{ran:?}");
         assert!(!ran.stderr.contains("sesame"), "{}", ran.stderr);
     }
-    for (url, words) in [("socks5://a:1", "only http and https are known"), ("::", "not a valid proxy URL")]
+    for (url, words) in
+        [("socks5://a:1", "only http and https are known"), ("::", "not a valid proxy URL")]
     {
         let ran = run(home.path(), &["-H", "db.example", "leader"], &[("HTTP_PROXY", url)]);
         ran.fails(2, words);

@@ -128,7 +128,8 @@ fn unreachable_and_refusing_nodes_map_to_exit_statuses() {
     run(leaderless.address.port(), "SELECT 1;").fails(4, "leader not found");
     // This server reads the request and disconnects.
     let silent = Fake::start(|_| Vec::new());
-    run(silent.address.port(), "INSERT INTO t VALUES(1);").fails(6, "the outcome is unknown, so check");
+    run(silent.address.port(), "INSERT INTO t VALUES(1);")
+        .fails(6, "the outcome is unknown, so check");
     assert_eq!(silent.heads().len(), 1, "it is never sent again");
     run(silent.address.port(), "SELECT 1;").fails(3, "cannot reach");
 

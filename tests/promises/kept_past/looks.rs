@@ -25,7 +25,10 @@ fn until_done(attempt: impl Fn(&Server, &str) -> Result<(), String>) -> Option<S
         assert_eq!(overwrites_before(server, *mistake), "0", "{percent_free} % free: {result:?}");
         assert_eq!(oldest(server), before, "{percent_free} % free: {result:?}");
         let Err(error) = result else { return Some(node) };
-        assert!(percent_free < 50 && error.contains("Free some space"), "{percent_free} % free: {error}");
+        assert!(
+            percent_free < 50 && error.contains("Free some space"),
+            "{percent_free} % free: {error}"
+        );
         assert_eq!(server.value("SELECT min(n) FROM t"), 1, "{error}");
     }
     None

@@ -42,9 +42,10 @@ pub fn vacuum(
     let free = os::reclaim_space(dir, needed).map_err(|error| durable::at(dir, &error))?;
     if free < needed {
         let advice = os::space_advice(dir, "take the backup without vacuum");
-        let message =
-            format!("not enough free space to vacuum: {needed} bytes must be free, but only {free} \
-                are. {advice}");
+        let message = format!(
+            "not enough free space to vacuum: {needed} bytes must be free, but only {free} \
+                are. {advice}"
+        );
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     let [copy, vacuumed] = ["copy", "vacuumed"].map(|step| {

@@ -399,7 +399,9 @@ impl StorageBackend for DirectoryBackend {
         // The name comes from the catalogue, which other users may have written.
         if name.contains('/') {
             let dir = self.dir.display();
-            return Err(BackendError::Permanent(format!("{name} is not the name of a backup in {dir}")));
+            return Err(BackendError::Permanent(format!(
+                "{name} is not the name of a backup in {dir}"
+            )));
         }
         let _lock = lock(&path)?;
         Ok(copies::remove(&path)?)

@@ -55,7 +55,13 @@ fn a_backup_is_written_atomically_and_not_removed_while_read() {
     let outer = tempfile::tempdir().unwrap();
     let path = outer.path().join("x/y");
     let target = open_backend(&path).unwrap();
-    assert!(target.check().unwrap_err().to_string().contains("does not exist: mount its disk, or create"));
+    assert!(
+        target
+            .check()
+            .unwrap_err()
+            .to_string()
+            .contains("does not exist: mount its disk, or create")
+    );
     target.probe().unwrap();
     assert_eq!(optional(target.read("b.gz.catalogue.json")), Ok(None));
     put_backup(&target, &mut &b"one"[..]).unwrap();
@@ -113,7 +119,9 @@ fn planted_symlinks_are_not_followed_and_fifos_do_not_block() {
     put_backup(&target, &mut &b"one"[..]).unwrap();
     assert_eq!(fs::read(&precious).unwrap(), b"precious");
     assert!(fs::symlink_metadata(dir.join("b.gz")).unwrap().is_file());
-    assert!(target.remove("../precious").unwrap_err().to_string().contains("not the name of a backup"));
+    assert!(
+        target.remove("../precious").unwrap_err().to_string().contains("not the name of a backup")
+    );
 }
 
 #[test]

@@ -28,7 +28,9 @@ impl StoredSettings {
             let parsed =
                 setting.and_then(|setting| Some((setting.name, setting.parse(text).ok()?)));
             let Some((name, value)) = parsed else {
-                lines.push(format!("setting {name:?}: skipped, because this node does not accept it"));
+                lines.push(format!(
+                    "setting {name:?}: skipped, because this node does not accept it"
+                ));
                 continue;
             };
             let has_flag = node.setting_values().flags.contains_key(name);

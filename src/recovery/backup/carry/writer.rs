@@ -165,8 +165,10 @@ impl SettingsWriter {
                 continue;
             }
             let error = self.store_if_due().err().map(|cause| {
-                format!("the target does not have the newest users and settings of the cluster: \
-                    {cause}")
+                format!(
+                    "the target does not have the newest users and settings of the cluster: \
+                    {cause}"
+                )
             });
             if let Some(message) = error.as_ref()
                 && pause == POLL_EVERY

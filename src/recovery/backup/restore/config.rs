@@ -106,7 +106,11 @@ pub(in crate::recovery::backup) fn parse(
         [ConfiguredMoment::Before(entry)] => {
             RestoreGoal::Moment(locations, Ok(Moment::Before(*entry)))
         }
-        _ => return Err(ConfigError::rule("the targets specify different points in time: keep one")),
+        _ => {
+            return Err(ConfigError::rule(
+                "the targets specify different points in time: keep one",
+            ));
+        }
     };
     Ok(AutoRestoreConfig { goal, timeline, settings_at, continues_on_failure, backup_targets })
 }

@@ -147,9 +147,10 @@ impl RevertScript<'_> {
         }
         let was_orphan = format!("EXISTS(SELECT 1 FROM {stage} WHERE {})", same(&names, &values));
         if !has_key {
-            let reason =
-                format!("without a key, its old rows cannot be distinguished from newer ones; \
-                    {BY_HAND}");
+            let reason = format!(
+                "without a key, its old rows cannot be distinguished from newer ones; \
+                    {BY_HAND}"
+            );
             let remaining = format!("SELECT count(*) FROM {rows} AND {was_orphan}");
             refuse(table, &reason, &format!("SELECT count(*)<>({remaining}) FROM {stage}"), out)?;
         }

@@ -403,7 +403,9 @@ pub(crate) fn replace(dir: &Path, mut new: Log) -> io::Result<()> {
     new.sync().map_err(io::Error::other)?;
     let segments = segment::list(&dir.join(REBUILDING))?;
     let [(_, only)] = &segments[..] else {
-        return Err(io::Error::other("there is not enough free space on the disk to repair the log"));
+        return Err(io::Error::other(
+            "there is not enough free space on the disk to repair the log",
+        ));
     };
     remove_dir_tree(&dir.join(DAMAGED))?;
     durable::rename(only, &dir.join(REBUILT))?;
