@@ -81,15 +81,16 @@ impl Handle {
         if query.level == Level::None {
             self.await_replay(query.wait_max);
         }
-        let reads_table =
-            || query.statements.iter().any(|statement| scan::may_read_table(&statement.sql));
-        self.refuse_without_data(query.level, reads_table)?;
+        // Damage comes first, because it is also the reason why a node can have no data.
         if query.level == Level::None
             && shared.consensus.replication.get().has_others
             && let Some(damage) = self.damage()
         {
             return Err(ReadError::Unavailable(damage));
         }
+        let reads_table =
+            || query.statements.iter().any(|statement| scan::may_read_table(&statement.sql));
+        self.refuse_without_data(query.level, reads_table)?;
         match query.level {
             Level::None => {
                 query.freshness.map_or(Ok(()), |freshness| self.is_fresh(freshness)).map(|()| 0)
