@@ -76,8 +76,10 @@ pub(super) fn install(connection: &Connection, bytes_max: usize, keeps_type: boo
         }
         memory::charge(bytes).map_err(|_| error(ffi::SQLITE_NOMEM))?;
         let text = replace(&searched, &pattern, &replacement);
-        let replaced = (text.len() <= bytes_max).then(|| Some(Replaced::Text(text, bytes)));
-        replaced.ok_or_else(|| error(ffi::SQLITE_TOOBIG))
+        let fits = text.len() <= bytes_max;
+        // Built in either case, because dropping it refunds the charge.
+        let replaced = Replaced::Text(text, bytes);
+        if fits { Ok(Some(replaced)) } else { Err(error(ffi::SQLITE_TOOBIG)) }
     })
 }
 
