@@ -472,7 +472,11 @@ fn last_time(
     archived: u64,
 ) -> Result<i64, ArchiveError> {
     for position in (0..index.file_count()).rev().take(FILES_SEARCHED_MAX) {
-        if let Ok(LogFileSummary { time: Some(time), .. }) = store.summary(index, position)? {
+        let summary = match store.summary(index, position) {
+            Err(_) if store.is_cold(index, position) => break,
+            summary => summary?,
+        };
+        if let Ok(LogFileSummary { time: Some(time), .. }) = summary {
             return Ok(time);
         }
     }
@@ -480,7 +484,8 @@ fn last_time(
     Ok(base.map_or(0, |base| base.start.standing.clock))
 }
 
-/// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
+/// Returns a timeline's index and last entry, or `None` unless the node's log is known to continue
+/// it.
 fn resume(
     store: &ArchiveStore,
     node: &Handle,
@@ -488,7 +493,15 @@ fn resume(
 ) -> Result<Option<(ArchiveIndex, u64)>, ArchiveWriteError> {
     let mut last = None;
     for position in (0..index.file_count()).rev() {
-        match store.summary(&index, position)? {
+        let summary = match store.summary(&index, position) {
+            // Only this file shows where the timeline ends, and retrieving it can take hours.
+            Err(_) if store.is_cold(&index, position) => {
+                log::warn!("the last log file is in cold storage: the archive begins a new timeline");
+                return Ok(None);
+            }
+            summary => summary?,
+        };
+        match summary {
             Ok(summary) => {
                 last = Some(summary);
                 break;

@@ -79,7 +79,7 @@ impl ArchiveStore {
 
     /// Whether the log file at this position is known to be in cold storage. This costs requests,
     /// so call it only after the download has failed.
-    pub(super) fn is_cold(&self, index: &ArchiveIndex, position: usize) -> bool {
+    pub(crate) fn is_cold(&self, index: &ArchiveIndex, position: usize) -> bool {
         let is_cold =
             |name: String| self.storage.stat(&self.path(&name)).is_ok_and(|file| file.is_cold);
         self.is_bucket() && index.file(position).is_some_and(is_cold)

@@ -55,6 +55,25 @@ fn a_sync_replaces_what_a_restore_cannot_read() {
 }
 
 #[test]
+fn archiving_continues_after_a_restart_although_the_last_log_file_is_cold() {
+    for options in ["", "&append_only=true"] {
+        let bucket = ModelBucket::start();
+        let url = format!("{}{options}", bucket.url);
+        let mut node = filled(&url);
+        client(&node, &[], "backups sync", 0);
+        node.kill9();
+        transition(&bucket, LOG_FILES, "GLACIER", true);
+        node.start();
+        for rows in 3..=4 {
+            node.execute(&["INSERT INTO t VALUES(3)"]);
+            client(&node, &[], "backups sync", 0);
+            restore(&node, &url, rows);
+            node.restart();
+        }
+    }
+}
+
+#[test]
 fn a_restore_that_needs_a_cold_log_file_fails_and_names_the_remedy() {
     let (bucket, other) = (ModelBucket::start(), Server::fresh());
     drop(filled(&bucket.url));
