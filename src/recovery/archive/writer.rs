@@ -496,7 +496,9 @@ fn resume(
         let summary = match store.summary(&index, position) {
             // Only this file shows where the timeline ends, and retrieving it can take hours.
             Err(_) if store.is_cold(&index, position) => {
-                log::warn!("the last log file is in cold storage: the archive begins a new timeline");
+                log::warn!(
+                    "the last log file is in cold storage: the archive begins a new timeline"
+                );
                 return Ok(None);
             }
             summary => summary?,
