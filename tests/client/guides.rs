@@ -82,7 +82,7 @@ impl Incident {
         server.execute(&["DELETE FROM t WHERE id = 2"]);
         succeed(&server, "quorlite execute 'INSERT INTO t VALUES (9, ?)' later");
         succeed(&server, "quorlite backups now");
-        // `tests/cluster/three_hosts.rs` runs a total loss, which the later blocks describe.
+        // `tests/cluster/three_hosts.rs` runs the later blocks, which describe a total loss.
         let first = blocks("rescue", "sh")[0];
         let first = first.replace("/etc/quorlite/backup.json", &config);
         assert!(succeed(&server, &first).contains("DELETE FROM t"), "the statement is found");

@@ -1,4 +1,5 @@
-//! Runs the commands of the manual page `three-boxes` exactly as printed, on three simulated hosts.
+//! Runs the commands of the manual pages `three-boxes` and `rescue` exactly as printed, on three
+//! simulated hosts.
 //!
 //! Each host is a network namespace with a Debian-style `/etc/hosts` and its own `/etc`, `/var/lib`
 //! and `/mnt`. Shell functions stand in for `sudo` and `dpkg`, and run the server as the user
@@ -13,6 +14,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::namespaces::Namespaces;
+use crate::client::guides::blocks;
 use crate::support::eventually;
 use crate::support::programs::server_program;
 
@@ -206,6 +208,39 @@ fn the_walk_through_works_as_printed() {
         "curl -fsS --cacert /var/lib/quorlite/setup/ca.pem -K login https://db2:4001/readyz",
     );
     assert_eq!(hosts.run(2, "quorlite backups sync"), "target 1: synced\ntarget 2: synced\n");
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn the_procedure_for_a_total_loss_works_as_printed() {
+    let [_, check, create, restore, verify, resume, add, confirm, _rekey, _join] =
+        blocks("rescue", "sh")[..]
+    else {
+        panic!("a block is not tested")
+    };
+    for is_encrypted in [true, false] {
+        let Some(mut hosts) = SimulatedHosts::new() else { return };
+        (1..=2).for_each(|step| _ = hosts.step(step));
+        hosts.run(1, "quorlite keygen -o backup.key");
+        let recipient = if is_encrypted { " --recipient KEY" } else { "" };
+        hosts.run(1, &format!("{add}{recipient} && quorlite backups sync"));
+        (1..=3).for_each(|number| hosts.reinstall(number));
+        hosts.step(1);
+        let last_step = if is_encrypted { resume } else { add };
+        let mut printed = String::new();
+        for line in [check, create, restore, verify, last_step, confirm].join("\n").lines() {
+            let line = if is_encrypted {
+                line.to_owned()
+            } else {
+                line.replace(" --identity backup.key", "")
+            };
+            for number in if line.contains("# on each other") { 2..=3 } else { 1..=1 } {
+                printed += &hosts.run(number, &line);
+            }
+        }
+        assert!(printed.contains("target 1: synced"), "{printed}");
+        assert!(hosts.run(3, "quorlite query 'SELECT * FROM notes'").contains("first"));
+    }
 }
 
 #[test]
