@@ -2,8 +2,8 @@
 //! daily check (`log_check`) needs only a listing of the target and no downloads.
 //!
 //! The receipts are a cache in the data directory, because storing them at the target would make
-//! the archive's index large. Followers copy them from the leader. Losing a receipt is harmless:
-//! the check then downloads that file once.
+//! the archive's index large. Followers copy them from the leader. If a receipt is lost, the check
+//! downloads that file once. A new leader needs a receipt only if the last file is in cold storage.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -145,10 +145,13 @@ impl LogReceipts {
 
     /// Whether the log file `name` is known to have entries after `entry`.
     pub(super) fn ends_after(&self, name: &str, entry: u64) -> bool {
-        os::lock(&self.0)
-            .by_last_entry
-            .values()
-            .any(|receipt| receipt.name == name && receipt.last > entry)
+        self.last_entry_of(name).is_some_and(|last| last > entry)
+    }
+
+    /// The last entry of the log file `name`, if that file has a receipt.
+    pub(super) fn last_entry_of(&self, name: &str) -> Option<u64> {
+        let state = os::lock(&self.0);
+        Some(state.by_last_entry.values().rfind(|receipt| receipt.name == name)?.last)
     }
 
     /// Returns all receipts, oldest first.

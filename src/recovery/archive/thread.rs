@@ -339,13 +339,13 @@ impl Archiver {
         let disk = BackupDisk::for_target(&self.settings.address, &self.data_dir);
         self.lookup.prepare(disk.as_ref(), &self.status);
         let (disk, remembered) = (disk.and_then(|disk| disk.id), self.lookup.remembered());
-        let opened = ArchiveWriter::open(&self.store, &self.node, &mut self.lookup, &self.stop);
+        let Self { store, node, lookup, receipts, stop, .. } = self;
+        let opened = ArchiveWriter::open(store, node, lookup, receipts, stop);
         self.garbled = match &opened {
             Err(ArchiveWriteError::Garbled(timeline)) => Some(timeline.clone()),
             _ => None,
         };
-        let mut writer = opened?;
-        writer.receipts = self.receipts.clone();
+        let writer = opened?;
         let former = self.receipts.follow_timeline(&writer.index.timeline);
         let former =
             former.filter(|timeline| disk.is_none() || remembered.as_ref() == Some(timeline));

@@ -115,6 +115,7 @@ impl ArchiveWriter {
         store: &ArchiveStore,
         node: &Handle,
         lookup: &mut TimelineLookup,
+        receipts: &LogReceipts,
         stop: &Stop,
     ) -> Result<Self, ArchiveWriteError> {
         let term = confirm_lead(node)?;
@@ -126,7 +127,8 @@ impl ArchiveWriter {
         store
             .keys
             .may_follow(existing.clone().or_else(newest).is_some_and(|index| index.is_encrypted))?;
-        let resumed = existing.map(|index| resume(store, node, index)).transpose()?.flatten();
+        let resumed =
+            existing.map(|index| resume(store, node, index, receipts)).transpose()?.flatten();
         let time = resumed.as_ref().map(|(index, archived)| last_time(store, index, *archived));
         let time = time.transpose()?.unwrap_or_else(|| node.applied_time());
         let (mut index, archived) = resumed.unwrap_or_else(|| {
@@ -160,7 +162,7 @@ impl ArchiveWriter {
             has_failed_upload: false,
             cleared: 0,
             uncatalogued: BTreeSet::new(),
-            receipts: LogReceipts::default(),
+            receipts: receipts.clone(),
         };
         writer.save()?;
         if is_garbled(store, &writer.index.timeline)? {
@@ -484,38 +486,36 @@ fn last_time(
     Ok(base.map_or(0, |base| base.start.standing.clock))
 }
 
-/// Returns a timeline's index and last entry, or `None` unless the node's log is known to continue
-/// it.
+/// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
 fn resume(
     store: &ArchiveStore,
     node: &Handle,
     index: ArchiveIndex,
+    receipts: &LogReceipts,
 ) -> Result<Option<(ArchiveIndex, u64)>, ArchiveWriteError> {
-    let mut last = None;
+    let (mut archived, mut last) = (index.expired, None);
     for position in (0..index.file_count()).rev() {
-        let summary = match store.summary(&index, position) {
-            // Only this file shows where the timeline ends, and retrieving it can take hours.
-            Err(_) if store.is_cold(&index, position) => {
-                log::warn!(
-                    "the last log file is in cold storage: the archive begins a new timeline"
-                );
-                return Ok(None);
-            }
-            summary => summary?,
-        };
-        match summary {
-            Ok(summary) => {
-                last = Some(summary);
+        match store.summary(&index, position) {
+            Ok(Ok(summary)) => {
+                (archived, last) = (summary.last, Some(summary));
                 break;
             }
-            Err(error) => log::error!("{error}: its entries are sent again if this node has them"),
+            Ok(Err(error)) => {
+                log::error!("{error}: its entries are sent again if this node has them");
+            }
+            // Retrieving a file from cold storage takes hours, but its receipt has its last entry.
+            Err(error) if store.is_cold(&index, position) => {
+                let name = index.file(position);
+                archived = name.and_then(|name| receipts.last_entry_of(&name)).ok_or(error)?;
+                break;
+            }
+            Err(error) => return Err(error.into()),
         }
     }
     // If the target was unavailable during the loop, existing files appeared to be missing.
     if store.index(&index.timeline)?.as_ref() != Ok(&index) {
         return Err(ArchiveWriteError::ChangedDuringRead);
     }
-    let archived = last.as_ref().map_or(index.expired, |file| file.last);
     let newest = index.bases.last().map_or(0, BaseBackup::entry).max(archived);
     let local = node.applied_entries(archived, 0).map_err(ArchiveWriteError::Node)?;
     let local = local.into_iter().find(|local| local.id.index == archived);

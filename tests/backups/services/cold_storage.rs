@@ -1,6 +1,8 @@
 //! Tests that `backups sync` succeeds only if a restore would, even after the bucket has lost a
 //! file or moved it to cold storage (a storage class that cannot be read directly).
 
+use rustix::process::Signal;
+
 use super::model::ModelBucket;
 use super::{filled, restore};
 use crate::backups::test_target::{WAIT_MAX, status};
@@ -61,7 +63,8 @@ fn archiving_continues_after_a_restart_although_the_last_log_file_is_cold() {
         let url = format!("{}{options}", bucket.url);
         let mut node = filled(&url);
         client(&node, &[], "backups sync", 0);
-        node.kill9();
+        // A node saves its receipts when it stops, or else hours before a file can become cold.
+        node.terminate(Signal::TERM);
         transition(&bucket, LOG_FILES, "GLACIER", true);
         node.start();
         for rows in 3..=4 {
