@@ -220,7 +220,7 @@ fn the_procedure_for_a_total_loss_works_as_printed() {
     };
     for is_encrypted in [true, false] {
         let Some(mut hosts) = SimulatedHosts::new() else { return };
-        (1..=2).for_each(|step| _ = hosts.step(step));
+        (1..=2).for_each(|step| drop(hosts.step(step)));
         hosts.run(1, "quorlite keygen -o backup.key");
         let recipient = if is_encrypted { " --recipient KEY" } else { "" };
         hosts.run(1, &format!("{add}{recipient} && quorlite backups sync"));

@@ -520,7 +520,9 @@ mod tests {
         let remove = |id: &str, is_forced| ChangeRequest::Remove { id: id.to_owned(), is_forced };
         let (three, heard) = (cluster(&["a", "b", "c"]), ["a/i", "b/i"]);
         let (steps, after) = run_to_end(&three, &remove("b", false), &heard);
-        assert!(steps[0].contains("only 1 of the 2 voters") && steps[0].contains("for c does not"));
+        assert!(
+            steps[0].contains("only 1 of the 2 voters") && steps[0].contains("because c does not")
+        );
         assert!(steps[0].contains("/remove?force") && after == three, "{steps:?}");
         assert_eq!(run_to_end(&three, &remove("b", true), &heard).0, ["a/i@a:2 c/i@c:2"]);
         assert_eq!(
@@ -544,7 +546,7 @@ mod tests {
         assert_eq!(run_to_end(&three, &join_request(&member("c", "i", false)), &all).0, [""; 0]);
         for (before, request, expected) in [
             (&two, assign("c", true), "node c does not answer the leader: start it first"),
-            (&three, assign("b", false), "for c does not; start or remove that one first"),
+            (&three, assign("b", false), "because c does not; start or remove that one first"),
             (&cluster(&["a"]), assign("a", false), "only voter: promote another node first"),
             (&three, assign("x", true), "no node x (see quorlite nodes --all)"),
         ] {

@@ -54,7 +54,7 @@ fn every_cause_has_its_status() {
     let causes = [
         (".mode xx", 2, "invalid mode 'xx'"),
         (".backup", 2, "please specify an output file"),
-        (".backup nosuch/b.db", 8, "the folder nosuch does not exist"),
+        (".backup nosuch/b.db", 8, "the directory nosuch does not exist"),
         (".read nosuch", 8, "nosuch"),
         (".boot text", 7, "text is not a valid SQLite file"),
         (".restore text", 1, "syntax error"),

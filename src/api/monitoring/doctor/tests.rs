@@ -88,7 +88,7 @@ fn only_a_known_healthy_state_is_good() {
         ("/nodes/2/reachable", json!(false), "warn", "has no fault tolerance"),
         ("/nodes/2/voter", json!(false), "warn", "voter fails: quorlite promote c"),
         ("/nodes/2/behind", json!(20_000), "warn", "c: it is far behind"),
-        ("/nodes/2/pages_healed", json!(2), "warn", "healed 2 damaged pages"),
+        ("/nodes/2/pages_healed", json!(2), "warn", "repaired 2 damaged pages"),
         ("/nodes/2/lost_writes", json!("some"), "warn", "quorlite diff"),
         ("/nodes/2/quorlite_version", json!("2"), "warn", "node c runs 2"),
         ("/members/d", json!({"id": "d"}), "warn", "d is not a member"),
