@@ -3,6 +3,8 @@
 mod cluster;
 mod comparing;
 mod confirmation;
+#[cfg(test)]
+mod derived;
 mod describe;
 mod interrupted;
 mod invalid_files;

@@ -10,8 +10,10 @@
 //! | `table` | a table's columns and key |
 //! | `row_pairs` | pairs the rows of a table without a key, by their values and order |
 //! | `migration` | decides whether a name still refers to the same column |
+//! | `indirect` | finds what is read through generated columns and views |
 //! | `trigger` | parses triggers |
 
+mod indirect;
 mod migration;
 mod row_pairs;
 mod table;

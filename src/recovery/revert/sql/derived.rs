@@ -16,6 +16,7 @@ use std::io::Write;
 
 use super::hidden::Origins;
 use super::reverted_entry::Assumption;
+use super::rounding;
 use super::script::{RevertScript, refuse};
 use super::staging::{copy_rows, differ, staged};
 use super::suspects::RowVersion;
@@ -75,8 +76,9 @@ impl<'s> DerivedColumn<'s> {
         let owner_columns = schema.columns(&trigger.owner, "1").unwrap_or_default();
         let inputs = |parts: &[&[Token<'_>]]| -> Vec<String> {
             let tokens = parts.iter().copied().flatten().chain(&condition);
-            let names: BTreeSet<_> =
+            let mut names: BTreeSet<_> =
                 tokens.filter_map(name_of).map(|name| quote_name(&name)).collect();
+            names.extend(schema.indirect_reads(&trigger.owner, names.clone()));
             let is_read = |column: &&String| names.contains(&column.to_ascii_lowercase());
             owner_columns.iter().filter(is_read).cloned().collect()
         };
@@ -119,7 +121,9 @@ impl<'s> DerivedColumn<'s> {
                     let is_maintained = |read| {
                         read != assignment.column && !is_link(&read) && maintained.contains(&read)
                     };
-                    if formula != Formula::Clock && assignment.reads().any(is_maintained) {
+                    if formula != Formula::Clock && assignment.reads().any(is_maintained)
+                        || formula == Formula::Sum && reads_itself(schema, statement, &assignment)
+                    {
                         formula = Formula::OldValue;
                     }
                     let stays_in_row = is_own
@@ -195,6 +199,16 @@ impl<'s> DerivedColumn<'s> {
             column.unwrap_or_default()
         )
     }
+}
+
+/// Whether an assignment reads its own column through a generated column or a view.
+fn reads_itself(
+    schema: &FileSchema,
+    statement: &WriteStatement<'_>,
+    assignment: &Assignment<'_, '_>,
+) -> bool {
+    let names = assignment.reads().map(|name| quote_name(&name));
+    schema.indirect_reads(&statement.target, names).contains(&quote_name(&assignment.column))
 }
 
 /// The columns that every updated row must share with the row that fires the trigger.
@@ -276,7 +290,7 @@ impl RevertScript<'_> {
             .flat_map(|object| DerivedColumn::all(self.seen, object));
         let dropped: Vec<_> = dropped.filter(|derived| derived.maintains(table, column)).collect();
         let key = self.seen.columns(table, "pk").unwrap_or_default();
-        let (later, is_complete) = entry.later.formulas(table, column, &key);
+        let (later, is_complete) = entry.later_formulas(table, column, &key);
         let mut formulas = &later | &trigger_formulas;
         formulas.extend(dropped.iter().map(|derived| derived.formula));
         let is_copied = self.is_copied(table, column);
@@ -436,8 +450,9 @@ impl RevertScript<'_> {
         let among = self.seen.changed.condition(&derived.target, "");
         let sql = format!(
             "SELECT quorlite_key FROM (SELECT {all} FROM main.{table}
-               WHERE {among} AND ({column} ISNULL OR abs({column}+0.0)>1e15)
-               EXCEPT SELECT {all} FROM other.{table} WHERE {among})"
+               WHERE {among} AND {}
+               EXCEPT SELECT {all} FROM other.{table} WHERE {among})",
+            rounding::absorbs_additions(&column)
         );
         (derived.formula == Formula::Sum && self.seen.connection.prepare(&sql).is_ok())
             .then_some(sql)

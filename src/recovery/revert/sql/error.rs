@@ -62,7 +62,7 @@ pub(crate) enum RevertError {
     Nothing,
     /// The entry changed this table, whose rows SQL cannot compare or write.
     #[error(
-        "it changed the table {0}, whose rows SQL cannot copy; quorlite restore --before ENTRY \
+        "it changed the table {0}, whose rows SQL cannot copy; `quorlite restore --before ENTRY` \
          restores the whole database"
     )]
     Opaque(String),

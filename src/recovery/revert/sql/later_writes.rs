@@ -72,6 +72,8 @@ struct TableWrites {
     /// For each quoted column that was set to a value which depends on the current time, the quoted
     /// names that those expressions read.
     clock_inputs: BTreeMap<String, BTreeSet<String>>,
+    /// For each quoted column to which statements have added, the quoted names that they read.
+    sum_inputs: BTreeMap<String, BTreeSet<String>>,
     /// Whether the table was dropped or renamed, or rows have replaced other rows.
     is_replaced: bool,
 }
@@ -176,6 +178,9 @@ impl TableWrites {
                 let names =
                     assignment.value.iter().filter_map(name_of).map(|name| quote_name(&name));
                 self.clock_inputs.entry(column.clone()).or_default().extend(names);
+            } else if formula == Formula::Sum {
+                let names = assignment.reads().map(|name| quote_name(&name));
+                self.sum_inputs.entry(column.clone()).or_default().extend(names);
             }
             self.sets.entry(column).or_default().insert(formula);
         }
@@ -320,6 +325,13 @@ impl LaterWrites {
         let writes = self.writes.get(&table.to_ascii_lowercase());
         let inputs =
             writes.and_then(|writes| writes.clock_inputs.get(&column.to_ascii_lowercase()));
+        inputs.into_iter().flatten()
+    }
+
+    /// Returns the quoted names that statements read while adding to a quoted column.
+    pub(super) fn sum_inputs(&self, table: &str, column: &str) -> impl Iterator<Item = &String> {
+        let writes = self.writes.get(&table.to_ascii_lowercase());
+        let inputs = writes.and_then(|writes| writes.sum_inputs.get(&column.to_ascii_lowercase()));
         inputs.into_iter().flatten()
     }
 

@@ -16,6 +16,7 @@ use super::derived::{DerivedColumn, MergeRule};
 use super::error::REUSED;
 use super::hidden::{Origin, Origins};
 use super::reverted_entry::Assumption;
+use super::rounding;
 use super::rows::{TableScript, exists, is_same};
 use super::staging::{StagingTable, differs, staged};
 use crate::engine::compare::DiffError;
@@ -314,7 +315,7 @@ impl TableScript<'_> {
             return Ok(());
         }
         let (MergeColumn { name, new, .. }, changed) = (column, column.was_changed());
-        let hides = format!("({new} ISNULL OR abs({new}+0.0)>1e15)");
+        let hides = rounding::absorbs_additions(new);
         let rows =
             format!("{} WHERE {changed} AND {hides} AND {}", pairs.all, exists(pairs.made, test));
         self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)

@@ -42,6 +42,7 @@
 //! | `ended_rows` | rows that would not exist without the entry, and were deleted or edited |
 //! | `recount` | counts the rows that actually change |
 //! | `derived` | handles the columns that triggers maintain |
+//! | `rounding` | allows for the rounding of floating-point sums |
 //! | `indexes` | keeps full-text indexes consistent |
 //! | `key_reuse` | detects a row or a parent whose key may have been reused |
 //! | `taken_ids`, `renumbering` | find the newer rows with reused ids, and give them free ids |
@@ -79,6 +80,7 @@ mod restore_rows;
 mod restore_sums;
 mod restore_tables;
 mod reverted_entry;
+mod rounding;
 mod rows;
 mod rules;
 mod script;

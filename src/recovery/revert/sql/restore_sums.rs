@@ -16,9 +16,9 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 
-use super::conflicts::ROUNDING_MAX;
 use super::derived::DerivedColumn;
 use super::restore_tables::TableRestorePlanner;
+use super::rounding;
 use super::script::SumDifference;
 use super::staging::staged;
 use crate::engine::compare::schema::{Formula, WriteStatement, WriteVerb};
@@ -134,10 +134,8 @@ impl TableRestorePlanner<'_> {
         // and subtracts.
         let differs = |weight: &str| {
             let each = sums.iter().map(|sum| {
-                format!(
-                    " OR abs(total(({weight})*{sum}))
-                       >max(typeof({sum})='real')*{ROUNDING_MAX:e}*max(1,total(abs(({weight})*{sum})))"
-                )
+                let margin = rounding::margin(&format!("total(abs(({weight})*{sum}))"));
+                format!(" OR abs(total(({weight})*{sum}))>max(typeof({sum})='real')*{margin}")
             });
             format!("(0{})", each.collect::<String>())
         };

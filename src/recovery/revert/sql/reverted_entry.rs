@@ -7,7 +7,7 @@
 //! entry.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::hidden::{HiddenWrites, MatchedRows, Origins, TableChanges};
 use super::later_rows::{LaterRows, ReusedKeys, is_primary_key};
@@ -73,7 +73,7 @@ impl RevertedEntry {
     pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
         match assumed {
             Assumption::Sum { table, column, key } => {
-                let (formulas, is_complete) = self.later.formulas(table, column, key);
+                let (formulas, is_complete) = self.later_formulas(table, column, key);
                 is_complete && formulas.iter().all(|formula| *formula == Formula::Sum)
             }
             Assumption::Origins { table, column, key, origins } => {
@@ -111,6 +111,28 @@ impl RevertedEntry {
             .then(|| self.rows.borrowed_keys(seen, &table.name))?
     }
 
+    /// Like [`LaterWrites::formulas`], but also considers the table's generated columns. For
+    /// example, `SET qty = qty - 1 WHERE free > 0` is no plain addition if `free` depends on `qty`.
+    pub(super) fn later_formulas(
+        &self,
+        table: &str,
+        column: &str,
+        key: &[String],
+    ) -> (BTreeSet<Formula>, bool) {
+        let (mut formulas, is_complete) = self.later.formulas(table, column, key);
+        let own = column.to_ascii_lowercase();
+        let mut tables = self.table_changes.iter();
+        if let Some(changes) = tables.find(|changes| changes.table.eq_ignore_ascii_case(table))
+            && self
+                .later
+                .sum_inputs(table, column)
+                .any(|name| changes.is_generated_from(name, &own))
+        {
+            formulas.insert(Formula::OldValue);
+        }
+        (formulas, is_complete)
+    }
+
     /// Whether a later value of a quoted column was computed from both the clock and a value of the
     /// entry, as in `state = iif(due < date(), 'late', 'ok')`. Unlike a timestamp, such a value may
     /// be wrong.
@@ -124,7 +146,7 @@ impl RevertedEntry {
     /// Returns where the later values of a column come from, considering only statements and not
     /// triggers. `column` and `key` are quoted.
     pub(super) fn origins(&self, table: &str, column: &str, key: &[String]) -> Origins {
-        let (formulas, is_complete) = self.later.formulas(table, column, key);
+        let (formulas, is_complete) = self.later_formulas(table, column, key);
         let name = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
         let replayed = self.hidden.replayed.get(&name);
         let may_depend = formulas.contains(&Formula::Sum)

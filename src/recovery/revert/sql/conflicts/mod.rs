@@ -43,4 +43,3 @@ mod ties;
 mod triggers;
 
 pub(crate) use rounds::ConflictTracker;
-pub(super) use triggers::ROUNDING_MAX;

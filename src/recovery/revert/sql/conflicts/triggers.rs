@@ -15,13 +15,11 @@ use super::super::derived::DerivedColumn;
 use super::super::error::RevertError;
 use super::super::later_writes::{KeyReuse, LaterWrites};
 use super::super::plan::RevertPlan;
+use super::super::rounding;
 use super::super::staging::differ;
 use super::ledger::RowLedger;
 use crate::engine::compare::schema::{FileSchema, WriteStatement, WriteVerb};
 use crate::engine::db::dump::literal::quote_name;
-
-/// The relative error allowed in a floating-point sum whose terms are added in a different order.
-pub(in crate::recovery::revert::sql) const ROUNDING_MAX: f64 = 1e-9;
 
 const DELETED: &str = "'a trigger has deleted it with a row that is in doubt'";
 
@@ -203,9 +201,10 @@ pub(super) fn are_repeatable(
             EffectKind::Column(column) => format!(
                 "EXISTS(SELECT 1 FROM main.{name} m CROSS JOIN other.{name} w ON (w.{})=(m.{})
                  WHERE m.{column} IS NOT w.{column} AND NOT (typeof(m.{column})='real' AND typeof(w.{column})='real'
-                  AND abs(m.{column}-w.{column})<={ROUNDING_MAX:e}*max(1,abs(w.{column}))))",
+                  AND abs(m.{column}-w.{column})<={margin}))",
                 key.join(",w."),
-                key.join(",m.")
+                key.join(",m."),
+                margin = rounding::margin(&format!("abs(w.{column})"))
             ),
             EffectKind::Rows => both("*"),
             _ => both("count(*)"),

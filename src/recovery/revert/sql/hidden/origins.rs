@@ -8,11 +8,9 @@
 
 use std::io::{self, Write};
 
+use super::super::rounding::ROUNDING_MAX;
 use super::super::staging::{differs, staged};
 use super::TempTableSql;
-
-/// The relative error allowed in a floating-point sum whose terms are added in a different order.
-const ROUNDING_MAX: f64 = 1e-12;
 
 /// Where the later values of a column that the entry changed come from.
 #[derive(Clone, PartialEq, Eq)]

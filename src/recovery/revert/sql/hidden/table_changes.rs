@@ -5,7 +5,7 @@
 //! only at a statement's tokens, and err towards "may be hidden". `replay` then runs those
 //! statements to find out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::staging::{TableShape, same};
 use crate::engine::compare::schema::{
@@ -32,6 +32,8 @@ pub(in crate::recovery::revert::sql) struct TableChanges {
     pub(super) has_inserted: bool,
     /// The generated columns, which may depend on any other column.
     pub(super) generated: ColumnSet,
+    /// The names that each generated column reads, directly or through another one.
+    generated_inputs: BTreeMap<String, ColumnSet>,
     /// The columns of the primary key and of the foreign keys.
     pub(super) keys: ColumnSet,
     /// Whether the table's definition has an ON CONFLICT clause.
@@ -85,12 +87,16 @@ impl TableChanges {
         let mut keys = seen.columns(&after.name, "pk")?;
         keys.extend(seen.foreign_keys(&after.name)?.into_iter().flat_map(|link| link.from));
         let has_ids = !shape.key.is_empty() || shape.rowid.is_some();
+        let generated: ColumnSet = lower(seen.columns(&after.name, "hidden > 1")?);
+        let with_inputs =
+            |column: &String| (column.clone(), seen.indirect_reads(&after.name, [column.clone()]));
         let mut changes = Self {
             table: after.owner.clone(),
             changed: ColumnSet::new(),
             has_deleted: false,
             has_inserted: false,
-            generated: lower(seen.columns(&after.name, "hidden > 1")?),
+            generated_inputs: generated.iter().map(with_inputs).collect(),
+            generated,
             keys: lower(keys),
             resolves_conflicts: after.has_word("conflict"),
             can_replay: change == Change::Changed && after.module.is_none() && has_ids,
@@ -175,9 +181,21 @@ impl TableChanges {
         for assignment in
             step.assignments().iter().filter(|assignment| assignment.formula() == Formula::Sum)
         {
-            set.remove(&quote_name(&assignment.column));
+            let column = quote_name(&assignment.column);
+            if !assignment.reads().any(|name| self.is_generated_from(&quote_name(&name), &column)) {
+                set.remove(&column);
+            }
         }
         set
+    }
+
+    /// Whether `name` is a generated column that depends on `column`.
+    pub(in crate::recovery::revert::sql) fn is_generated_from(
+        &self,
+        name: &str,
+        column: &str,
+    ) -> bool {
+        self.generated_inputs.get(name).is_some_and(|inputs| inputs.contains(column))
     }
 
     /// Whether the statement may write a whole row back as it was read. A corrected version of the
