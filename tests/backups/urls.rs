@@ -105,6 +105,74 @@ fn a_node_starts_empty_only_if_its_own_bucket_shows_no_backup() {
     assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
 }
 
+/// The URL of a directory target in the node's temporary directory.
+fn directory_url(node: &Server, name: &str) -> String {
+    format!("file://{}", node.temp_dir().join(name).display())
+}
+
+#[test]
+fn an_archive_that_was_turned_off_continues_from_a_new_backup() {
+    let node = Server::fresh();
+    let url = directory_url(&node, "target");
+    node.execute(&["CREATE TABLE t(v)"]);
+    for options in ["", "?log=off", ""] {
+        client(&node, &[], &format!("backups add {url}{options}"), 0);
+        node.execute(&["INSERT INTO t VALUES (1)"]);
+        client(&node, &[], "backups sync", 0);
+    }
+    let files = fs::read_dir(node.temp_dir().join("target")).unwrap().flatten();
+    let backups = files.filter(|file| file.file_name().to_string_lossy().starts_with('2'));
+    fs::remove_file(backups.map(|file| file.path()).min().unwrap()).unwrap();
+    node.execute(&["INSERT INTO t VALUES (1)"]);
+    client(&node, &[], "backups sync", 0);
+    let new = Server::fresh();
+    client(&new, &[], &format!("restore --from {url}"), 0);
+    assert_eq!(new.value("SELECT count(*) FROM t"), 4);
+}
+
+#[test]
+fn an_encrypted_archive_without_writes_is_not_reported_as_lost() {
+    let node = Server::fresh();
+    let key = node.temp_dir().join("key").display().to_string();
+    let recipient = client(&node, &[], &format!("keygen -q -o {key}"), 0);
+    let url = directory_url(&node, "target");
+    client(&node, &[], &format!("backups add {url} --recipient {}", recipient.trim()), 0);
+    client(&node, &[], "settings set past-keep 3d", 0);
+    client(&node, &[], "backups sync", 0);
+    let listing = client(&node, &[], "backups", 0);
+    assert!(!listing.contains("lost"), "{listing}");
+}
+
+#[test]
+fn a_stale_target_is_not_restored_in_place_of_a_later_one_that_needs_a_key() {
+    let (mut node, new) = (Options::default().build(), Server::fresh());
+    let path = |name: &str| new.temp_dir().join(name).display().to_string();
+    let recipient = client(&new, &[], &format!("keygen -q -o {}", path("key")), 0);
+    let target = |name: &str| {
+        let sub = json!({"dir": path(name), "name": "db.gz"});
+        json!({"label": name, "type": "file", "sub": sub, "timestamp": true, "log": "1s", "keep": "30d"})
+    };
+    let (usb, mut vault) = (target("usb"), target("vault"));
+    vault["encrypt"] = json!({"recipients": [recipient.trim()]});
+    fs::write(path("both.json"), json!([usb, vault]).to_string()).unwrap();
+    fs::write(path("vault.json"), vault.to_string()).unwrap();
+    let restore = format!("restore --from {} --yes", path("both.json"));
+
+    node.change_flags(&["-auto-backup", &path("both.json")]);
+    node.start();
+    node.execute(&["CREATE TABLE t AS SELECT 1"]);
+    client(&node, &[], "backups sync", 0);
+    client(&Server::fresh(), &[], &restore, 0);
+
+    node.change_flags(&["-auto-backup", &path("vault.json")]);
+    node.restart();
+    node.execute(&["INSERT INTO t VALUES (2)"]);
+    client(&node, &[], "backups sync", 0);
+    assert!(client(&new, &[], &restore, 2).contains("--timeline"));
+    client(&new, &[], &format!("{restore} --identity {}", path("key")), 0);
+    assert_eq!(new.value("SELECT count(*) FROM t"), 2);
+}
+
 #[test]
 fn a_gs_url_takes_its_key_from_the_usual_variable() {
     let (mock, old, new) = (Mock::start(), Server::fresh(), Server::fresh());

@@ -51,6 +51,8 @@ pub(crate) struct ArchiveStatus {
     pub(super) retired: u64,
     /// Later backups in the index that retention has begun to delete. Their log is kept.
     redundant: Vec<String>,
+    /// Whether the newest backup was taken while the archive was off, so that no log continues it.
+    pub(crate) is_newest_without_log: bool,
     /// The size of the database in the newest backup.
     pub(crate) newest_bytes: u64,
     /// A backup is running.
@@ -191,6 +193,10 @@ impl ArchiveStatus {
     /// restored.
     pub(crate) fn needs_backup(&self) -> bool {
         let Some(index) = &self.index else { return false };
+        // A sync checks only the newest backup, so the log must start from that one.
+        if self.is_newest_without_log {
+            return true;
+        }
         // A restore starts from the newest backup, so backups older than one in cold storage do not
         // count.
         let newest_first = self.backups.iter().flatten().rev();

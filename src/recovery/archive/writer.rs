@@ -437,10 +437,22 @@ impl ArchiveWriter {
         let max_files = if self.store.removes { REMOVED_AT_ONCE } else { usize::MAX };
         // Consult the receipt of the oldest file first. Otherwise each new leader would download
         // several files to learn that nothing has expired.
-        if self.index.file(0).is_some_and(|oldest| self.receipts.ends_after(&oldest, expired))
-            || expiry::remove_expired(&self.store, &mut self.index, expired, max_files)? < max_files
-        {
+        if self.index.file(0).is_some_and(|oldest| self.receipts.ends_after(&oldest, expired)) {
             self.cleared = expired;
+            return self.save();
+        }
+        match expiry::remove_expired(&self.store, &mut self.index, expired, max_files) {
+            Ok(count) if count == max_files => {}
+            Ok(_) => self.cleared = expired,
+            // Only its content shows whether a file has expired. That must not fail the archive.
+            Err(_) if self.store.is_cold(&self.index, 0) => {
+                log::warn!(
+                    "old log files are in cold storage, so they are not removed: let a lifecycle \
+                     rule of the bucket expire them"
+                );
+                self.cleared = expired;
+            }
+            Err(error) => return Err(error.into()),
         }
         self.save()
     }

@@ -280,6 +280,8 @@ impl TargetStatus {
         let bases = catalogue.taken().filter_map(BackupRecord::base);
         self.archive(|log| {
             log.backups = Some(bases.collect());
+            log.is_newest_without_log =
+                catalogue.newest().is_some_and(|newest| newest.log.is_none());
             log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
         });
         self.with(|state| {

@@ -20,6 +20,10 @@ use crate::replication::command::{Command, Work};
 use crate::replication::raft::EntryId;
 use crate::replication::storage;
 
+/// The last change of a state whose log cannot be read and that has no known write. No real write
+/// has this index, because a cluster's first entry is its membership.
+pub(super) const POSSIBLE_WRITE: u64 = 1;
+
 impl Archive {
     /// The archive's backups, with as much detail as the index has.
     pub(super) fn backups(&self) -> impl Iterator<Item = BackupRecord> {
@@ -62,7 +66,7 @@ impl Archive {
         for position in (0..self.index.file_count()).rev() {
             let Ok(Ok(entries)) = self.store.entries(&self.index, position) else {
                 // The unreadable file may hold writes, so the cluster must not appear to be empty.
-                changed.index = changed.index.max(1);
+                changed.index = changed.index.max(POSSIBLE_WRITE);
                 let summary = self.store.summary(&self.index, position);
                 may_be_later |= !matches!(&summary, Ok(Ok(file)) if file.last <= backed_up);
                 match summary {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalogue::{Catalogue, rfc3339};
 use super::contents::{TargetContents, open_timelines};
+use super::coverage::POSSIBLE_WRITE;
 use super::descent::{self, StoredState, TimelineStates};
 use super::listing::BackupListing;
 use super::location::TargetLocation;
@@ -156,6 +157,7 @@ pub(crate) fn inventory(
                 // An earlier timeline does not count as lost, because the user has chosen against
                 // it.
                 let is_lost = rank != EARLIER
+                    && version.changed.index > POSSIBLE_WRITE
                     && live
                         .as_ref()
                         .is_some_and(|state| state.verdict_on(version) == CopyVerdict::Ahead);

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::{ArchiveFacts, LogSearch, PlanRefusal, PlanWarning, RestorePlan, SearchOutcome, ids};
 use crate::common::util::clock_record::ClockSetback;
-use crate::recovery::restore::descent::TimelineStates;
+use crate::recovery::restore::descent::{StoredState, TimelineStates};
 use crate::recovery::restore::moment::{Moment, Point};
 
 /// How suitable an archive is for the requested point in time. A later variant is better than any
@@ -86,20 +86,28 @@ fn refuse_disagreement<'a>(
     Ok(())
 }
 
-/// For the latest state, prefers a damaged archive that goes further than the `best` intact one.
-/// The restore then fails and reports the last restorable state, instead of silently losing those
-/// writes.
+/// For the latest state, prefers a damaged or undecryptable archive that goes further than the
+/// `best` readable one. The restore then fails and reports the last restorable state, instead of
+/// silently losing those writes.
 fn damaged_but_later(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> Option<RestorePlan> {
     let SearchOutcome::EndsAt(end) = search_of(best).outcome else { return None };
     for other in others {
-        if let SearchOutcome::Fails { intact_beyond, .. } = &search_of(other).outcome
-            && intact_beyond.contains(&end)
+        let search = search_of(other);
+        if let SearchOutcome::Fails { intact_beyond, .. } = &search.outcome
+            && (intact_beyond.contains(&end) || goes_beyond(&search.end, end))
         {
             let warnings = vec![PlanWarning::IntactButEarlier { archive: best.id, end }];
             return Some(RestorePlan { warnings, ..RestorePlan::new(other.id) });
         }
     }
     None
+}
+
+/// Whether a log that ends with `state` has a write after `end`. In a log that cannot be decrypted,
+/// any request counts as a write.
+fn goes_beyond(state: &StoredState, end: Point) -> bool {
+    let has_later_request = state.backup.index > end.entry && state.backup.taken_at > end.time;
+    state.data_version.changed.index > end.entry || state.may_be_later && has_later_request
 }
 
 fn with_fallbacks(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> RestorePlan {
