@@ -68,6 +68,7 @@ fn a_stream_without_agreement_or_evidence_is_still_stored() {
         ("note\tn\na\t3.301\nb\t3.302\n", "3.301,3.302", "is read with decimals"),
         ("note;n\na;1,234\n", "1.234", "is read with decimals"),
         ("x;n\n1.5;0,987\n1.5;1,234\n", "0.987,1.234", ""),
+        ("x;n\n1799044300.25;1,234\n1799044302.25;2,500\n", "1.234,2.5", "is read with decimals"),
         ("note;n\na;1,5\na;2,5\na;1.23\na;1.234\n", "1.5,2.5,1.23,1234", "as thousands"),
     ] {
         let ran = import(&server, &["--follow"], input);

@@ -7,7 +7,7 @@
 //!
 //! * An unambiguous number is always accepted, and the majority of the recent ones decides. Each
 //!   column has its own majority. A column without a majority follows the other columns, if they
-//!   agree.
+//!   agree, except that their points never make thousands of a comma between semicolons.
 //! * Without evidence, a point is assumed to be a decimal point, and a comma between semicolons to
 //!   be a decimal comma. The user is warned, and is told if later numbers contradict the
 //!   assumption.
@@ -113,7 +113,7 @@ impl DecimalSigns {
         let is_undecided = |number: &RowNumber<'_>| {
             !matches!(number.hint, SeparatorHint::Decimal(_))
                 && (!self.leads.contains_key(number.column)
-                    || self.majority(number.column).is_none())
+                    || self.majority(number.column, None).is_none())
         };
         if self.assumed == AssumedSign::Nothing && numbers.iter().any(is_undecided) {
             self.count_sample(row, &numbers, &sample());
@@ -191,8 +191,9 @@ impl DecimalSigns {
         }
     }
 
-    /// Returns the sign that leads in `column`, or else the sign on which all other columns agree.
-    fn majority(&self, column: &str) -> Option<Decimal> {
+    /// Returns the sign that leads in `column`, or else the sign on which all other columns agree,
+    /// unless that is `unconvincing`.
+    fn majority(&self, column: &str, unconvincing: Option<Decimal>) -> Option<Decimal> {
         let sign = |lead: &i8| match lead {
             ..0 => Some(Decimal::Comma),
             0 => None,
@@ -200,7 +201,8 @@ impl DecimalSigns {
         };
         self.leads.get(column).and_then(sign).or_else(|| {
             let mut signs = self.leads.values().filter_map(sign);
-            signs.next().filter(|first| signs.all(|other| other == *first))
+            let agreed = signs.next().filter(|first| signs.all(|other| other == *first));
+            agreed.filter(|agreed| Some(*agreed) != unconvincing)
         })
     }
 
@@ -214,9 +216,14 @@ impl DecimalSigns {
                 (Decimal::Point, AssumedSign::Point)
             }
         };
+        // Loggers often put a timestamp like `1799044300.25` before a meter's `1,234`.
+        let assumes_comma = written == Decimal::Comma
+            && row.reading.separator == b';'
+            && self.assumed == AssumedSign::Nothing;
+        let unconvincing = assumes_comma.then_some(Decimal::Point);
         if self.assumed == assumption {
             return Ok(written);
-        } else if let Some(sign) = self.majority(number.column) {
+        } else if let Some(sign) = self.majority(number.column, unconvincing) {
             if sign != written && !row.table.has_reported_thousands.replace(true) {
                 row.warn(number, "is read as thousands, because of the other numbers");
             }
