@@ -8,7 +8,6 @@ use clap::Command;
 use clap::builder::styling::Style;
 
 use super::failure::STATUSES;
-use crate::manual;
 
 /// Each group's heading with its commands. `clap` itself can print only a single list.
 const GROUPS: [(&str, &[&str]); 3] = [
@@ -57,7 +56,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
 ];
 
 /// The description of the command `help`, which `clap` adds only when it parses.
-const HELP_ABOUT: &str = "Print this text, the help of a command, or a page of the manual";
+const HELP_ABOUT: &str = "Print this text and the manual's index, a command's help, or a page";
 
 /// Sets the top-level help text. The help of individual commands keeps the layout of `clap`.
 pub(super) fn with_overview(program: Command) -> Command {
@@ -68,7 +67,7 @@ pub(super) fn with_overview(program: Command) -> Command {
          {heading}Options{heading:#} (or set the connection in QUORLITE_HOST, QUORLITE_USER and \
          ~/.config/quorlite/config):\n{{options}}\n{}",
         command_list(&program, &GROUPS, program.get_styles().get_literal()),
-        statuses_and_pages(heading)
+        statuses_and_manual(heading)
     );
     program.help_template(template)
 }
@@ -103,14 +102,13 @@ fn command_list(program: &Command, groups: &[(&str, &[&str])], literal: &Style) 
 
 /// Formats the end of the help. It has no empty lines, because the whole help must fit on two
 /// printed pages.
-fn statuses_and_pages(heading: &Style) -> String {
+fn statuses_and_manual(heading: &Style) -> String {
     let statuses = STATUSES.map(|(status, meaning)| format!("  {:>2}  {meaning}\n", status as u8));
     format!(
         "{heading}Exit status:{heading:#}\n{}\
-         {heading}Pages of the manual{heading:#} (quorlite help TOPIC; help COMMAND explains a \
-         command), the guides first:\n{}",
-        statuses.concat(),
-        manual::topics().replace(" Guides\n", "").replace(" Reference\n", "").trim_end()
+         {heading}Manual:{heading:#} quorlite help lists its pages, and quorlite help TOPIC prints \
+         a page or explains a command",
+        statuses.concat()
     )
 }
 

@@ -201,7 +201,12 @@ fn handle_parse_error(args: &[OsString], error: clap::Error) -> Result<(), Failu
         Some(text) => io::stdout().write_all(text.as_bytes())?,
         None if !error.use_stderr() => match guess::after_short_help(args) {
             Some(hint) => return Err(Failure::usage(format!("-h asks for the help\n{hint}"))),
-            None => misread_help::check(args).and_then(|()| Ok(error.print()?))?,
+            None => {
+                misread_help::check(args).and_then(|()| Ok(error.print()?))?;
+                if args.last().is_some_and(|last| last == "help") {
+                    write!(io::stdout(), "{}", pages::topics())?;
+                }
+            }
         },
         None => {
             let text = connection::without_users(error).to_string();

@@ -119,7 +119,9 @@ impl HashPassword {
     pub(super) fn prompt_and_hash(&self) -> Result<Vec<u8>, Failure> {
         let password = read_new_password()?;
         if password.is_empty() {
-            return Err(Failure::usage("an empty password lets everybody in: give one"));
+            return Err(Failure::usage(
+                "an empty password would let anybody log in: specify a password",
+            ));
         }
         let scheme = match self.kind {
             HashAlgorithm::Argon2id => Scheme::Argon2id,

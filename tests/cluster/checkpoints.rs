@@ -125,7 +125,7 @@ fn vacuum_shrinks_files_of_busy_nodes_and_its_advice_trims_the_undo_log() {
             assert!(!execute("INSERT INTO t VALUES(1)").contains("undo log"));
             are_small(&["db", "raft", "bodies"])
         });
-        let (_, advice) = stderr.split_once("so far: quorlite ").unwrap();
+        let (_, advice) = stderr.split_once("that space with: quorlite ").unwrap();
         run(&advice.lines().next().unwrap().split(' ').collect::<Vec<_>>());
         eventually("the past is small", CONVERGE_MAX, || are_small(&["past"]));
     }

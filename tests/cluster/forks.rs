@@ -264,23 +264,19 @@ fn forked_members_explain_their_stalemate_and_the_advice_works() {
     assert_both_sides_are_kept(&mut cluster);
 }
 
-/// Node 1 has already seen node 3 lead on the other side of the fork, and so tries to rejoin by
-/// itself. After the takeover it must wait for the `rejoin` that the operator was told to run.
+/// With the long election timeout, node 3 usually still leads when node 1 returns, so node 1 tries
+/// to rejoin by itself. After the takeover it must wait for the `rejoin` that was advised.
 #[test]
 fn a_forked_member_leaves_the_rejoin_after_a_takeover_to_the_operator() {
-    let mut cluster = start(Plan::default());
+    let mut cluster = start(Plan::steady());
     fork(&mut cluster, |cluster| insert(cluster, &[1, 2], "paid"));
     // A longer log makes node 3 the one whose data the advice keeps.
     (0..20).for_each(|_| insert(&cluster, &[2, 3], "new"));
-    cluster.links().set(1, 3, Rule { is_refused: true, ..Rule::default() });
-    cluster.links().set(2, 1, Rule { is_refused: true, ..Rule::default() });
     if cluster.leader() != 3 {
         cluster.transfer(2, 3);
     }
-    cluster.spawn(1);
-    cluster.node(1).await_line("node n3 does not answer as the leader");
     cluster.kill9(2);
-    cluster.heal_network();
+    cluster.spawn(1);
     let message = await_stalemate(&cluster);
     let (takeover, rejoin) = message.split_once("Then run").unwrap();
     follow_advice(&cluster, takeover);

@@ -90,10 +90,10 @@ fn a_point_in_time_is_honoured_or_refused_but_never_ignored() {
         assert_refused(
             &replica.post(&format!("{route}?{before}"), &json!(["SELECT 1"])),
             400,
-            "neither",
+            "does not accept at or before",
         );
     }
-    assert_refused(&replica.get(&format!("/dump?{before}")), 400, "neither");
+    assert_refused(&replica.get(&format!("/dump?{before}")), 400, "does not accept at or before");
     let link = [("Sec-Fetch-Site", "cross-site")];
     assert_refused(&leader.request("GET", "/db/backup?at=now", &link, b""), 403, "web site");
 }

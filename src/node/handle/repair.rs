@@ -12,7 +12,7 @@ use crate::node::messages::{ScrubTask, TaskReply};
 use crate::node::status::ScrubStatus;
 
 /// Advice for the operator of a single node.
-const REMEDY_ALONE: &str = "no other node has its data: quorlite repair --from BACKUP restores the \
+const REMEDY_ALONE: &str = "no other node has its data: `quorlite repair --from BACKUP` restores the \
      damaged pages and keeps all writes; if they hold no rows, the node heals itself; if it \
      cannot, and no backup has them, stop the node and save the other rows with quorlited rescue; \
      then start it, and restore a backup or that file with quorlite restore";
@@ -27,7 +27,7 @@ const REMEDY_WAL: &str = "restart the node, which rebuilds its WAL from the log"
 /// Advice for the operator of a cluster.
 const REMEDY_WITH_OTHERS: &str = "it repairs itself once it knows that the others are right; POST \
      /repair to this node, or quorlite repair, fetches the leader's database in any case; if all \
-     nodes are damaged, quorlite repair --from BACKUP restores the pages";
+     nodes are damaged, `quorlite repair --from BACKUP` restores the pages";
 
 impl Handle {
     /// Starts a scrub, and waits for it if `waits`. The findings are in [`Self::scrub_status`].

@@ -33,13 +33,13 @@ pub(crate) enum RevertRefusal {
     )]
     IsLoad(u64),
     #[error(
-        "entry {load} has replaced the whole database since; {} restores a single table",
+        "entry {load} has replaced the whole database since; `{}` restores a single table",
         restore_table(*.entry)
     )]
     Loaded { entry: u64, load: u64 },
     #[error(
         "it is from before a takeover, and the node's log no longer shows all that was written \
-         since; {} restores a single table",
+         since; `{}` restores a single table",
         restore_table(*.0)
     )]
     Takeover(u64),
@@ -65,7 +65,7 @@ pub(crate) enum RevertRefusal {
     #[error("no recent write of yours has changed data; quorlite history lists all writes")]
     NoLastWrite,
     #[error(
-        "entry {by} has already reverted {target}. {} undoes that revert, and quorlite history \
+        "entry {by} has already reverted {target}. `{}` undoes that revert, and quorlite history \
          lists the other writes",
         advice!("quorlite revert {}", .by)
     )]

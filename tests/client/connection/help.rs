@@ -90,7 +90,8 @@ fn help_is_a_command_too() {
         let help = run(home.path(), words, &[]).expect();
         assert_eq!(help, run(home.path(), option, &[]).expect());
     };
-    same(&["help"], &["--help"]);
+    let with_index = run(home.path(), &["--help"], &[]).expect() + &quorlite::manual::topics();
+    assert_eq!(run(home.path(), &["help"], &[]).expect(), with_index);
     same(&["help", "backup"], &["backup", "--help"]);
     same(&["help", "backups", "add"], &["backups", "--help"]);
 }

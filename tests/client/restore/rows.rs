@@ -272,7 +272,7 @@ fn an_index_that_triggers_cannot_repair_is_reported() {
         + "CREATE TABLE b(body);
            CREATE TRIGGER too AFTER INSERT ON b BEGIN INSERT INTO words VALUES(new.body); END";
     fixture.begin(&saved, "DELETE FROM a; DROP TABLE a");
-    fixture.assert_refuses("--table a", "index words right; add --table b --table words");
+    fixture.assert_refuses("--table a", "index words consistent; add --table b --table words");
     fixture.assert_restores("--table a --table b --table words");
     assert_eq!(fixture.0.value(FOUND), "1,2");
 

@@ -120,7 +120,10 @@ fn client_undo_with_later_writes() {
     let server = with_three_writes_since_a_restore();
     let planned = enter(&server, "quorlite undo --dry-run").expect();
     let stderr = enter(&server, "quorlite -q undo").stderr;
-    assert!(planned.contains("back 3 later") && stderr.contains(" 3 later"), "{planned}{stderr}");
+    assert!(
+        planned.contains("discards 3 later") && stderr.contains(" 3 later"),
+        "{planned}{stderr}"
+    );
     assert_eq!(server.value(LOST), 0);
     enter(&server, &advised(&stderr, "quorlite undo")).expect();
     assert_eq!(server.value(LOST), 1);
