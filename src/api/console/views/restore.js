@@ -20,10 +20,8 @@ import { undoControl } from "../undo.js";
 
 /** @typedef {keyof typeof KINDS} Kind */
 
-const REPLACES =
-  "A SQLite file replaces the whole database on every node. Undo can reverse that.";
-const RUNS =
-  "SQL text runs in the live database, all of it or nothing. Undo cannot reverse that.";
+const REPLACES = "A SQLite file replaces the whole database on every node. Undo can reverse that.";
+const RUNS = "SQL text runs in the live database, all of it or nothing. Undo cannot reverse that.";
 const KINDS = {
   database: { name: "SQLite file", effect: REPLACES },
   sql: { name: "SQL text", effect: RUNS },
