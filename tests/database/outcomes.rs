@@ -126,8 +126,8 @@ fn an_oversized_result_reports_whether_the_change_was_made() {
     let mut db = Database::new();
     db.execute(&["CREATE TABLE t(a)"]);
     let insert = "INSERT INTO t VALUES(1) RETURNING zeroblob(135000000)";
-    let undone = "error: the rows take more than 128 MiB: the change was made in the open transaction; \
-         roll it back before you try again with fewer columns or rows";
+    let undone = "error: the rows take more than 128 MiB: committing the transaction would keep the change; \
+         roll back before you try again with fewer columns or rows";
     assert_eq!(db.transaction(&[insert]), [undone]);
     assert_eq!(db.execute(&["BEGIN", insert, "ROLLBACK"])[1], undone);
     assert_eq!(db.query("SELECT count(*) n FROM t"), ["n: 0"]);

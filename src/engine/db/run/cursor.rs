@@ -102,8 +102,8 @@ impl Executor<'_> {
             // change was made.
             return ExecError::TransactionLost(None);
         } else {
-            "the change was made in the open transaction; roll it back before you try again with \
-             fewer columns or rows"
+            "committing the transaction would keep the change; \
+             roll back before you try again with fewer columns or rows"
         };
         self.authorizer.note_code(ffi::SQLITE_TOOBIG);
         ExecError::Failed(too_large(bytes_max, advice))
