@@ -23,7 +23,9 @@ const THROUGH_VIEW: &str = "
 
 const STOCK: &str = "
     CREATE TABLE total(id INTEGER PRIMARY KEY, n, reserved, free AS (n - reserved));
-    INSERT INTO total VALUES(1, 20, 0)";
+    INSERT INTO total VALUES(1, 20, 0);
+    CREATE VIEW stocked AS SELECT id FROM total WHERE n > 50;
+    CREATE VIEW listed AS SELECT id, reserved, n FROM total";
 
 const LARGE_TOTAL: &str = "
     CREATE TABLE total(id INTEGER PRIMARY KEY, n REAL); INSERT INTO total VALUES(1, 2e9)";
@@ -62,6 +64,8 @@ fn a_total_depends_on_the_columns_behind_generated_columns_and_views() {
     let (price, delete) =
         ("UPDATE line SET price = 100", "UPDATE line SET deleted = 1 WHERE id = 1");
     let sell = "UPDATE total SET n = n - 1 WHERE id = 1 AND free > 0";
+    let if_stocked = "UPDATE total SET n = n - 1 WHERE id IN stocked";
+    let if_listed = "UPDATE total SET n = n - 1 WHERE id = (SELECT id FROM listed)";
     for (steps, command, expected) in [
         ([INVOICES, price, ""], REVERT, Some(20.0)),
         ([INVOICES, price, ""], RESTORE, Some(20.0)),
@@ -69,6 +73,8 @@ fn a_total_depends_on_the_columns_behind_generated_columns_and_views() {
         ([THROUGH_VIEW, delete, ""], REVERT, Some(30.0)),
         ([THROUGH_VIEW, delete, ""], RESTORE, None),
         ([STOCK, "UPDATE total SET n = 0", sell], REVERT, None),
+        ([STOCK, "UPDATE total SET n = 99", if_stocked], REVERT, None),
+        ([STOCK, "UPDATE total SET n = 99", if_listed], REVERT, Some(19.0)),
         ([STOCK, "UPDATE total SET n = 99", "UPDATE total SET n = n + free"], REVERT, None),
         ([STOCK, "UPDATE total SET n = 99", "UPDATE total SET n = n - 1"], REVERT, Some(19.0)),
     ] {
@@ -83,6 +89,12 @@ fn a_small_amount_is_not_mistaken_for_rounding() {
 
     let (huge, cents) = ("UPDATE total SET n = 378282246310005", "UPDATE total SET n = n - 0.03");
     assert_eq!(total_after([LARGE_TOTAL, huge, cents], REVERT), None);
+    let decimal = "CREATE TABLE total(id INTEGER PRIMARY KEY, n DECIMAL);
+                   INSERT INTO total VALUES(1, 100.25)";
+    assert_eq!(total_after([decimal, huge, cents], REVERT), None);
+    let start = format!("{LARGE_TOTAL}; UPDATE total SET n = 5e12");
+    let steps = [&start, "UPDATE total SET n = n + 1000", "UPDATE total SET n = n + 5"];
+    assert_eq!(total_after(steps, REVERT), Some(5e12 + 5.0));
 
     let payments = format!(
         "{LARGE_TOTAL}; CREATE TABLE line(id INTEGER PRIMARY KEY, amount, paid, note);

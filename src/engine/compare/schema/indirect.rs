@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{FileSchema, name_of};
+use super::{FileSchema, name_of, top_level};
 use crate::engine::db::dump::literal::quote_name;
 use crate::engine::db::lexer::{Token, non_blank};
 
@@ -31,13 +31,35 @@ impl FileSchema {
                 tokens.extend_from_slice(column_definition(&table_tokens, &name));
             }
             for (_, sql) in views.iter().filter(|(view, _)| *view == name) {
-                tokens.extend(non_blank(sql));
+                tokens.extend(without_plain_outputs(&Vec::from_iter(non_blank(sql))));
             }
             let read = tokens.iter().filter_map(name_of).map(|name| quote_name(&name));
             pending.extend(read.filter(|name| found.insert(name.clone())));
         }
         found
     }
+}
+
+/// Returns the tokens of a CREATE VIEW statement, without the columns that it merely passes on
+/// under their own names. A statement that reads one of those names it itself.
+fn without_plain_outputs<'e>(view: &[Token<'e>]) -> Vec<Token<'e>> {
+    // With these, an output column can decide which rows the view has, or in which order.
+    const USES_OUTPUTS: [&str; 6] = ["DISTINCT", "UNION", "EXCEPT", "INTERSECT", "GROUP", "ORDER"];
+    let find = |word: &str| top_level(view).find(|at| view[*at].is_word(word));
+    let (Some(select), Some(from)) = (find("SELECT"), find("FROM")) else { return view.to_vec() };
+    let outputs = view.get(select + 1..from).unwrap_or_default();
+    let has_parenthesis = view[..from].iter().any(|token| token.is_sign("("));
+    // `x IN view` reads a single output without naming it.
+    let is_single = !outputs.iter().any(|token| token.is_sign(","));
+    if has_parenthesis || is_single || USES_OUTPUTS.iter().any(|word| find(word).is_some()) {
+        return view.to_vec();
+    }
+    let is_plain = |output: &[Token<'_>]| match output {
+        [_, dot, _] => dot.is_sign("."),
+        _ => output.len() == 1,
+    };
+    let computed = outputs.split(|token| token.is_sign(",")).filter(|output| !is_plain(output));
+    computed.flatten().chain(&view[from..]).copied().collect()
 }
 
 /// Returns what follows the name of a quoted column in a CREATE TABLE statement, up to the next

@@ -122,7 +122,8 @@ impl<'s> DerivedColumn<'s> {
                         read != assignment.column && !is_link(&read) && maintained.contains(&read)
                     };
                     if formula != Formula::Clock && assignment.reads().any(is_maintained)
-                        || formula == Formula::Sum && reads_itself(schema, statement, &assignment)
+                        || formula == Formula::Sum
+                            && reads_itself(schema, statement, &assignment, condition)
                     {
                         formula = Formula::OldValue;
                     }
@@ -201,13 +202,16 @@ impl<'s> DerivedColumn<'s> {
     }
 }
 
-/// Whether an assignment reads its own column through a generated column or a view.
+/// Whether an assignment or its trigger's `condition` reads the assigned column through a generated
+/// column or a view.
 fn reads_itself(
     schema: &FileSchema,
     statement: &WriteStatement<'_>,
     assignment: &Assignment<'_, '_>,
+    condition: &[Token<'_>],
 ) -> bool {
-    let names = assignment.reads().map(|name| quote_name(&name));
+    let names = assignment.reads().chain(condition.iter().filter_map(name_of));
+    let names = names.map(|name| quote_name(&name));
     schema.indirect_reads(&statement.target, names).contains(&quote_name(&assignment.column))
 }
 
@@ -446,13 +450,16 @@ impl RevertScript<'_> {
     fn select_masked_sums(&self, derived: &DerivedColumn<'_>, list: &str) -> Option<String> {
         let (table, column) = (quote_name(&derived.target), derived.column.clone()?);
         let key = self.seen.columns(&derived.target, "pk").ok()?;
+        let same_key = key.iter().map(|part| format!(" AND o.{part}=main.{table}.{part}"));
+        let same_key: String = same_key.collect();
+        let old = format!("(SELECT o.{column} FROM other.{table} o WHERE 1{same_key})");
         let all = [key, vec![column.clone(), format!("{list} quorlite_key")]].concat().join(",");
         let among = self.seen.changed.condition(&derived.target, "");
         let sql = format!(
             "SELECT quorlite_key FROM (SELECT {all} FROM main.{table}
                WHERE {among} AND {}
                EXCEPT SELECT {all} FROM other.{table} WHERE {among})",
-            rounding::absorbs_additions(&column)
+            rounding::absorbs_additions(&column, &old)
         );
         (derived.formula == Formula::Sum && self.seen.connection.prepare(&sql).is_ok())
             .then_some(sql)

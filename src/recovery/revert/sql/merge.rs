@@ -315,7 +315,7 @@ impl TableScript<'_> {
             return Ok(());
         }
         let (MergeColumn { name, new, .. }, changed) = (column, column.was_changed());
-        let hides = rounding::absorbs_additions(new);
+        let hides = rounding::absorbs_additions(new, column.old.as_deref().unwrap_or("NULL"));
         let rows =
             format!("{} WHERE {changed} AND {hides} AND {}", pairs.all, exists(pairs.made, test));
         self.conflict(pairs, &format!("in {name}, {HIDDEN}"), &rows, false)

@@ -111,7 +111,7 @@ impl RevertedEntry {
             .then(|| self.rows.borrowed_keys(seen, &table.name))?
     }
 
-    /// Like [`LaterWrites::formulas`], but also considers the table's generated columns. For
+    /// Like [`LaterWrites::formulas`], but also considers generated columns and views. For
     /// example, `SET qty = qty - 1 WHERE free > 0` is no plain addition if `free` depends on `qty`.
     pub(super) fn later_formulas(
         &self,
@@ -123,10 +123,7 @@ impl RevertedEntry {
         let own = column.to_ascii_lowercase();
         let mut tables = self.table_changes.iter();
         if let Some(changes) = tables.find(|changes| changes.table.eq_ignore_ascii_case(table))
-            && self
-                .later
-                .sum_inputs(table, column)
-                .any(|name| changes.is_generated_from(name, &own))
+            && self.later.sum_inputs(table, column).any(|name| changes.is_computed_from(name, &own))
         {
             formulas.insert(Formula::OldValue);
         }

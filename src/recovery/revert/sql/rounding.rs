@@ -28,8 +28,13 @@ pub(super) fn margin(magnitude: &str) -> String {
     )
 }
 
-/// Returns a condition for whether `value` is NULL or so large that it hides later additions.
-pub(super) fn absorbs_additions(value: &str) -> String {
-    let limit = format!("iif(typeof({value})='real',{ABSORBING_REAL:e},{ABSORBING_INTEGER:e})");
-    format!("({value} ISNULL OR abs({value}+0.0)>{limit})")
+/// Returns a condition for whether `value`, which has replaced `old`, is NULL or so large that it
+/// hides later additions. A value of about the same size as `old` rounds them no more than `old`
+/// would have.
+pub(super) fn absorbs_additions(value: &str, old: &str) -> String {
+    let size = format!("abs({value}+0.0)");
+    format!(
+        "({value} ISNULL OR {size}>{ABSORBING_INTEGER:e} OR {size}>{ABSORBING_REAL:e}
+          AND {size}>1000*abs({old}+0.0) AND 'real' IN (typeof({value}),typeof({old})))"
+    )
 }

@@ -32,8 +32,8 @@ pub(in crate::recovery::revert::sql) struct TableChanges {
     pub(super) has_inserted: bool,
     /// The generated columns, which may depend on any other column.
     pub(super) generated: ColumnSet,
-    /// The names that each generated column reads, directly or through another one.
-    generated_inputs: BTreeMap<String, ColumnSet>,
+    /// The names that each generated column, and each view of this table, reads.
+    indirect_inputs: BTreeMap<String, ColumnSet>,
     /// The columns of the primary key and of the foreign keys.
     pub(super) keys: ColumnSet,
     /// Whether the table's definition has an ON CONFLICT clause.
@@ -90,12 +90,15 @@ impl TableChanges {
         let generated: ColumnSet = lower(seen.columns(&after.name, "hidden > 1")?);
         let with_inputs =
             |column: &String| (column.clone(), seen.indirect_reads(&after.name, [column.clone()]));
+        let views = seen.objects.iter().filter(|object| object.kind == "view");
+        let views = views.map(|view| with_inputs(&quote_name(&view.owner)));
+        let views = views.filter(|(_, inputs)| inputs.contains(&quote_name(&after.owner)));
         let mut changes = Self {
             table: after.owner.clone(),
             changed: ColumnSet::new(),
             has_deleted: false,
             has_inserted: false,
-            generated_inputs: generated.iter().map(with_inputs).collect(),
+            indirect_inputs: generated.iter().map(with_inputs).chain(views).collect(),
             generated,
             keys: lower(keys),
             resolves_conflicts: after.has_word("conflict"),
@@ -182,20 +185,20 @@ impl TableChanges {
             step.assignments().iter().filter(|assignment| assignment.formula() == Formula::Sum)
         {
             let column = quote_name(&assignment.column);
-            if !assignment.reads().any(|name| self.is_generated_from(&quote_name(&name), &column)) {
+            if !assignment.reads().any(|name| self.is_computed_from(&quote_name(&name), &column)) {
                 set.remove(&column);
             }
         }
         set
     }
 
-    /// Whether `name` is a generated column that depends on `column`.
-    pub(in crate::recovery::revert::sql) fn is_generated_from(
+    /// Whether `name` is a generated column or a view that depends on `column`.
+    pub(in crate::recovery::revert::sql) fn is_computed_from(
         &self,
         name: &str,
         column: &str,
     ) -> bool {
-        self.generated_inputs.get(name).is_some_and(|inputs| inputs.contains(column))
+        self.indirect_inputs.get(name).is_some_and(|inputs| inputs.contains(column))
     }
 
     /// Whether the statement may write a whole row back as it was read. A corrected version of the
