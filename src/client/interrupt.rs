@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, setrlimit};
 use rustix::termios::{self, OptionalActions, Termios};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -136,6 +137,12 @@ fn end() {
     // Remove in reverse order, because a directory is registered before its files.
     for path in temp_paths.iter().rev() {
         remove(path);
+    }
+    // The main thread still runs, and SQLite creates a file again if it opens its path now. Forbid
+    // new file descriptors, and then remove what has appeared.
+    setrlimit(Resource::Nofile, Rlimit { current: Some(0), maximum: Some(0) }).ok();
+    for path in &*temp_paths {
+        fs::remove_file(path).ok();
     }
     if let Some(terminal) = &*os::lock(&TERMINAL) {
         // Best effort: the program is exiting.
