@@ -199,15 +199,15 @@ fn handle_parse_error(args: &[OsString], error: clap::Error) -> Result<(), Failu
     let topic = manual::topic(args, &error);
     match topic.and_then(pages::text) {
         Some(text) => io::stdout().write_all(text.as_bytes())?,
-        None if !error.use_stderr() => match guess::after_short_help(args) {
-            Some(hint) => return Err(Failure::usage(format!("-h asks for the help\n{hint}"))),
-            None => {
-                misread_help::check(args).and_then(|()| Ok(error.print()?))?;
-                if args.last().is_some_and(|last| last == "help") {
-                    write!(io::stdout(), "{}", pages::topics())?;
-                }
+        None if !error.use_stderr() => {
+            if let Some(hint) = guess::after_short_help(args) {
+                return Err(Failure::usage(format!("-h asks for the help\n{hint}")));
             }
-        },
+            misread_help::check(args).and_then(|()| Ok(error.print()?))?;
+            if args.last().is_some_and(|last| last == "help") {
+                write!(io::stdout(), "{}", pages::topics())?;
+            }
+        }
         None => {
             let text = connection::without_users(error).to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);

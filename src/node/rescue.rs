@@ -198,7 +198,7 @@ fn salvage_damaged(
     match integrity_warnings(&database) {
         Ok(warnings) => notes.extend(warnings),
         Err(error) => {
-            losses.push(format!("Repair the file with sqlite3 before a restore: {error}"))
+            losses.push(format!("Repair the file with sqlite3 before a restore: {error}"));
         }
     }
     if losses.is_empty() {

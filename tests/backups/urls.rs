@@ -160,8 +160,11 @@ fn a_stale_target_is_not_restored_in_place_of_a_later_one_that_needs_a_key() {
 
     node.change_flags(&["-auto-backup", &path("both.json")]);
     node.start();
-    node.execute(&["CREATE TABLE t AS SELECT 1"]);
-    client(&node, &[], "backups sync", 0);
+    // Both first backups must be older than the last write that both targets have.
+    for sql in ["CREATE TABLE t(v)", "INSERT INTO t VALUES (1)"] {
+        node.execute(&[sql]);
+        client(&node, &[], "backups sync", 0);
+    }
     client(&Server::fresh(), &[], &restore, 0);
 
     node.change_flags(&["-auto-backup", &path("vault.json")]);

@@ -68,7 +68,7 @@ impl HostConfig {
             {
                 Ok(config) => drop(files.values.insert(Setting::CDC.name.into(), config.json)),
                 Err(error) => {
-                    unshared.push(format!("-cdc-config stays local to this node: {error}"))
+                    unshared.push(format!("-cdc-config stays local to this node: {error}"));
                 }
             }
         }

@@ -182,7 +182,7 @@ impl DiskSpace {
         }
         match self.reserve.give_up() {
             Ok(()) => {
-                log::warn!("the disk is full: the disk reserve is released to free some space")
+                log::warn!("the disk is full: the disk reserve is released to free some space");
             }
             Err(error) => log::error!("the disk reserve cannot be released: {error}"),
         }

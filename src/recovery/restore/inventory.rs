@@ -156,11 +156,9 @@ pub(crate) fn inventory(
                 let version = &own.head().data_version;
                 // An earlier timeline does not count as lost, because the user has chosen against
                 // it.
-                let is_lost = rank != EARLIER
-                    && version.changed.index > POSSIBLE_WRITE
-                    && live
-                        .as_ref()
-                        .is_some_and(|state| state.verdict_on(version) == CopyVerdict::Ahead);
+                let verdict = live.as_ref().map(|state| state.verdict_on(version));
+                let has_write = version.changed.index > POSSIBLE_WRITE;
+                let is_lost = rank != EARLIER && has_write && verdict == Some(CopyVerdict::Ahead);
                 described.push(ListedTimeline {
                     name: own.name(),
                     cluster: Some(version.cluster.clone()),

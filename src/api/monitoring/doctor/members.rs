@@ -43,10 +43,8 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
             "start it"
         };
         let fix = format!("{first}; only if it is permanently lost: {remove}");
-        check.push(
-            Finding::new(kind, &format!("it is unreachable: {}", node.error), &fix)
-                .identified_by(""),
-        );
+        let text = format!("it is unreachable: {}", node.error);
+        check.push(Finding::new(kind, &text, &fix).identified_by(""));
         return check;
     }
     if let Some(text) = &node.lost_writes {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::{ArchiveFacts, LogSearch, PlanRefusal, PlanWarning, RestorePlan, SearchOutcome, ids};
 use crate::common::util::clock_record::ClockSetback;
-use crate::recovery::restore::descent::{StoredState, TimelineStates};
+use crate::recovery::restore::descent::TimelineStates;
 use crate::recovery::restore::moment::{Moment, Point};
 
 /// How suitable an archive is for the requested point in time. A later variant is better than any
@@ -92,9 +92,8 @@ fn refuse_disagreement<'a>(
 fn damaged_but_later(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> Option<RestorePlan> {
     let SearchOutcome::EndsAt(end) = search_of(best).outcome else { return None };
     for other in others {
-        let search = search_of(other);
-        if let SearchOutcome::Fails { intact_beyond, .. } = &search.outcome
-            && (intact_beyond.contains(&end) || goes_beyond(&search.end, end))
+        if let SearchOutcome::Fails { intact_beyond, .. } = &search_of(other).outcome
+            && (intact_beyond.contains(&end) || goes_beyond(other, end))
         {
             let warnings = vec![PlanWarning::IntactButEarlier { archive: best.id, end }];
             return Some(RestorePlan { warnings, ..RestorePlan::new(other.id) });
@@ -103,10 +102,14 @@ fn damaged_but_later(best: &ArchiveFacts<'_>, others: &[&ArchiveFacts<'_>]) -> O
     None
 }
 
-/// Whether a log that ends with `state` has a write after `end`. In a log that cannot be decrypted,
-/// any request counts as a write.
-fn goes_beyond(state: &StoredState, end: Point) -> bool {
-    let has_later_request = state.backup.index > end.entry && state.backup.taken_at > end.time;
+/// Whether an archive has a write after `end`. In a log that cannot be decrypted, any request
+/// counts as a write.
+fn goes_beyond(archive: &ArchiveFacts<'_>, end: Point) -> bool {
+    let state = &search_of(archive).end;
+    // The time is that of a request only if the log continues after the newest backup.
+    let ends_in_log = archive.index.bases.iter().all(|base| base.entry() < state.backup.index);
+    let has_later_request =
+        ends_in_log && state.backup.index > end.entry && state.backup.taken_at > end.time;
     state.data_version.changed.index > end.entry || state.may_be_later && has_later_request
 }
 
