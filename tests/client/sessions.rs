@@ -325,8 +325,8 @@ fn the_benchmark_runs_over_hrana() {
     let server = Server::fresh();
     let arguments =
         ["bench", "--workload", "hrana", "--clients", "2", "--seconds", "0.1", "--json"];
-    // On a slow host no request may finish in time, so only errors are checked.
     let ran = quorlite(&server, &arguments).run();
+    assert_eq!(ran.status, Some(0), "{}", ran.stderr);
     assert_eq!(ran.stdout.matches("\"hrana-").count(), 4, "{}", ran.stderr);
     assert!(!ran.stdout.contains("message"), "{}", ran.stdout);
 }

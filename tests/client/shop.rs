@@ -94,8 +94,8 @@ fn every_workload_reports_and_leaves_the_tables_of_others() {
     for table in ["customer", "item", "sale"] {
         server.execute(&[&format!("CREATE TABLE {table} AS SELECT 'mine' AS note")]);
     }
-    // On a slow host no request may finish in time, so the exit status is not checked.
     let ran = quorlite(&server, &briefly(&["--workload", "insert,shop", "--json"])).run();
+    assert_eq!(ran.status, Some(0), "{ran:?}");
     let report: Value = serde_json::from_str(&ran.stdout).unwrap();
     let lines = report["lines"].as_array().unwrap();
     let names: Vec<_> = lines.iter().map(|line| &line["workload"]).collect();
@@ -115,6 +115,21 @@ fn every_workload_reports_and_leaves_the_tables_of_others() {
         server.query("SELECT * FROM customer, item, sale"),
         json!([["mine", "mine", "mine"]])
     );
+}
+
+#[test]
+fn a_server_that_is_slower_than_the_measurement_gets_a_rate() {
+    let home = tempfile::tempdir().unwrap();
+    let fake = Fake::start(|_| {
+        std::thread::sleep(Duration::from_millis(200));
+        reply("200 OK", &[], b"{}")
+    });
+    let address = fake.address.to_string();
+    let arguments = briefly(&[&address, "--workload", "insert", "--json"]);
+    let text = quorlite_alone(home.path(), &arguments).run().expect();
+    let report: Value = serde_json::from_str(&text).unwrap();
+    let rate = report["lines"][0]["requests_per_second"].as_f64().unwrap();
+    assert!(rate > 0.0, "{report}");
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! Each client has its own thread and keep-alive connection, and a request costs it one write and
 //! one read. Clients run without pause through the warm-up and all rounds, and record each result
 //! under the round that a shared counter holds: 0 is the warm-up, 1 to `ROUNDS` are measured, and
-//! `ROUNDS + 1` stops the clients.
+//! `ROUNDS + 1` stops the clients. A round lasts until it has a reply, so that a server which is
+//! slower than a round gets a low rate instead of being reported as failed.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,6 +29,9 @@ const BUFFER_BYTES: usize = 16 << 10;
 
 /// The pause after a failed connection, so that a dead server is not flooded with attempts.
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// How often a round whose time is over checks for its first reply.
+const REPLY_POLL: Duration = Duration::from_millis(1);
 
 /// Small, because there may be thousands of client threads.
 const STACK_BYTES: usize = 256 << 10;
@@ -66,18 +70,27 @@ pub(super) struct RequestStats {
     pub(super) total: RoundSample,
 }
 
+/// The counters that the clients share with the thread that times the rounds.
+#[derive(Default)]
+struct Progress {
+    round: AtomicUsize,
+    /// The last round that may end on time. An error raises it to `ROUNDS`, because otherwise each
+    /// round would wait for the `TIMEOUT` of a frozen server.
+    answered: AtomicUsize,
+}
+
 /// Runs the clients and measures them. Fails if a thread cannot be started.
 pub(super) fn measure(plan: &RoundPlan<'_>) -> Result<RequestStats, Failure> {
-    let round = &AtomicUsize::new(0);
+    let progress = &Progress::default();
     let measured = thread::scope(|scope| {
         let mut clients = Vec::new();
         let started = (0..plan.clients).try_for_each(|number| {
             let builder = Builder::new().name(format!("client-{number}")).stack_size(STACK_BYTES);
-            let client = builder.spawn_scoped(scope, move || run_client(plan, number, round));
+            let client = builder.spawn_scoped(scope, move || run_client(plan, number, progress));
             client.map(|client| clients.push(client))
         });
-        let lengths = if started.is_ok() { time_rounds(plan.time, round) } else { Vec::new() };
-        round.store(ROUNDS + 1, Ordering::Relaxed);
+        let lengths = if started.is_ok() { time_rounds(plan.time, progress) } else { Vec::new() };
+        progress.round.store(ROUNDS + 1, Ordering::Relaxed);
         let mut samples = vec![RoundSample::default(); ROUNDS + 2];
         for client in clients {
             let client_samples = client.join().expect("a client has nothing to panic about");
@@ -92,15 +105,18 @@ pub(super) fn measure(plan: &RoundPlan<'_>) -> Result<RequestStats, Failure> {
     })
 }
 
-/// Sleeps through the warm-up and the rounds, advancing `round`. Returns each round's actual
+/// Sleeps through the warm-up and the rounds, advancing the counter. Returns each round's actual
 /// length.
-fn time_rounds(time: Duration, round: &AtomicUsize) -> Vec<Duration> {
+fn time_rounds(time: Duration, progress: &Progress) -> Vec<Duration> {
     let length = time / u32::try_from(ROUNDS).expect("there are few rounds");
     thread::sleep(length);
     let mut begun = Instant::now();
     let lengths = (1..=ROUNDS).map(|number| {
-        round.store(number, Ordering::Relaxed);
+        progress.round.store(number, Ordering::Relaxed);
         thread::sleep(length);
+        while progress.answered.load(Ordering::Relaxed) < number {
+            thread::sleep(REPLY_POLL);
+        }
         let now = Instant::now();
         now - std::mem::replace(&mut begun, now)
     });
@@ -126,7 +142,7 @@ fn summarise(samples: &[RoundSample], lengths: &[Duration]) -> RequestStats {
 }
 
 /// Runs one client. Returns samples for the warm-up, each round, and the time after.
-fn run_client(plan: &RoundPlan<'_>, number: usize, round: &AtomicUsize) -> Vec<RoundSample> {
+fn run_client(plan: &RoundPlan<'_>, number: usize, progress: &Progress) -> Vec<RoundSample> {
     let mut samples = vec![RoundSample::default(); ROUNDS + 2];
     let mut client = BenchClient { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
     // The requests of a transaction count as one.
@@ -143,8 +159,13 @@ fn run_client(plan: &RoundPlan<'_>, number: usize, round: &AtomicUsize) -> Vec<R
         let begun = Instant::now();
         let outcome = send(&mut client, request);
         let latency = begun.elapsed();
-        let current = round.load(Ordering::Relaxed);
-        client.record(&mut samples[current], latency, &outcome);
+        let current = progress.round.load(Ordering::Relaxed);
+        let is_success = client.record(&mut samples[current], latency, &outcome);
+        let answered = if is_success { current } else { ROUNDS };
+        // Reading first spares most requests a write to memory that all clients share.
+        if progress.answered.load(Ordering::Relaxed) < answered {
+            progress.answered.fetch_max(answered, Ordering::Relaxed);
+        }
         if current > ROUNDS {
             break;
         }
@@ -195,17 +216,20 @@ impl BenchClient<'_> {
         Ok(200)
     }
 
-    /// Records the latency of a success, or counts an error. Sleeps for `PAUSE` after a broken
-    /// connection.
+    /// Records the latency of a success, or counts an error and returns false. Sleeps for `PAUSE`
+    /// after a broken connection.
     fn record(
         &self,
         sample: &mut RoundSample,
         latency: Duration,
         outcome: &Result<u16, BenchHttpError>,
-    ) {
+    ) -> bool {
         let errors = &mut sample.errors;
         match outcome {
-            Ok(200) if !self.reply_has_error() => return sample.latencies.record(latency),
+            Ok(200) if !self.reply_has_error() => {
+                sample.latencies.record(latency);
+                return true;
+            }
             Ok(200) => errors.sql += 1,
             Ok(_) => errors.status += 1,
             Err(_) => errors.broken += 1,
@@ -217,6 +241,7 @@ impl BenchClient<'_> {
         if outcome.is_err() {
             thread::sleep(PAUSE);
         }
+        false
     }
 
     /// Whether the reply holds an error. For a single result only the start is searched.
