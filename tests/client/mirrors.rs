@@ -282,6 +282,42 @@ fn a_mirror_without_an_origin_is_kept_once_and_ordinary_events_keep_nothing() {
 }
 
 #[test]
+fn another_database_that_has_got_the_name_of_a_mirror_is_kept_once() {
+    // The second page size makes the client download a new file instead of patching this one.
+    for page_bytes in [4096, 1024] {
+        let server = Server::fresh();
+        let [path, own] = ["mirror.db", "own.db"].map(|name| server.temp_dir().join(name));
+        server.execute(&["CREATE TABLE t(a)", FILL]);
+        let sql = format!("PRAGMA page_size={page_bytes}; CREATE TABLE mine AS SELECT 7");
+        Connection::open(&own).unwrap().execute_batch(&sql).unwrap();
+        once(&server, &path).expect();
+        for ending in ["db", "db-wal", "db-shm"] {
+            fs::remove_file(path.with_extension(ending)).unwrap();
+        }
+        fs::rename(own, &path).unwrap();
+        let warning = once(&server, &path).stderr;
+        once(&server, &path).expect();
+        let copy = only_copy(&path, "of-unknown-origin");
+        assert!(warning.contains(copy.to_str().unwrap()), "{warning}");
+        await_value(&Connection::open(copy).unwrap(), "SELECT * FROM mine", 7);
+        await_value(&Connection::open(&path).unwrap(), COUNT, 1000);
+    }
+}
+
+/// Releases 0.5.0 and 0.6.0 wrote only the first line of the origin.
+#[test]
+fn a_mirror_whose_origin_identifies_no_file_is_not_copied() {
+    let server = Server::fresh();
+    let path = server.temp_dir().join("mirror.db");
+    server.execute(&["CREATE TABLE t(a)", FILL]);
+    once(&server, &path).expect();
+    let origin = File::options().write(true).open(path.with_extension("db-mirror-origin"));
+    origin.unwrap().set_len(128).unwrap();
+    once(&server, &path).expect();
+    assert!(copies(&path, "").is_empty());
+}
+
+#[test]
 fn a_damaged_mirror_of_another_cluster_is_kept_as_it_is() {
     let mut server = Server::fresh();
     let path = server.temp_dir().join("mirror.db");

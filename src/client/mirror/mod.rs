@@ -203,9 +203,9 @@ impl MirrorState<'_> {
                     // Close the connection first, because the leader would not wait while a large
                     // file is being preserved.
                     drop((file, response));
-                    return self.prepare_for(&state, session).map(|()| None);
+                    return self.prepare_for(&state, None, session).map(|()| None);
                 }
-                self.prepare_for(&state, session)?;
+                self.prepare_for(&state, None, session)?;
                 let mut delta = BufReader::with_capacity(BUFFER_BYTES, response.reader());
                 file.resync(&mut delta).map(|()| OpenMirror {
                     file,
@@ -247,7 +247,7 @@ impl MirrorState<'_> {
         durable::sync(&new, &path).map_err(local)?;
         drop(new);
         self.lock_file.allow_overwrite(self.file)?;
-        self.prepare_for(&state, session)?;
+        self.prepare_for(&state, Some(&path), session)?;
         if self.file.exists() {
             let name = self.file.display();
             terminal::print_error(format_args!(
@@ -273,14 +273,19 @@ impl MirrorState<'_> {
         }))
     }
 
-    /// Must be called before the file is overwritten with `state`. Preserves the file if it may be
-    /// the last copy of some writes, and records the new position.
-    fn prepare_for(&mut self, state: &TimelinePosition, session: &Session) -> Result<(), Failure> {
+    /// Must be called before the file is overwritten with `state`, or replaced by `new_file`.
+    /// Preserves the file if it may be the last copy of some writes, and records the new position.
+    fn prepare_for(
+        &mut self,
+        state: &TimelinePosition,
+        new_file: Option<&Path>,
+        session: &Session,
+    ) -> Result<(), Failure> {
         if let Some(reason) = self.position_file.reason_to_keep(state) {
             preserve::keep(self.file, reason, session.client.settings())
                 .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         }
-        self.position_file.replace(state)
+        self.position_file.replace(state, new_file)
     }
 
     fn failure(&self, error: &MirrorError) -> Failure {

@@ -5,10 +5,14 @@
 //! cluster has lost writes that the mirror has. The position is written before the mirror changes,
 //! so after a kill it is at worst ahead of the mirror. It is not stored in the mirror's lock file,
 //! because `--age` of release 0.4.0 parses that whole file.
+//!
+//! A second line identifies the SQLite file that the position describes. If the user deletes a
+//! mirror and gives its name to another database, that database is therefore preserved.
 
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use crate::client::backup::PreserveReason;
 use crate::client::connection::ServerResponse;
@@ -21,8 +25,7 @@ use crate::replication::storage::durable;
 
 const ENDING: &str = "-mirror-origin";
 
-/// The content is always padded to this length, so that it can be overwritten in place even on a
-/// full disk.
+/// Each line is padded to this length, so that it can be overwritten in place even on a full disk.
 const TEXT_BYTES: usize = 127;
 
 /// Identifies a state of a cluster's database.
@@ -80,10 +83,26 @@ impl TimelinePosition {
     }
 }
 
+/// Returns a word that distinguishes a file from a later one with the same name. The creation time
+/// is preferred, because ext4 reuses inode numbers and FAT changes them at each mount.
+fn identity(path: &Path) -> Option<String> {
+    let metadata = fs::metadata(path).ok()?;
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Some(match created.filter(|created| !created.is_zero()) {
+        Some(created) => format!("created={}", created.as_nanos()),
+        None => format!("inode={}", metadata.ino()),
+    })
+}
+
 /// The position file, with a cached copy of its content.
 pub(super) struct PositionFile {
+    mirror: PathBuf,
     path: PathBuf,
+    /// The first line, which holds the position.
     text: String,
+    /// The identities of the mirror and of the file that is about to replace it. Releases up to
+    /// 0.6.0 recorded none.
+    identities: Vec<String>,
     /// False if the last write failed, so that `text` may differ from the file.
     is_written: bool,
 }
@@ -91,11 +110,17 @@ pub(super) struct PositionFile {
 impl PositionFile {
     pub(super) fn read(mirror: &Path) -> Self {
         let path = with_suffix(mirror, ENDING);
-        Self { text: fs::read_to_string(&path).unwrap_or_default(), path, is_written: true }
+        let content = fs::read_to_string(&path).unwrap_or_default();
+        let mut lines = content.split_inclusive('\n');
+        let text = lines.next().unwrap_or_default().to_owned();
+        let identities = lines.flat_map(str::split_whitespace).map(str::to_owned).collect();
+        Self { mirror: mirror.to_owned(), path, text, identities, is_written: true }
     }
 
     pub(super) fn reason_to_keep(&self, new: &TimelinePosition) -> Option<PreserveReason> {
-        match TimelinePosition::parse(&self.text) {
+        let is_same_file = self.identities.is_empty()
+            || identity(&self.mirror).is_some_and(|found| self.identities.contains(&found));
+        match TimelinePosition::parse(&self.text).filter(|_| is_same_file) {
             Some(old) => old.reason_to_keep(new),
             None => Some(PreserveReason::Unknown),
         }
@@ -111,7 +136,14 @@ impl PositionFile {
     }
 
     /// Durably records the state from a full comparison, which may be on another timeline.
-    pub(super) fn replace(&mut self, state: &TimelinePosition) -> Result<(), Failure> {
+    /// `new_file` is the file that will be renamed to the mirror, if any.
+    pub(super) fn replace(
+        &mut self,
+        state: &TimelinePosition,
+        new_file: Option<&Path>,
+    ) -> Result<(), Failure> {
+        self.identities =
+            new_file.into_iter().chain([&*self.mirror]).filter_map(identity).collect();
         self.write(state)
             .and_then(|file| durable::sync(&file, &self.path))
             .map_err(|error| Failure::local(self.path.display(), &error))
@@ -122,7 +154,8 @@ impl PositionFile {
         // the mirror.
         (self.text, self.is_written) = (state.text(), false);
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
-        file.write_all_at(self.text.as_bytes(), 0)?;
+        let content = format!("{}{:TEXT_BYTES$}\n", self.text, self.identities.join(" "));
+        file.write_all_at(content.as_bytes(), 0)?;
         self.is_written = true;
         Ok(file)
     }
