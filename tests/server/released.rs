@@ -13,7 +13,7 @@ use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::server::{Options, START_MAX, Server};
 use crate::support::{database, eventually};
 
-const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+const RELEASES: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// The releases that have an archive (the log at a backup target) and CDC events.
 const WITH_ARCHIVE: &[&str] = RELEASES.split_at(1).1;
@@ -29,6 +29,9 @@ const WITH_CLUSTER_STATE: &[&str] = RELEASES.split_at(4).1;
 
 /// The releases whose data has the node `corrected`.
 const WITH_CORRECTIONS: &[&str] = RELEASES.split_at(5).1;
+
+/// The releases that have pinned backups.
+const WITH_PINS: &[&str] = RELEASES.split_at(6).1;
 
 /// The releases whose data does not have the node `replayed` and its dump.
 const WITHOUT_REPLAY: [&str; 2] = ["0.3.0", "0.4.0"];
@@ -269,5 +272,19 @@ fn a_revert_keeps_the_corrections_that_the_release_has_logged() {
             let active = server.value("SELECT group_concat(active) FROM users");
             assert_eq!(active, "0,1,1", "{release}: {words:?}");
         }
+    }
+}
+
+#[test]
+fn a_pinned_backup_restores_by_its_name() {
+    for release in WITH_PINS {
+        let stored = unpack(release);
+        let dir = stored.path();
+        let from = format!("--from=file://{}/pins", dir.display());
+        quorlite_alone(dir, &["verify", &from]).run().expect();
+        quorlite_alone(dir, &["restore", &from, "--pin", "first", "-o", "pinned.db"])
+            .run()
+            .expect();
+        assert_eq!(database::contents(&dir.join("pinned.db")), expected_contents(dir, FIRST));
     }
 }
