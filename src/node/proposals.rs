@@ -492,7 +492,7 @@ impl AnswerQueue {
         let answer = move || queued.iter().for_each(|(batch, answer)| batch.answer(&Ok(answer)));
         // `patience` returns zero in the single-threaded simulation, which must start no thread.
         let may_wait = !os::patience(Duration::MAX).is_zero();
-        Self((may_wait && os::spawn("answers", answer).is_ok()).then_some(queue))
+        Self((may_wait && os::spawn_small("answers", answer).is_ok()).then_some(queue))
     }
 
     /// Responds to the callers of an entry whose size is `bytes`.

@@ -43,6 +43,25 @@ fn no_thread_reserves_an_arena_of_a_limited_address_space() {
 }
 
 #[test]
+fn the_stacks_of_an_idle_node_leave_address_space_for_later_threads() {
+    let server = limited(1 << 30);
+    let maps = std::fs::read_to_string(format!("/proc/{}/maps", server.pid())).unwrap();
+    let lines: Vec<&str> = maps.lines().collect();
+    // A thread's stack is the anonymous mapping that follows its guard page.
+    let is_stack = |pair: &&[&str]| {
+        pair[0].contains(" ---p 00000000 00:00 ") && pair[1].contains(" rw-p 00000000 00:00 ")
+    };
+    let bytes = |pair: &[&str]| {
+        let mut range = pair[1].split(['-', ' ']).map(|address| u64::from_str_radix(address, 16));
+        let [start, end] = [(); 2].map(|()| range.next().unwrap().unwrap());
+        end - start
+    };
+    let stacks: u64 = lines.windows(2).filter(is_stack).map(bytes).sum();
+    // The budget sets 56 MiB aside, of which peers, backups and the archive need a part.
+    assert!((16 << 20..50 << 20).contains(&stacks), "{stacks} bytes in {maps}");
+}
+
+#[test]
 fn the_flag_for_all_bodies_still_bounds_each() {
     let server = Options::default().flags(&["-http-max-bodies", "1M"]).start();
     server.execute(&["CREATE TABLE t(a)"]);

@@ -151,7 +151,7 @@ impl Listener {
             spare: File::open("/dev/null").ok(),
             wait_timed_out_at: None,
         };
-        let thread = os::spawn(&format!("{name}-accept"), move || acceptor.run())?;
+        let thread = os::spawn_small(&format!("{name}-accept"), move || acceptor.run())?;
         Ok(Server { shared, pool, running: Some((thread, waker)) })
     }
 }

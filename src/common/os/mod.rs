@@ -47,6 +47,7 @@ pub(crate) use process::{become_user, exec};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
 pub(crate) use send_window::SendWindow;
 pub(crate) use spin::SpinWait;
+pub(crate) use threads::spawn_small;
 pub use threads::{
     Activity, lock, lower_priority, spawn, spawn_owner, spawn_with_stack, thread_id, yield_priority,
 };

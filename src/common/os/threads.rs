@@ -14,12 +14,24 @@ const LOWEST_PRIORITY: i32 = 19;
 /// The nice increment at which a thread gets a third of the CPU time of a competing thread.
 const YIELDING: i32 = 5;
 
+/// The stack of a thread that runs no SQL. The same size serves the threads that call other nodes.
+const SMALL_STACK_BYTES: usize = 512 << 10;
+
 /// Spawns a thread with a name, which debuggers and `top -H` show.
 pub fn spawn<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
     spawn_boxed(Builder::new(), name, Box::new(work))
+}
+
+/// Spawns a named thread that runs no SQL. Its stack is small, because a whole stack counts towards
+/// `ulimit -v`, whether it is used or not.
+pub(crate) fn spawn_small<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    spawn_with_stack(name, SMALL_STACK_BYTES, work)
 }
 
 /// Spawns a named thread with the given stack size, for threads that exist in large numbers.

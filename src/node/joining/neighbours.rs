@@ -175,7 +175,7 @@ impl Neighbours {
         work: impl FnOnce(&Self, &Receiver<()>) + Send + 'static,
     ) -> io::Result<()> {
         let (node, stop) = (Arc::clone(self), stop.clone());
-        os::spawn(name, move || work(&node, &stop)).map(drop)
+        os::spawn_small(name, move || work(&node, &stop)).map(drop)
     }
 
     /// Waits until this node has caught up, and then removes the stored rejoin order, because the
@@ -204,7 +204,7 @@ impl Neighbours {
             let answer = addresses.iter().find_map(|address| call(address))?;
             call(&MemberAnswer::from_json(&answer).ok()?.leader?)
         };
-        os::spawn("greeting", greet).map(drop)
+        os::spawn_small("greeting", greet).map(drop)
     }
 
     /// Counts the greeting if this node leads the caller's cluster. A follower returns the leader's
