@@ -166,7 +166,8 @@ fn run_client(plan: &RoundPlan<'_>, number: usize, progress: &Progress) -> Vec<R
         if progress.answered.load(Ordering::Relaxed) < answered {
             progress.answered.fetch_max(answered, Ordering::Relaxed);
         }
-        if current > ROUNDS {
+        // After a timeout the rounds are over, and another request would only delay the result.
+        if current > ROUNDS || !is_success && latency > plan.time {
             break;
         }
     }
