@@ -290,17 +290,22 @@ fn another_database_that_has_got_the_name_of_a_mirror_is_kept_once() {
         server.execute(&["CREATE TABLE t(a)", FILL]);
         let sql = format!("PRAGMA page_size={page_bytes}; CREATE TABLE mine AS SELECT 7");
         Connection::open(&own).unwrap().execute_batch(&sql).unwrap();
-        once(&server, &path).expect();
-        for ending in ["db", "db-wal", "db-shm"] {
-            fs::remove_file(path.with_extension(ending)).unwrap();
-        }
+        // The killed mirror leaves a WAL, which must not be applied to the other database.
+        let (mirror, _) = start(&server, server.temp_dir());
+        server.execute(&[FILL]);
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
+        await_value(&Connection::open_with_flags(&path, flags).unwrap(), COUNT, 2000);
+        drop(mirror);
+        let (bytes, wal) = (fs::read(&own).unwrap(), fs::read(path.with_extension("db-wal")));
         fs::rename(own, &path).unwrap();
         let warning = once(&server, &path).stderr;
         once(&server, &path).expect();
         let copy = only_copy(&path, "of-unknown-origin");
         assert!(warning.contains(copy.to_str().unwrap()), "{warning}");
+        let saved_wal = fs::read(format!("{}.saved-wal", copy.display())).unwrap_or_default();
+        assert!(fs::read(&copy).unwrap() == bytes && saved_wal == wal.unwrap());
         await_value(&Connection::open(copy).unwrap(), "SELECT * FROM mine", 7);
-        await_value(&Connection::open(&path).unwrap(), COUNT, 1000);
+        await_value(&Connection::open(&path).unwrap(), COUNT, 2000);
     }
 }
 

@@ -189,6 +189,7 @@ impl MirrorState<'_> {
 
     /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
     fn compare(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
+        self.keep_other_file(session)?;
         if !self.is_patchable || !self.file.exists() {
             let following = self.recreate(session)?;
             self.is_patchable = true;
@@ -281,11 +282,23 @@ impl MirrorState<'_> {
         new_file: Option<&Path>,
         session: &Session,
     ) -> Result<(), Failure> {
+        self.keep_other_file(session)?;
         if let Some(reason) = self.position_file.reason_to_keep(state) {
             preserve::keep(self.file, reason, session.client.settings())
                 .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         }
         self.position_file.replace(state, new_file)
+    }
+
+    /// Preserves a file that has replaced the mirror. Must be called before SQLite opens the file,
+    /// because SQLite would apply the former mirror's WAL to it.
+    fn keep_other_file(&mut self, session: &Session) -> Result<(), Failure> {
+        if !self.position_file.is_mirror_replaced() {
+            return Ok(());
+        }
+        preserve::keep_unopened(self.file, session.client.settings())
+            .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
+        self.position_file.adopt_file()
     }
 
     fn failure(&self, error: &MirrorError) -> Failure {

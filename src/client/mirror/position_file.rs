@@ -117,10 +117,20 @@ impl PositionFile {
         Self { mirror: mirror.to_owned(), path, text, identities, is_written: true }
     }
 
+    /// Whether another file now has the mirror's name.
+    pub(super) fn is_mirror_replaced(&self) -> bool {
+        !self.identities.is_empty()
+            && identity(&self.mirror).is_some_and(|found| !self.identities.contains(&found))
+    }
+
+    /// Durably records that the file with the mirror's name is the mirror.
+    pub(super) fn adopt_file(&mut self) -> Result<(), Failure> {
+        self.identities = Vec::from_iter(identity(&self.mirror));
+        self.write_durably(self.text.clone())
+    }
+
     pub(super) fn reason_to_keep(&self, new: &TimelinePosition) -> Option<PreserveReason> {
-        let is_same_file = self.identities.is_empty()
-            || identity(&self.mirror).is_some_and(|found| self.identities.contains(&found));
-        match TimelinePosition::parse(&self.text).filter(|_| is_same_file) {
+        match TimelinePosition::parse(&self.text) {
             Some(old) => old.reason_to_keep(new),
             None => Some(PreserveReason::Unknown),
         }
@@ -132,7 +142,9 @@ impl PositionFile {
         if self.is_written && self.text == state.text() {
             return Ok(());
         }
-        self.write(state).map(drop).map_err(|error| Failure::local(self.path.display(), &error))
+        self.write(state.text())
+            .map(drop)
+            .map_err(|error| Failure::local(self.path.display(), &error))
     }
 
     /// Durably records the state from a full comparison, which may be on another timeline.
@@ -144,15 +156,19 @@ impl PositionFile {
     ) -> Result<(), Failure> {
         self.identities =
             new_file.into_iter().chain([&*self.mirror]).filter_map(identity).collect();
-        self.write(state)
+        self.write_durably(state.text())
+    }
+
+    fn write_durably(&mut self, text: String) -> Result<(), Failure> {
+        self.write(text)
             .and_then(|file| durable::sync(&file, &self.path))
             .map_err(|error| Failure::local(self.path.display(), &error))
     }
 
-    fn write(&mut self, state: &TimelinePosition) -> io::Result<File> {
+    fn write(&mut self, text: String) -> io::Result<File> {
         // Remember the state even if the write fails, or each retry would preserve another copy of
         // the mirror.
-        (self.text, self.is_written) = (state.text(), false);
+        (self.text, self.is_written) = (text, false);
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
         let content = format!("{}{:TEXT_BYTES$}\n", self.text, self.identities.join(" "));
         file.write_all_at(content.as_bytes(), 0)?;

@@ -18,6 +18,9 @@ use crate::replication::storage::durable;
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
 
+/// The suffix for the copy of a WAL that may belong to another database.
+const UNKNOWN_WAL_ENDING: &str = ".saved-wal";
+
 /// Copies the mirror, unless it is missing or empty, and warns the user. This process must not have
 /// the mirror open, because closing a file drops SQLite's locks on it.
 pub(super) fn keep(
@@ -31,7 +34,7 @@ pub(super) fn keep(
     let copied = match Mirror::open(mirror).and_then(|file| file.checksums().map(|_| file)) {
         Ok(file) if file.is_empty() => return Ok(()),
         Ok(file) => write(mirror, &preserved.path, |copy| file.copy_to(copy)),
-        Err(MirrorError::Unusable) => copy_damaged(mirror, &preserved.path),
+        Err(MirrorError::Unusable) => copy_raw(mirror, &preserved.path, "-wal").map(drop),
         Err(error) => Err(io::Error::other(error)),
     };
     copied.map_err(|error| preserved.failure(&error, ADVICE))?;
@@ -39,16 +42,38 @@ pub(super) fn keep(
     Ok(())
 }
 
-/// Copies the raw files of a mirror that SQLite cannot read. The WAL is copied first, so that the
-/// name `to` appears only when the copy is complete.
-fn copy_damaged(mirror: &Path, to: &Path) -> io::Result<()> {
-    for ending in ["-wal", ""] {
-        let path = with_suffix(mirror, ending);
-        if let Some(mut part) = durable::optional(&path, File::open(&path))? {
-            write(mirror, &with_suffix(to, ending), |copy| io::copy(&mut part, copy).map(drop))?;
-        }
+/// Copies a file that has replaced the mirror, and warns the user. The WAL may belong to either
+/// file, so its copy gets a name that SQLite ignores.
+pub(super) fn keep_unopened(mirror: &Path, settings: &ConnectionSettings) -> io::Result<()> {
+    let Some(metadata) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
+    let preserved = PreservedFile::plan(mirror, PreserveReason::Unknown, &metadata);
+    let has_wal = copy_raw(mirror, &preserved.path, UNKNOWN_WAL_ENDING)
+        .map_err(|error| preserved.failure(&error, ADVICE))?;
+    terminal::warn(preserved.warning(settings));
+    if has_wal {
+        let copy = preserved.path.display();
+        terminal::warn(format_args!(
+            "the WAL is kept as {copy}{UNKNOWN_WAL_ENDING}. If it belongs to that database and not \
+             to the former mirror, rename it to {copy}-wal before you open the database"
+        ));
     }
     Ok(())
+}
+
+/// Copies the files without SQLite, and returns whether there was a WAL with content. The WAL is
+/// copied first, so that the name `to` appears only when the copy is complete.
+fn copy_raw(mirror: &Path, to: &Path, wal_ending: &str) -> io::Result<bool> {
+    let copy_part = |from: &Path, to: &Path| {
+        let Some(mut part) = durable::optional(from, File::open(from))? else { return Ok(()) };
+        write(mirror, to, |copy| io::copy(&mut part, copy).map(drop))
+    };
+    let wal = with_suffix(mirror, "-wal");
+    let has_wal = durable::optional(&wal, wal.metadata())?.is_some_and(|wal| wal.len() > 0);
+    if has_wal {
+        copy_part(&wal, &with_suffix(to, wal_ending))?;
+    }
+    copy_part(mirror, to)?;
+    Ok(has_wal)
 }
 
 /// Writes a temporary file with `fill`, syncs it and renames it to `to`.
