@@ -79,6 +79,7 @@ quorlite_bench_item and quorlite_bench_sale; 100,000 customers take about 45 MB.
 server with -fk: the output warns if foreign keys are not enforced.
 
 Figures are medians of 5 rounds after a warm-up (of 3 copies for backup and load).
+A round waits for its first reply, so a slow server can take longer than --seconds.
 wait is the time to a backup's first byte, or from a load's last byte to its answer.
 Errors are replies other than 200, replies that hold an error, and broken connections.
 The benchmark supports only plain HTTP.

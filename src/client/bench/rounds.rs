@@ -98,7 +98,7 @@ pub(super) fn measure(plan: &RoundPlan<'_>) -> Result<RequestStats, Failure> {
                 sum.add(sample);
             }
         }
-        started.map(|()| summarise(&samples[1..=ROUNDS], &lengths))
+        started.map(|()| summarise(&samples[1..=ROUNDS], &lengths, plan.time))
     });
     measured.map_err(|error| {
         Failure::refused(format!("cannot start {} clients: {error}", plan.clients))
@@ -123,7 +123,7 @@ fn time_rounds(time: Duration, progress: &Progress) -> Vec<Duration> {
     lengths.collect()
 }
 
-fn summarise(samples: &[RoundSample], lengths: &[Duration]) -> RequestStats {
+fn summarise(samples: &[RoundSample], lengths: &[Duration], planned: Duration) -> RequestStats {
     let mut total = RoundSample::default();
     for sample in samples {
         total.add(sample);
@@ -137,8 +137,15 @@ fn summarise(samples: &[RoundSample], lengths: &[Duration]) -> RequestStats {
     let good = || samples.iter().filter(|sample| sample.latencies.count() > 0);
     let percentile =
         |percent| median(good().map(|sample| sample.latencies.percentile(percent)).collect());
-    let per_second = median(rounds.clone());
-    RequestStats { per_second, p50: percentile(50), p99: percentile(99), rounds, total }
+    let p50 = percentile(50);
+    // If a request takes longer than a round, the replies fall into the rounds in bursts, and only
+    // the rate of all rounds together is meaningful.
+    let per_second = if p50 / 1e6 > planned.as_secs_f64() / ROUNDS as f64 {
+        total.latencies.count() as f64 / lengths.iter().sum::<Duration>().as_secs_f64()
+    } else {
+        median(rounds.clone())
+    };
+    RequestStats { per_second, p50, p99: percentile(99), rounds, total }
 }
 
 /// Runs one client. Returns samples for the warm-up, each round, and the time after.
@@ -250,5 +257,24 @@ impl BenchClient<'_> {
         let is_whole = self.plan.kind.has_several_results();
         let length = if is_whole { usize::MAX } else { SINGLE_RESULT_BYTES };
         has_error(&self.body[..self.body.len().min(length)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_that_arrive_in_bursts_do_not_inflate_the_rate() {
+        let samples = [1, 15, 1, 15, 16].map(|count| {
+            let mut sample = RoundSample::default();
+            (0..count).for_each(|_| sample.latencies.record(Duration::from_millis(320)));
+            sample
+        });
+        let lengths = [300, 20, 300, 20, 320].map(Duration::from_millis);
+        let stats = summarise(&samples, &lengths, Duration::from_millis(100));
+        assert_eq!(stats.per_second.round(), 50.0);
+        let lengths = [1, 1, 1, 1, 1].map(Duration::from_secs);
+        assert_eq!(summarise(&samples, &lengths, Duration::from_secs(5)).per_second, 15.0);
     }
 }
