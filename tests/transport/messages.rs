@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use quorlite::raft::{Append, Content, EntryId, EntryKind, Head, Message, Payload};
 use quorlite::storage::Entry;
 
+use crate::support::eventually;
 use crate::transport::proxy::Proxy;
 use crate::transport::support::{EVENT_TIMEOUT, Node, PROMPT_MAX, RecordedEvent, heartbeat};
 
@@ -148,8 +149,10 @@ fn a_former_leaders_pending_append_is_dropped() {
     std::thread::sleep(Duration::from_millis(20));
     a.links.withdraw();
     a.write(3, EntryKind::Command, &[b"another leader's"]);
-    a.wait_for(|event| *event == ended(&b));
-    assert_eq!(b.drain_events(), []);
+    // An append that was still queued reports no end, so a later append marks the end instead.
+    eventually("the link is free", EVENT_TIMEOUT, || a.append(&b, 0, 1).then_some(()));
+    let first = b.await_message().1.payload;
+    assert!(matches!(first, Payload::Append { prev, .. } if prev.index == 0), "{first:?}");
 }
 
 #[test]
