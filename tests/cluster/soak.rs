@@ -246,13 +246,35 @@ fn sizes_under(dir: &Path) -> Vec<u64> {
     sizes.collect()
 }
 
+/// Returns the medians of the first and the second half of `counts`. The maximum would measure
+/// bursts instead of leaks: a node that was paused starts a hundred threads for the waiting
+/// connections, and ends them when they have been idle for ten seconds.
+fn medians_of_halves(counts: &[u64]) -> [u64; 2] {
+    let (early, late) = counts.split_at(counts.len().div_ceil(2));
+    [early, late].map(|half| {
+        let mut sorted = half.to_vec();
+        sorted.sort_unstable();
+        sorted.get(sorted.len() / 2).copied().unwrap_or(0)
+    })
+}
+
 fn assert_no_growth(rounds: &[Usage]) {
-    let (early, late) = rounds.split_at(rounds.len().div_ceil(2));
     let threads: fn(&Usage) -> u64 = |usage| usage.threads;
     for (name, measure) in [("threads", threads), ("open files", |usage| usage.open_files)] {
-        let [early, late] = [early, late].map(|half| half.iter().map(measure).max().unwrap_or(0));
+        let [early, late] = medians_of_halves(&Vec::from_iter(rounds.iter().map(measure)));
         assert!(late <= early + GROWTH_MAX, "the {name} grew from {early} to {late}");
     }
+}
+
+#[test]
+fn a_leak_counts_as_growth_and_a_burst_neither_counts_nor_hides_one() {
+    let growth = |leak_per_round: u64, burst_round: u64| {
+        let count = |round| 50 + round * leak_per_round + 100 * u64::from(round == burst_round);
+        let [early, late] = medians_of_halves(&Vec::from_iter((0..60).map(count)));
+        late - early
+    };
+    assert_eq!(growth(0, 42), 0);
+    assert!(growth(1, 18) > GROWTH_MAX);
 }
 
 /// Restarts one node after the other with the server under test, the leader last. Returns the
@@ -318,7 +340,7 @@ fn three_small_nodes_lose_and_leak_nothing() {
         survivor.push(usages[0]);
     }
     assert_eq!(cluster.node(1).pid(), first, "node 1 has ended by itself");
-    assert_no_growth(&survivor);
     operator.end(target);
+    assert_no_growth(&survivor);
     print_stderr(&format!("{minutes} faults, {written} acknowledged writes, 0 lost"));
 }
