@@ -159,8 +159,10 @@ fn a_new_leader_that_cannot_apply_its_log_serves_no_stale_data() {
     let full = cluster.node(2);
     full.await_line("cannot be applied");
     // A node with a full disk keeps the leadership only if it is the sole voter.
-    let removal = cluster.node(1).request("DELETE", "/remove", br#"{"id": "n1"}"#);
-    assert_eq!(removal.status(), 200, "{}", removal.text());
+    // An election can interrupt the removal, whose outcome is then unknown.
+    eventually("node 1 is removed", CONVERGE_MAX, || {
+        (full.request("DELETE", "/remove", br#"{"id": "n1"}"#).status() == 200).then_some(())
+    });
     full.await_line("is now Leader");
     let query = "/db/query?q=SELECT%20count(*)%20FROM%20t";
     for target in [query, &format!("{query}&level=linearizable"), "/db/backup"] {
