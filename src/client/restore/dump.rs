@@ -47,40 +47,34 @@ pub(super) fn check_has_schema(name: &str, elements: &[Element]) -> Result<(), F
     )))
 }
 
-/// Fails if the SQL text of `source`, which creates `elements`, would fail in the live database.
-pub(super) fn check_against_live(
+/// Warns if the SQL text of `source`, which creates `elements`, would fail in the live database.
+///
+/// This is not an error, because the exit status of a dry run describes the file. Scripts use it to
+/// check each night's dump, whose tables always exist already.
+pub(super) fn warn_of_conflict(
     (file, source): (&Path, &CheckedInput),
     elements: &[Element],
     summary: &LiveSummary,
     session: &mut Session,
-) -> Result<(), Failure> {
+) {
     let is_live = |element: &Element| {
         summary.elements.iter().any(|live| live.name.eq_ignore_ascii_case(&element.name))
     };
     // The text has already run in an empty database, so only a name clash can make it fail.
     // Download the live database only in that case.
     if !elements.iter().any(is_live) {
-        return Ok(());
+        return;
     }
     let name = &source.name;
-    match try_in_live_copy(source, session) {
-        Ok(None) => Ok(()),
-        Ok(Some(error)) => Err(Failure::refused(format!(
-            "{name}: the restore would fail: {error}. The file itself is valid; to check only \
-             that, add --offline.\n{}",
-            replace_advice(file, session)
-        ))),
-        // Only warn, because the rest of the dry run needs neither the `backup` permission nor disk
-        // space for a copy.
-        Err(failure) => {
-            print_error(format_args!(
-                "{name} creates names that exist already, so the restore may fail. It could not be \
-                 tried in a copy of the live database: {failure}\n{}",
-                replace_advice(file, session)
-            ));
-            Ok(())
-        }
-    }
+    let warning = match try_in_live_copy(source, session) {
+        Ok(None) => return,
+        Ok(Some(error)) => format!("{name} is valid, but the restore would fail: {error}."),
+        Err(failure) => format!(
+            "{name} creates names that exist already, so the restore may fail. It could not be \
+             tried in a copy of the live database: {failure}"
+        ),
+    };
+    print_error(format_args!("{warning}\n{}", replace_advice(file, session)));
 }
 
 /// Runs the SQL text in a downloaded copy of the live database. Returns the error of the first

@@ -370,12 +370,10 @@ impl RestoreCommand {
         // Free the temporary files, because the copy of the live database may need their disk
         // space.
         drop(verified);
-        match live? {
-            Some(live) if is_added => {
-                dump::check_against_live((file, source), &elements, &live, session)
-            }
-            _ => Ok(()),
+        if let Some(live) = live?.filter(|_| is_added) {
+            dump::warn_of_conflict((file, source), &elements, &live, session);
         }
+        Ok(())
     }
 }
 

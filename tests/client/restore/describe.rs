@@ -186,12 +186,10 @@ pragma user_version: 9 in the file, 0 live
     assert!(live.ends_with(end), "{live}");
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
     let made = quorlite(&server, &["restore", "--dry-run", "-"]).input("CREATE TABLE t(a);").run();
-    assert!(made.stdout.contains("\nt already exists: it will fail unless"));
-    assert_eq!(made.status, Some(1), "{}", made.stderr);
+    assert!(made.expect().contains("\nt already exists: it will fail unless"));
     let made = quorlite(&server, &["restore", "--dry-run", "--json", "-"]);
-    let made = made.input("CREATE TABLE t(a);").run();
-    assert_eq!(made.status, Some(1), "{}", made.stderr);
-    let json: Value = serde_json::from_str(&made.stdout).unwrap();
+    let json: Value =
+        serde_json::from_str(&made.input("CREATE TABLE t(a);").run().expect()).unwrap();
     assert_eq!(json["obstacle"], json!("t"));
     let wrong = quorlite(&server, &["restore", "--dry-run", "-"]).input("CREATE TABL t(a);").run();
     wrong.fails(7, "syntax error");

@@ -98,14 +98,15 @@ fn the_printed_command_replaces_the_database_with_its_dump() {
     run_shell(&server, "quorlite dump -o 'a dump.sql'").expect();
     server.execute(&["DELETE FROM nul", "CREATE TABLE later (a)"]);
     let changed = digest(&server);
-    for line in [
-        "quorlite restore --dry-run 'a dump.sql'",
-        "quorlite restore 'a dump.sql'",
-        "quorlite restore --no-verify 'a dump.sql'",
-        "echo .restore a dump.sql | quorlite --batch",
+    for (line, status) in [
+        ("quorlite restore --dry-run 'a dump.sql'", 0),
+        ("quorlite restore 'a dump.sql'", 1),
+        ("quorlite restore --no-verify 'a dump.sql'", 1),
+        ("echo .restore a dump.sql | quorlite --batch", 1),
     ] {
         let ran = run_shell(&server, line);
-        assert_eq!((ran.status, digest(&server)), (Some(1), changed.clone()), "{}", ran.stderr);
+        assert_eq!(ran.status, Some(status), "{line}: {}", ran.stderr);
+        assert_eq!(digest(&server), changed, "{line}");
         let command = ran.stderr.lines().find(|line| line.starts_with("  quorlite")).unwrap();
         let report = run_shell(&server, &format!("{command} --dry-run")).expect();
         assert!(report.contains("table later: only live") && !report.contains("added"), "{report}");
@@ -120,7 +121,7 @@ fn the_printed_command_replaces_the_database_with_its_dump() {
 }
 
 #[test]
-fn a_dry_run_of_sql_has_the_status_of_the_run() {
+fn a_dry_run_of_valid_sql_succeeds_and_warns_if_the_run_would_fail() {
     let server = server();
     server.execute(&["CREATE UNIQUE INDEX one ON t(a)", "PRAGMA foreign_keys=ON"]);
     for (sql, status) in [
@@ -138,7 +139,9 @@ fn a_dry_run_of_sql_has_the_status_of_the_run() {
         put(&server, "text", sql.as_bytes());
         let before = digest(&server);
         let dry = restore(&server, &["--dry-run", "text"]);
-        assert_eq!((dry.status, digest(&server)), (Some(status), before), "{sql}: {}", dry.stderr);
+        assert_eq!((dry.status, digest(&server)), (Some(0), before), "{sql}: {}", dry.stderr);
+        let has_warned = dry.stderr.contains("the restore would fail");
+        assert_eq!(has_warned, status != 0, "{sql}: {}", dry.stderr);
         assert_eq!(restore(&server, &["text"]).status, Some(status), "{sql}");
     }
 }

@@ -6,7 +6,7 @@ start_node 1
 sql "CREATE TABLE t(v); INSERT INTO t VALUES ('old')"
 quorlite dump -o night.sql
 sql "UPDATE t SET v = 'new'; CREATE TABLE later(v)"
-exits 1 quorlite restore --dry-run night.sql
+exits 1 quorlite restore --yes night.sql
 quorlite restore --yes --replace night.sql
 prints t quorlite tables
 rows old 'SELECT v FROM t'
