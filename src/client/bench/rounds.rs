@@ -174,7 +174,7 @@ fn run_client(plan: &RoundPlan<'_>, number: usize, progress: &Progress) -> Vec<R
             progress.answered.fetch_max(answered, Ordering::Relaxed);
         }
         // After a timeout the rounds are over, and another request would only delay the result.
-        if current > ROUNDS || !is_success && latency > plan.time {
+        if current > ROUNDS || !is_success && latency >= plan.time.max(TIMEOUT) {
             break;
         }
     }
