@@ -309,6 +309,73 @@ fn another_database_that_has_got_the_name_of_a_mirror_is_kept_once() {
     }
 }
 
+/// Makes a mirror and deletes its database, so that only the lock file and the origin remain.
+fn deleted_mirror(server: &Server) -> PathBuf {
+    let path = server.temp_dir().join("mirror.db");
+    server.execute(&["CREATE TABLE t(a)", FILL]);
+    once(server, &path).expect();
+    for ending in ["db", "db-wal", "db-shm"] {
+        fs::remove_file(path.with_extension(ending)).unwrap();
+    }
+    path
+}
+
+#[test]
+fn another_database_is_kept_with_the_journal_of_its_interrupted_transaction() {
+    let server = Server::fresh();
+    let own = server.temp_dir().join("own.db");
+    let writer = Connection::open(&own).unwrap();
+    writer
+        .execute_batch(
+            "CREATE TABLE t AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1000)
+             SELECT randomblob(1000) AS a FROM n;
+             PRAGMA cache_size=10; BEGIN; UPDATE t SET a = zeroblob(1000)",
+        )
+        .unwrap();
+    let path = deleted_mirror(&server);
+    // The files of an open transaction are those that a crash would leave.
+    for ending in ["db", "db-journal"] {
+        fs::copy(own.with_extension(ending), path.with_extension(ending)).unwrap();
+    }
+    once(&server, &path).expect();
+    let copy = Connection::open(only_copy(&path, "of-unknown-origin")).unwrap();
+    await_value(&copy, "SELECT count(*) FROM t WHERE a <> zeroblob(1000)", 1000);
+}
+
+#[test]
+fn another_database_behind_a_symbolic_link_is_kept_with_its_wal() {
+    let server = Server::fresh();
+    let [own, target] = ["own.db", "target.db"].map(|name| server.temp_dir().join(name));
+    let writer = Connection::open(&own).unwrap();
+    writer.execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE mine AS SELECT 7").unwrap();
+    for ending in ["db", "db-wal"] {
+        fs::copy(own.with_extension(ending), target.with_extension(ending)).unwrap();
+    }
+    let path = deleted_mirror(&server);
+    std::os::unix::fs::symlink(target, &path).unwrap();
+    once(&server, &path).expect();
+    let copy = only_copy(&path, "of-unknown-origin");
+    fs::rename(format!("{}.saved-wal", copy.display()), format!("{}-wal", copy.display())).unwrap();
+    await_value(&Connection::open(copy).unwrap(), "SELECT * FROM mine", 7);
+}
+
+#[test]
+fn another_database_is_kept_with_the_writes_that_it_got_during_an_outage() {
+    let mut server = Server::fresh();
+    let own = server.temp_dir().join("own.db");
+    Connection::open(&own).unwrap().execute_batch("CREATE TABLE mine AS SELECT 1").unwrap();
+    let path = deleted_mirror(&server);
+    fs::rename(own, &path).unwrap();
+    server.kill9();
+    once(&server, &path).fails(3, "");
+    assert!(copies(&path, "").is_empty());
+    Connection::open(&path).unwrap().execute_batch("INSERT INTO mine VALUES(2)").unwrap();
+    server.start();
+    once(&server, &path).expect();
+    let copy = Connection::open(only_copy(&path, "of-unknown-origin")).unwrap();
+    await_value(&copy, "SELECT count(*) FROM mine", 2);
+}
+
 /// Releases 0.5.0 and 0.6.0 wrote only the first line of the origin.
 #[test]
 fn a_mirror_whose_origin_identifies_no_file_is_not_copied() {

@@ -189,7 +189,12 @@ impl MirrorState<'_> {
 
     /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
     fn compare(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
-        self.keep_other_file(session)?;
+        if self.position_file.is_mirror_replaced() {
+            // Leave the other file alone until a leader has answered. Its owner may go on writing to
+            // it during an outage, and an earlier copy would lack those writes.
+            drop(request_whole(session)?);
+            self.keep_other_file(session)?;
+        }
         if !self.is_patchable || !self.file.exists() {
             let following = self.recreate(session)?;
             self.is_patchable = true;
@@ -229,13 +234,11 @@ impl MirrorState<'_> {
     /// another program wrote to the file before it could be opened, so that it needs a comparison.
     fn recreate(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
-        let mut sums = Vec::new();
-        delta::checksums(io::empty(), 0).read_to_end(&mut sums).map_err(local)?;
         let path = with_suffix(self.file, "-mirror-new");
         let (temp_path, mut new) =
             TempPath::create(&path, || File::create(&path)).map_err(local)?;
         copy_access(self.file, &new).map_err(local)?;
-        let (at, mut response) = request_delta(session, sums)?;
+        let (at, mut response) = request_whole(session)?;
         let state = TimelinePosition::from_response(at, &response);
         let truncated = |error| self.failure(&MirrorError::Cut(error));
         let mut content = Patched::new(io::empty(), response.reader()).map_err(truncated)?;
@@ -318,6 +321,13 @@ fn check_response(response: ServerResponse) -> Result<ServerResponse, Failure> {
     response
         .successful()
         .map_err(|error| Failure { status: status.unwrap_or(error.status), ..error })
+}
+
+/// Like [`request_delta`], but requests all pages.
+fn request_whole(session: &mut Session) -> Result<(MirrorPosition, ServerResponse), Failure> {
+    let mut sums = Vec::new();
+    delta::checksums(io::empty(), 0).read_to_end(&mut sums).expect("no file is read");
+    request_delta(session, sums)
 }
 
 /// Requests the pages that differ from the checksums `sums`. Returns the position that the file

@@ -12,7 +12,7 @@ use crate::client::backup::{PreserveReason, PreservedFile};
 use crate::client::connection::ConnectionSettings;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal;
-use crate::common::os::fs::File;
+use crate::common::os::fs::{self, File};
 use crate::engine::db::mirror::{Mirror, MirrorError, with_suffix};
 use crate::replication::storage::durable;
 
@@ -60,19 +60,29 @@ pub(super) fn keep_unopened(mirror: &Path, settings: &ConnectionSettings) -> io:
     Ok(())
 }
 
-/// Copies the files without SQLite, and returns whether there was a WAL with content. The WAL is
-/// copied first, so that the name `to` appears only when the copy is complete.
+/// Copies the files without SQLite, and returns whether there was a WAL with content. The database
+/// is copied last, so that the name `to` appears only when the copy is complete.
 fn copy_raw(mirror: &Path, to: &Path, wal_ending: &str) -> io::Result<bool> {
     let copy_part = |from: &Path, to: &Path| {
         let Some(mut part) = durable::optional(from, File::open(from))? else { return Ok(()) };
         write(mirror, to, |copy| io::copy(&mut part, copy).map(drop))
     };
-    let wal = with_suffix(mirror, "-wal");
-    let has_wal = durable::optional(&wal, wal.metadata())?.is_some_and(|wal| wal.len() > 0);
-    if has_wal {
-        copy_part(&wal, &with_suffix(to, wal_ending))?;
-    }
-    copy_part(mirror, to)?;
+    // SQLite keeps its side files next to the target of a symbolic link.
+    let database = fs::canonicalize(mirror)?;
+    let copy_side_file = |ending: &str, copy_ending: &str| -> io::Result<bool> {
+        let path = with_suffix(&database, ending);
+        let has_content =
+            durable::optional(&path, path.metadata())?.is_some_and(|file| file.len() > 0);
+        if has_content {
+            copy_part(&path, &with_suffix(to, copy_ending))?;
+        }
+        Ok(has_content)
+    };
+    // Without its rollback journal, the copy would show half of an interrupted transaction. The
+    // journal cannot be the former mirror's, because a mirror always uses a WAL.
+    copy_side_file("-journal", "-journal")?;
+    let has_wal = copy_side_file("-wal", wal_ending)?;
+    copy_part(&database, to)?;
     Ok(has_wal)
 }
 
