@@ -343,6 +343,27 @@ fn another_database_is_kept_with_the_journal_of_its_interrupted_transaction() {
 }
 
 #[test]
+fn the_journal_of_a_deleted_copy_is_not_applied_to_the_next_copy() {
+    let server = Server::fresh();
+    let path = deleted_mirror(&server);
+    let own = server.temp_dir().join("own.db");
+    let replace_mirror = || {
+        Connection::open(&own).unwrap().execute_batch("CREATE TABLE mine AS SELECT 7").unwrap();
+        // The copy's name contains the date of this time.
+        File::open(&own).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        fs::rename(&own, &path).unwrap();
+        once(&server, &path).expect();
+    };
+    replace_mirror();
+    let first = only_copy(&path, "of-unknown-origin");
+    fs::rename(&first, format!("{}-journal", first.display())).unwrap();
+    replace_mirror();
+    assert!(!first.exists());
+    let second = Connection::open(format!("{}-2", first.display())).unwrap();
+    await_value(&second, "SELECT * FROM mine", 7);
+}
+
+#[test]
 fn another_database_behind_a_symbolic_link_is_kept_with_its_wal() {
     let server = Server::fresh();
     let [own, target] = ["own.db", "target.db"].map(|name| server.temp_dir().join(name));

@@ -43,4 +43,4 @@ mod source;
 mod temp_names;
 
 pub(super) use options::{BackupCommand, DumpCommand, to_file, to_lone_file, vacuum_to_lone_file};
-pub(super) use preserve::{PreserveReason, PreservedFile};
+pub(super) use preserve::{PreserveReason, PreservedFile, UNKNOWN_WAL_ENDING};

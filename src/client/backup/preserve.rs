@@ -25,6 +25,9 @@ use crate::engine::db::mirror::with_suffix;
 use crate::engine::db::upload;
 use crate::engine::db::verdict::{CopyVerdict, DataVersion};
 
+/// The suffix for the copy of a WAL that may belong to another database.
+pub(in crate::client) const UNKNOWN_WAL_ENDING: &str = ".saved-wal";
+
 /// Bytes read to detect the file type.
 const START_BYTES: u64 = 100;
 
@@ -216,8 +219,12 @@ fn free_name(old: &Path, reason: PreserveReason, metadata: &Metadata) -> PathBuf
     let is_free = |path: &PathBuf| {
         let sidecars = [SidecarLocation::Visible, SidecarLocation::Hidden]
             .map(|location| location.path_for(path));
+        // SQLite would apply a leftover journal or WAL to the next file with this name.
+        let journals =
+            ["-journal", "-wal", UNKNOWN_WAL_ENDING].map(|ending| with_suffix(path, ending));
+        let has_side_file = sidecars.iter().chain(&journals).any(|path| exists(path));
         // A killed run may already have linked this file.
-        is_same_file(old, path) || !exists(path) && !sidecars.iter().any(|path| exists(path))
+        is_same_file(old, path) || !exists(path) && !has_side_file
     };
     (1..).map(candidate).find(is_free).expect("no folder has so many files")
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
-use crate::client::backup::{PreserveReason, PreservedFile};
+use crate::client::backup::{PreserveReason, PreservedFile, UNKNOWN_WAL_ENDING};
 use crate::client::connection::ConnectionSettings;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal;
@@ -17,9 +17,6 @@ use crate::engine::db::mirror::{Mirror, MirrorError, with_suffix};
 use crate::replication::storage::durable;
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
-
-/// The suffix for the copy of a WAL that may belong to another database.
-const UNKNOWN_WAL_ENDING: &str = ".saved-wal";
 
 /// Copies the mirror, unless it is missing or empty, and warns the user. This process must not have
 /// the mirror open, because closing a file drops SQLite's locks on it.
@@ -34,7 +31,7 @@ pub(super) fn keep(
     let copied = match Mirror::open(mirror).and_then(|file| file.checksums().map(|_| file)) {
         Ok(file) if file.is_empty() => return Ok(()),
         Ok(file) => write(mirror, &preserved.path, |copy| file.copy_to(copy)),
-        Err(MirrorError::Unusable) => copy_raw(mirror, &preserved.path, "-wal").map(drop),
+        Err(MirrorError::Unusable) => copy_raw(mirror, &preserved.path, "-wal"),
         Err(error) => Err(io::Error::other(error)),
     };
     copied.map_err(|error| preserved.failure(&error, ADVICE))?;
@@ -47,11 +44,17 @@ pub(super) fn keep(
 pub(super) fn keep_unopened(mirror: &Path, settings: &ConnectionSettings) -> io::Result<()> {
     let Some(metadata) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
     let preserved = PreservedFile::plan(mirror, PreserveReason::Unknown, &metadata);
-    let has_wal = copy_raw(mirror, &preserved.path, UNKNOWN_WAL_ENDING)
+    copy_raw(mirror, &preserved.path, UNKNOWN_WAL_ENDING)
         .map_err(|error| preserved.failure(&error, ADVICE))?;
     terminal::warn(preserved.warning(settings));
-    if has_wal {
-        let copy = preserved.path.display();
+    let copy = preserved.path.display();
+    if with_suffix(&preserved.path, "-journal").exists() {
+        terminal::warn(format_args!(
+            "{copy}-journal belongs to that copy. First open the copy with the real sqlite3 and run \
+             a query, which rolls back any interrupted transaction"
+        ));
+    }
+    if with_suffix(&preserved.path, UNKNOWN_WAL_ENDING).exists() {
         terminal::warn(format_args!(
             "the WAL is kept as {copy}{UNKNOWN_WAL_ENDING}. If it belongs to that database and not \
              to the former mirror, rename it to {copy}-wal before you open the database"
@@ -60,30 +63,31 @@ pub(super) fn keep_unopened(mirror: &Path, settings: &ConnectionSettings) -> io:
     Ok(())
 }
 
-/// Copies the files without SQLite, and returns whether there was a WAL with content. The database
-/// is copied last, so that the name `to` appears only when the copy is complete.
-fn copy_raw(mirror: &Path, to: &Path, wal_ending: &str) -> io::Result<bool> {
-    let copy_part = |from: &Path, to: &Path| {
-        let Some(mut part) = durable::optional(from, File::open(from))? else { return Ok(()) };
-        write(mirror, to, |copy| io::copy(&mut part, copy).map(drop))
-    };
+/// Copies the files without SQLite. The database is copied last, so that the name `to` appears only
+/// when the copy is complete.
+fn copy_raw(mirror: &Path, to: &Path, wal_ending: &str) -> io::Result<()> {
     // SQLite keeps its side files next to the target of a symbolic link.
     let database = fs::canonicalize(mirror)?;
-    let copy_side_file = |ending: &str, copy_ending: &str| -> io::Result<bool> {
-        let path = with_suffix(&database, ending);
-        let has_content =
-            durable::optional(&path, path.metadata())?.is_some_and(|file| file.len() > 0);
-        if has_content {
-            copy_part(&path, &with_suffix(to, copy_ending))?;
-        }
-        Ok(has_content)
-    };
+    let mut copies = Vec::new();
     // Without its rollback journal, the copy would show half of an interrupted transaction. The
     // journal cannot be the former mirror's, because a mirror always uses a WAL.
-    copy_side_file("-journal", "-journal")?;
-    let has_wal = copy_side_file("-wal", wal_ending)?;
-    copy_part(&database, to)?;
-    Ok(has_wal)
+    let endings = [("-journal", "-journal"), ("-wal", wal_ending), ("", "")];
+    let copied = endings.into_iter().try_for_each(|(ending, copy_ending)| {
+        let (from, to) = (with_suffix(&database, ending), with_suffix(to, copy_ending));
+        let Some(mut part) = durable::optional(&from, File::open(&from))? else { return Ok(()) };
+        if ending.is_empty() || part.metadata()?.len() > 0 {
+            write(mirror, &to, |copy| io::copy(&mut part, copy).map(drop))?;
+            copies.push(to);
+        }
+        Ok(())
+    });
+    if copied.is_err() {
+        // Otherwise each retry on a full disk would leave more files. The originals are intact.
+        for copy in &copies {
+            fs::remove_file(copy).ok();
+        }
+    }
+    copied
 }
 
 /// Writes a temporary file with `fill`, syncs it and renames it to `to`.
