@@ -76,16 +76,16 @@ fn copy_raw(mirror: &Path, to: &Path, wal_ending: &str) -> io::Result<()> {
         let (from, to) = (with_suffix(&database, ending), with_suffix(to, copy_ending));
         let Some(mut part) = durable::optional(&from, File::open(&from))? else { return Ok(()) };
         if ending.is_empty() || part.metadata()?.len() > 0 {
+            // A write can fail after its rename, so record the name first.
+            copies.push(to.clone());
             write(mirror, &to, |copy| io::copy(&mut part, copy).map(drop))?;
-            copies.push(to);
         }
         Ok(())
     });
     if copied.is_err() {
         // Otherwise each retry on a full disk would leave more files. The originals are intact.
-        for copy in &copies {
-            fs::remove_file(copy).ok();
-        }
+        // Remove the database first, so that it never remains without its journal.
+        copies.iter().rev().try_for_each(|copy| durable::unlink(copy).map(drop)).ok();
     }
     copied
 }
