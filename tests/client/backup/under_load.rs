@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorlite::os::spawn as thread;
+use serde_json::json;
 
 use super::{fill, make_dir, path_str, read_stderr, sidecar, spawn};
 use crate::client::program::{quorlite, quorlite_alone};
@@ -88,6 +89,11 @@ fn a_follower_serves_backups_within_the_requested_age() {
     let join = leader.raft().to_string();
     let follower = Options::default().flags(&["-node-id", "2", "-join", &join]).start();
     leader.execute(&["CREATE TABLE a (x)", "INSERT INTO a VALUES(1)"]);
+    // The backup of a lagging follower would not replace the newer file from the leader.
+    eventually("the follower has the row", Duration::from_secs(60), || {
+        let rows = follower.post("/db/query?level=none", &json!(["SELECT x FROM a"])).json();
+        (rows["results"][0]["values"] == json!([[1]])).then_some(())
+    });
     let dir = make_dir(&follower, "follower");
     let path = dir.join("app.db");
     let (leader_http, follower_http) = (leader.http().to_string(), follower.http().to_string());
