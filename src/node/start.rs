@@ -33,7 +33,7 @@ use super::settings::{Capture, ClusterSettings, HostSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
-use crate::common::os;
+use crate::common::{memory, os};
 use crate::engine::db::readers::Readers;
 use crate::engine::db::stopped;
 use crate::engine::db::undo_log;
@@ -68,8 +68,13 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// final checkpoint adds more time.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Capacity of the consensus thread's event queue. Senders block when it is full.
+/// Capacity of the consensus thread's event queue. Senders block when it is full. The queue
+/// allocates all its slots at once, which takes 2 MiB, so it is shorter under a small memory budget.
 const EVENTS_MAX: usize = 8192;
+
+/// The capacity under the smallest budgets. It is several times their number of connections, each
+/// of which waits for the result of its event.
+const EVENTS_MIN: usize = 2048;
 
 /// A running node.
 pub struct Node {
@@ -333,7 +338,7 @@ pub(super) fn assemble<T>(
     directory.log.keep_watermark(directory.committed, directory.changed).map_err(start_error)?;
     let (identity, body_refs) = (directory.identity.clone(), Arc::clone(&directory.body_refs));
     let local = peer_identity(&identity, &settings.cluster, directory.keeps_voters);
-    let (events, event_queue) = bounded(EVENTS_MAX);
+    let (events, event_queue) = bounded(memory::scaled(EVENTS_MAX).max(EVENTS_MIN));
     // This queue can be unbounded because `SharedState::admit` limits the writes in it, and every
     // other sender waits for its reply.
     let (writer_queue, writer_inbox) = unbounded();

@@ -290,3 +290,10 @@ fn small_followers_keep_up_with_a_large_leader() {
 fn a_small_leader_serves_its_followers_clients() {
     run_load(&[48, 64, 128], 150, 192, environment_number("SMALL_BOX_REQUESTS", 2));
 }
+
+/// The leader has buffers for each follower, which must also fit into its budget.
+#[test]
+#[ignore = "needs an optimised server: scripts/check memory runs it"]
+fn a_small_leader_replicates_to_four_followers() {
+    run_load(&[48, 64, 64, 64, 64], 150, 96, environment_number("SMALL_BOX_REQUESTS", 2));
+}

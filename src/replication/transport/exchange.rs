@@ -13,9 +13,10 @@ use super::client::{PeerHttpClient, PostError, PostOptions};
 use super::contents::FrameContents;
 use super::frame::{self, FrameEnvelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
-use super::limits::{BULK_MAX, END_MAX, RESPONSE_BYTES_MAX, URGENT_MAX};
+use super::limits::{APPEND_BYTES_MAX, BULK_MAX, END_MAX, RESPONSE_BYTES_MAX, URGENT_MAX};
 use super::local_node::Own;
 use super::peer::{Lane, Peer};
+use crate::common::memory;
 use crate::common::stats::{self, Stat};
 use crate::common::util::hex;
 use crate::replication::raft::{HistoryTag, Index, Message, Term};
@@ -123,7 +124,7 @@ impl PeerConnection {
         self.peer.count(|counters| counters.bytes_sent += sent);
         stats::add(Stat::TransportBytesSent, sent);
         // Do not keep a buffer that a large entry has grown.
-        if frame.capacity() <= 2 * super::limits::APPEND_BYTES_MAX {
+        if frame.capacity() <= 2 * memory::scaled(APPEND_BYTES_MAX) {
             self.buffer = frame;
         }
         let response = result.map_err(|failure| self.lost(&failure))?;

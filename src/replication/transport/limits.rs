@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::common::memory;
+
 use crate::replication::storage::BODY_BYTES_MAX;
 
 /// The maximum size of an append's entries, unless a single entry is larger. A lower limit would
@@ -36,6 +38,10 @@ pub(super) const SETTINGS_BYTES_MAX: usize = 1 << 20;
 /// The maximum piece size for bodies and snapshots. An append may wait for one piece, which takes a
 /// few milliseconds on a fast disk and network.
 pub const PIECE_BYTES: usize = 1 << 20;
+
+/// The piece size under the smallest memory budgets. Smaller pieces would make transfers slow on a
+/// link with a long round trip.
+const PIECE_BYTES_SMALL: usize = 256 << 10;
 
 /// The size of the first piece, before the link's speed is known: a few seconds on a slow link.
 pub(super) const PIECE_BYTES_FIRST: usize = 64 << 10;
@@ -146,3 +152,9 @@ pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How long a snapshot stays open after losing leadership, so that it resumes on re-election.
 pub(super) const SNAPSHOT_KEPT: Duration = Duration::from_secs(10);
+
+/// The largest piece that this node sends. A transfer holds two copies of a piece for each peer, so
+/// the size follows the memory budget. Every node accepts pieces of up to `PIECE_BYTES`.
+pub(super) fn sent_piece_bytes_max() -> usize {
+    memory::scaled(PIECE_BYTES).max(PIECE_BYTES_SMALL)
+}

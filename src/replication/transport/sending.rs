@@ -24,8 +24,8 @@ use super::contents::{Digest, FrameContents};
 use super::exchange::{PeerConnection, PeerReply, PeerRequestError};
 use super::interfaces::{BodySource, SnapshotSource, SnapshotStream};
 use super::limits::{
-    HASH_MISMATCHES_MAX, PIECE_BYTES, PIECE_BYTES_FIRST, QUICK_MAX, REQUEST_BYTES_MIN, SLOW_MIN,
-    SNAPSHOT_TIMEOUT,
+    HASH_MISMATCHES_MAX, PIECE_BYTES_FIRST, QUICK_MAX, REQUEST_BYTES_MIN, SLOW_MIN,
+    SNAPSHOT_TIMEOUT, sent_piece_bytes_max,
 };
 use super::peer::QueuedSnapshot;
 use super::receiving::{ALTERED, BUSY, MALFORMED, NO_SPACE, UNKNOWN};
@@ -87,7 +87,7 @@ impl SnapshotUpload {
             hash: Sha256::new(),
             offset: 0,
             unconfirmed: Vec::new(),
-            request_size: AdaptiveSize::new(PIECE_BYTES_FIRST, PIECE_BYTES),
+            request_size: AdaptiveSize::new(PIECE_BYTES_FIRST, sent_piece_bytes_max()),
             progress_at: Instant::now(),
             is_end_lost: false,
         })
@@ -204,7 +204,7 @@ impl SnapshotUpload {
     /// Reads the next piece from the stream.
     fn fill(&mut self) -> io::Result<()> {
         let left = self.stream.bytes - self.offset;
-        let length = left.min(PIECE_BYTES as u64);
+        let length = left.min(sent_piece_bytes_max() as u64);
         (&mut self.stream.reader).take(length).read_to_end(&mut self.unconfirmed)?;
         if self.unconfirmed.len() as u64 != length {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -269,7 +269,7 @@ impl BodyUpload {
 
     fn new(digest: Digest, bytes: u64, source: ReadAt) -> Self {
         let sha256 = hex::encode(&digest);
-        let request_size = AdaptiveSize::new(PIECE_BYTES_FIRST, PIECE_BYTES);
+        let request_size = AdaptiveSize::new(PIECE_BYTES_FIRST, sent_piece_bytes_max());
         let (offset, offset_max, mismatches, piece) = (None, 0, 0, Vec::new());
         Self { sha256, digest, bytes, source, offset, offset_max, mismatches, piece, request_size }
     }
