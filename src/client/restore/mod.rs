@@ -370,7 +370,9 @@ impl RestoreCommand {
         // Free the temporary files, because the copy of the live database may need their disk
         // space.
         drop(verified);
-        if let Some(live) = live?.filter(|_| is_added) {
+        if let Some(live) = live?
+            && is_added
+        {
             dump::warn_of_conflict((file, source), &elements, &live, session);
         }
         Ok(())
