@@ -72,8 +72,8 @@ const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// allocates all its slots at once, which takes 2 MiB, so it is shorter under a small memory budget.
 const EVENTS_MAX: usize = 8192;
 
-/// The capacity under the smallest budgets. It is several times their number of connections, each
-/// of which waits for the result of its event.
+/// The minimum capacity. A connection waits for the result of each event that it sends, and a small
+/// budget allows about 500 connections, so the queue should not fill.
 const EVENTS_MIN: usize = 2048;
 
 /// A running node.

@@ -295,5 +295,7 @@ fn a_small_leader_serves_its_followers_clients() {
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_small_leader_replicates_to_four_followers() {
-    run_load(&[48, 64, 64, 64, 64], 150, 96, environment_number("SMALL_BOX_REQUESTS", 2));
+    for leader in [48, 64, 96] {
+        run_load(&[leader, 64, 64, 64, 64], 150, 96, environment_number("SMALL_BOX_REQUESTS", 2));
+    }
 }

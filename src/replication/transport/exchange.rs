@@ -123,7 +123,8 @@ impl PeerConnection {
         let sent = frame.len() as u64;
         self.peer.count(|counters| counters.bytes_sent += sent);
         stats::add(Stat::TransportBytesSent, sent);
-        // Do not keep a buffer that a large entry has grown.
+        // Do not keep a buffer that a large entry has grown. Under a small memory budget this also
+        // applies to the pieces of a transfer, which would otherwise stay in memory after its end.
         if frame.capacity() <= 2 * memory::scaled(APPEND_BYTES_MAX) {
             self.buffer = frame;
         }

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use crate::common::memory;
-
 use crate::replication::storage::BODY_BYTES_MAX;
 
 /// The maximum size of an append's entries, unless a single entry is larger. A lower limit would
@@ -39,9 +38,13 @@ pub(super) const SETTINGS_BYTES_MAX: usize = 1 << 20;
 /// few milliseconds on a fast disk and network.
 pub const PIECE_BYTES: usize = 1 << 20;
 
-/// The piece size under the smallest memory budgets. Smaller pieces would make transfers slow on a
-/// link with a long round trip.
+/// The piece size under the smallest memory budgets. A transfer sends one piece per round trip, so
+/// smaller pieces would be too slow over long distances.
 const PIECE_BYTES_SMALL: usize = 256 << 10;
+
+/// The share of the node's buffers that one piece may take: a sixteenth, here at their usual size.
+/// Pieces therefore have their full size with a budget of about 96M.
+const PIECE_SHARE_BYTES: usize = 6 << 20;
 
 /// The size of the first piece, before the link's speed is known: a few seconds on a slow link.
 pub(super) const PIECE_BYTES_FIRST: usize = 64 << 10;
@@ -156,5 +159,5 @@ pub(super) const SNAPSHOT_KEPT: Duration = Duration::from_secs(10);
 /// The largest piece that this node sends. A transfer holds two copies of a piece for each peer, so
 /// the size follows the memory budget. Every node accepts pieces of up to `PIECE_BYTES`.
 pub(super) fn sent_piece_bytes_max() -> usize {
-    memory::scaled(PIECE_BYTES).max(PIECE_BYTES_SMALL)
+    memory::scaled(PIECE_SHARE_BYTES).clamp(PIECE_BYTES_SMALL, PIECE_BYTES)
 }
