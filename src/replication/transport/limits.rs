@@ -42,8 +42,8 @@ pub const PIECE_BYTES: usize = 1 << 20;
 /// smaller pieces would be too slow over long distances.
 const PIECE_BYTES_SMALL: usize = 256 << 10;
 
-/// The share of the node's buffers that one piece may take: a sixteenth, here at their usual size.
-/// Pieces therefore have their full size with a budget of about 96M.
+/// One piece may take a sixteenth of the node's buffers. This is that share at the buffers' usual
+/// size, which `memory::scaled` reduces under a small budget.
 const PIECE_SHARE_BYTES: usize = 6 << 20;
 
 /// The size of the first piece, before the link's speed is known: a few seconds on a slow link.
