@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-use crate::common::duration::{self, Span};
+use crate::common::duration::Span;
 use crate::common::stats::{self, Stat};
 use crate::engine::db::lineage::Lineage;
 use crate::node::Freshness;
@@ -84,7 +84,7 @@ pub(super) enum RequestedLevel {
 
 impl Default for RequestedLevel {
     fn default() -> Self {
-        Self::Fixed(crate::node::Level::Weak)
+        Self::Fixed(crate::node::Level::Linearizable)
     }
 }
 
@@ -192,19 +192,6 @@ pub(crate) enum BadParam {
     StrictWithoutFreshness,
     #[error("query parameter not set")]
     EmptySql,
-}
-
-/// Converts durations in days to hours in a query string, because a leader of release 0.5.0 does
-/// not understand days.
-pub(super) fn without_days(query: &str) -> String {
-    let rewrite = |pair: &str| {
-        let (name, value) = pair.split_once('=')?;
-        let hours = duration::without_days(value)?;
-        let refusal = Params::default().set(name, Cow::Borrowed("no duration"));
-        matches!(refusal, Err(BadParam::Duration(_))).then(|| format!("{name}={hours}"))
-    };
-    let pairs = query.split('&').map(|pair| rewrite(pair).map_or(Cow::Borrowed(pair), Cow::Owned));
-    pairs.collect::<Vec<_>>().join("&")
 }
 
 impl Params {
@@ -365,10 +352,12 @@ fn decode(text: &str) -> Result<Cow<'_, str>, BadParam> {
     Ok(Cow::Owned(percent_decode_str(&spaced).decode_utf8_lossy().into_owned()))
 }
 
-/// Parses a level. Unknown names mean weak, because some clients use their own names for it.
+/// Parses a level. An unknown name means the default, because some clients use their own names for
+/// a read from the leader.
 fn read_level(value: &str) -> RequestedLevel {
     const LEVELS: &[(&str, RequestedLevel)] = &[
         ("none", RequestedLevel::Fixed(crate::node::Level::None)),
+        ("weak", RequestedLevel::Fixed(crate::node::Level::Weak)),
         ("linearizable", RequestedLevel::Fixed(crate::node::Level::Linearizable)),
         ("strong", RequestedLevel::Fixed(crate::node::Level::Strong)),
         ("auto", RequestedLevel::Auto),

@@ -4,6 +4,7 @@
 //! Every endpoint that needs the leader first calls `forward_unless_leader`. The transport is in
 //! `forward`.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use super::call::RouteCall;
@@ -14,11 +15,12 @@ use super::forward::{
     Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
 };
 use super::guards::memory::FORWARD_BYTES;
-use super::params::{QueryFlag, RequestOrigin};
+use super::params::{Params, QueryFlag, RequestOrigin, RequestedLevel};
 use super::sql::keys;
 use crate::common::http::{Method, Reply, Request};
 use crate::common::stats::{self, Stat};
 use crate::engine::db::running::{self, RunningWork};
+use crate::node::Level;
 
 /// How long the leader may take for a request of a Hrana session, such as a migration. The wait
 /// also ends when the client disconnects or the leader changes.
@@ -117,6 +119,7 @@ impl RouteCall<'_, '_> {
             watch: Some(api.remote.watch(client.clone())),
         };
         let began = std::time::Instant::now();
+        let query = &with_level(query, params, kind);
         let outgoing = Outgoing { method, path, query, headers };
         let passed = api.remote.forwarder.pass_on(outgoing, upload, &terms, &|| api.remote.find());
         self.audit.inspect(|audit| audit.record_forwarding(&passed));
@@ -216,6 +219,17 @@ impl RouteCall<'_, '_> {
         stats::add(Stat::LeaderNotFound, 1);
         reply::text(503, "leader not found")
     }
+}
+
+/// States the level of a linearizable read in its query string. The leader may have another default
+/// during a rolling upgrade: that of release 0.7.0 is weak.
+fn with_level<'q>(query: &'q str, params: &Params, kind: ForwardKind) -> Cow<'q, str> {
+    let may_read = matches!(kind, ForwardKind::Data(form) if form.endpoint != SqlEndpoint::Execute);
+    if may_read && params.level == RequestedLevel::Fixed(Level::Linearizable) {
+        // The first value of a parameter wins, so this one also replaces an unknown name.
+        return format!("level=linearizable&{query}").into();
+    }
+    query.into()
 }
 
 /// Tells a forwarding node that this node is not its leader.

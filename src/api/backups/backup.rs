@@ -34,7 +34,7 @@ use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::engine::db::lineage;
 use crate::engine::db::pages::Journal;
-use crate::node::{self, Backup, BackupHead, EarlierState, Format};
+use crate::node::{self, Backup, BackupHead, EarlierState, Format, ReadError};
 
 /// Header with the index of the last entry in the backup.
 const INDEX_HEADER: &str = "X-QUORLITE-RAFT-INDEX";
@@ -93,7 +93,15 @@ pub(in crate::api) fn serve(
         return Ok(reply::text(503, &unapplied_message(behind, call.node.has_leader())));
     }
     if !call.has(QueryFlag::NoLeader) && !call.has(QueryFlag::Incomplete) {
-        call.node.await_inherited(call.params.timeout())?;
+        match call.node.await_acknowledged(call.params.timeout()) {
+            // This node has just learned that it was replaced, for example while it was paused.
+            Err(ReadError::NotLeader) => {
+                call.admission = None;
+                call.forward_unless_leader(body, ForwardKind::Backup)?;
+                call.node.await_acknowledged(call.params.timeout())?;
+            }
+            confirmed => confirmed?,
+        }
     }
     let unapplied = call.node.unapplied().max(call.node.unapplied_inherited());
     Ok(reply::with_unapplied(call.run(local_handler), unapplied))

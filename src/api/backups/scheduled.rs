@@ -35,7 +35,7 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (is_empty, response) = if call.request.method == Method::Post {
         // Without this wait, an outdated database could be reported as unchanged since its last
         // backup.
-        call.node.await_inherited(call.params.timeout())?;
+        call.node.await_acknowledged(call.params.timeout())?;
         let taken = board.take_now(&keep_waiting);
         (taken.targets.is_empty(), json!(taken))
     } else {
@@ -85,7 +85,7 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
         // Queued writes are acknowledged before they reach the database, so flush them into the
         // backup.
         let FlushedQueues { warnings, .. } = flush_queues(call)?;
-        call.node.await_inherited(call.params.timeout())?;
+        call.node.await_acknowledged(call.params.timeout())?;
         let mut response =
             board.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone());
         if let Ok(response) = &mut response

@@ -25,7 +25,7 @@ export async function readSchema(level) {
 }
 
 /** @type {(sql: string | string[], level?: string) => Promise<string[][]>} */
-export async function readTexts(sql, level = "weak") {
+export async function readTexts(sql, level = "linearizable") {
   const [{ values = [] }] = succeeded(await run(`db/query?level=${level}`, [sql]));
   return values.map((cells) => cells.map(written));
 }

@@ -25,10 +25,10 @@ const PRAGMAS = /** @type {const} */ (["user_version", "application_id"]);
 
 /** @returns {Promise<Contents>} */
 async function readLive() {
-  const elements = await readSchema("weak");
+  const elements = await readSchema("linearizable");
   const tables = elements.filter(isTable);
   const statements = [...PRAGMAS.map((name) => `PRAGMA ${name}`), ...tables.map(countSql)];
-  const [user_version, application_id, ...counts] = await readNumbers("weak", statements);
+  const [user_version, application_id, ...counts] = await readNumbers("linearizable", statements);
   for (const [at, item] of tables.entries()) item.rows = counts[at];
   return { elements, user_version, application_id };
 }

@@ -93,7 +93,8 @@ impl From<ReadError> for ApiError {
             ReadError::NotLeader => Self::NotLeader,
             ReadError::Stale => Self::InResults("stale read".to_owned()),
             ReadError::TimedOut => Self::NotDone(
-                "leadership was not confirmed in time: try again, or read at a weaker level"
+                "leadership was not confirmed in time: try again, or accept older data with \
+                 level=none (for a backup: noleader)"
                     .to_owned(),
             ),
             ReadError::ClientGone => Self::InResults("client has gone".to_owned()),

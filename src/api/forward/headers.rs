@@ -105,8 +105,7 @@ pub(super) fn returned(headers: &HeaderMap) -> Vec<Header> {
 pub(super) fn uri(raft_address: &str, path: &str, query: &str) -> String {
     let path = utf8_percent_encode(path, NOT_IN_URI);
     let separator = if query.is_empty() { "" } else { "?" };
-    let query = crate::api::params::without_days(query);
-    let query = utf8_percent_encode(&query, NOT_IN_URI);
+    let query = utf8_percent_encode(query, NOT_IN_URI);
     let prefix = super::PREFIX;
     format!("http://{raft_address}{prefix}{path}{separator}{query}")
 }
@@ -125,9 +124,8 @@ mod tests {
 
     #[test]
     fn invalid_uri_characters_in_a_query_are_escaped() {
-        let uri = uri("[::1]:4002", "/db/query", "q=SELECT+'<\"{|}#'%20&pretty&timeout=1d&grep=1d");
-        let wanted = "http://[::1]:4002/forward/db/query?q=SELECT+'%3C%22%7B%7C%7D%23'%20&pretty\
-                      &timeout=24h0m0s&grep=1d";
+        let uri = uri("[::1]:4002", "/db/query", "q=SELECT+'<\"{|}#'%20&pretty");
+        let wanted = "http://[::1]:4002/forward/db/query?q=SELECT+'%3C%22%7B%7C%7D%23'%20&pretty";
         assert_eq!(uri, wanted);
         assert!(uri.parse::<ureq::http::Uri>().is_ok(), "{uri}");
     }

@@ -248,22 +248,10 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.params.has_moment() {
         return read_historical(call, mode);
     }
-    // On a follower, the handler returns early with the leader's response, which must be checked
-    // too.
-    let reply = call.run(|call| match call.params.watch {
+    match call.params.watch {
         Some(wait) => watch(call, mode, wait),
         None => read_once(call, mode),
-    });
-    // An older leader ignores the parameters that it does not know.
-    let header = |wanted| reply.headers.iter().find(|(name, _)| *name == wanted);
-    let is_format_ignored =
-        text.is_some() && header("Content-Type").is_none_or(|header| header.1 == reply::JSON);
-    let is_watch_ignored = call.params.watch.is_some() && header("ETag").is_none();
-    if reply.status == 200 && (is_format_ignored || is_watch_ignored) {
-        let message = "the leader is too old for watch and format: upgrade it, or use level=none";
-        return Ok(reply::text(501, message));
     }
-    Ok(reply)
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ Workloads (a prefix selects a group: --workload point means all four point-*):
   backup-binary a whole copy of the database, one client;
                 also backup-delete, backup-sql, backup-vacuum, backup-compress
   load          fetches a backup of the server's whole database and loads it back
-  shop-page     a customer's last 10 sales: a join by an index, at the level weak
+  shop-page     a customer's last 10 sales: a linearizable join by an index
   shop-mixed    one shop-sale to nine shop-page
   shop-sale     a transaction that lowers an item's stock and inserts a sale, which has
                 two foreign keys, two indexes and a trigger

@@ -95,8 +95,7 @@ fn send(shell: &mut Shell<'_>, route: SqlRoute, sql: &str) -> ShellResult {
 fn parameters(shell: &Shell<'_>) -> Vec<String> {
     let mut parameters = Vec::new();
     let options = &shell.options;
-    // Omit the default level, as rqlite's shell does.
-    if options.consistency != LevelOption::Weak && !options.forcewrites {
+    if options.consistency != LevelOption::default() && !options.forcewrites {
         parameters.push(format!("level={}", name_of(&options.consistency)));
     }
     parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));

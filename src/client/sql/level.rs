@@ -8,7 +8,7 @@ use crate::client::values::{name_of, read_duration};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct ReadLevelOptions {
-    /// The read consistency level [default: weak; none on a read replica]
+    /// The read consistency level [default: linearizable]
     #[arg(long, value_name = "LEVEL")]
     level: Option<LevelOption>,
     /// With --level none: the maximum age of the data
@@ -24,9 +24,9 @@ pub(in crate::client) enum LevelOption {
     /// Read this node's data, which may be stale
     None,
     /// Read from the node that believes it is the leader
-    #[default]
     Weak,
     /// Read the newest data, confirmed by a majority
+    #[default]
     Linearizable,
     /// Read the newest data, through the Raft log
     Strong,

@@ -95,9 +95,8 @@ impl Handle {
             Level::None => {
                 query.freshness.map_or(Ok(()), |freshness| self.is_fresh(freshness)).map(|()| 0)
             }
-            Level::Weak | Level::Linearizable => {
-                self.await_leader(query.level, query.wait_max).map(|()| 0)
-            }
+            Level::Weak => self.await_leader(Level::Weak, query.wait_max).map(|()| 0),
+            Level::Linearizable => self.await_acknowledged(query.wait_max).map(|()| 0),
             Level::Strong => self.log_read(query.statements, query.wait_max),
         }
     }
@@ -203,8 +202,25 @@ impl Handle {
         Ok(())
     }
 
-    /// Waits until this leader may serve a read. Any `level` other than weak is treated as
-    /// linearizable.
+    /// Waits until the database has every write that any node acknowledged before this call.
+    ///
+    /// A leader applies its own writes before it acknowledges them, so it suffices to confirm the
+    /// leadership and to apply the writes of former leaders. A read therefore does not wait for an
+    /// entry that a long write or a full disk keeps from being applied.
+    pub(crate) fn await_acknowledged(&self, wait_max: Duration) -> Result<(), ReadError> {
+        let shared = &self.inner.shared;
+        let index = self.read_index(wait_max)?;
+        // The inherited entries are known only once the leadership has been published.
+        let knows_inherited = shared.consensus.is_leading();
+        self.await_inherited(wait_max)?;
+        if knows_inherited {
+            return Ok(());
+        }
+        shared.wait_applied(index, wait_max).map_err(not_applied)
+    }
+
+    /// Waits until this leader may serve a read. At any `level` other than weak, it also confirms
+    /// the leadership and applies all committed entries, including unacknowledged ones.
     pub(crate) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
         let shared = &self.inner.shared;
         self.refuse_without_data(level, || true)?;

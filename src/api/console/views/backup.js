@@ -25,7 +25,7 @@ async function checkTables(parameters) {
     ?.split(",")
     .map((name) => name.trim());
   if (!names || !may("query")) return;
-  const known = await readSchema(parameters.has("noleader") ? "none" : "weak");
+  const known = await readSchema(parameters.has("noleader") ? "none" : "linearizable");
   const missing = names.find((name) => name && !known.some((item) => item.name === name));
   if (missing) throw new Failure(`There is no table named ${missing}`);
 }

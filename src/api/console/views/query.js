@@ -8,7 +8,7 @@ import { coloured, onlyReads } from "../sql.js";
 import { keepDraft, recall, remember } from "../stored.js";
 import { plan, setsKeys } from "../transaction.js";
 
-const LEVELS = ["weak", "linearizable", "none", "strong"];
+const LEVELS = ["linearizable", "weak", "none", "strong"];
 
 /** The whole history must fit into the few megabytes of a browser's storage. */
 const HISTORY_MAX = 20;

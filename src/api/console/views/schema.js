@@ -116,12 +116,12 @@ export function schemaView() {
   };
   const read = async () => {
     // Read from the leader, because a follower may not have a newly created table yet.
-    const current = await readSchema("weak&timeout=2s").catch(() => null);
+    const current = await readSchema("linearizable&timeout=2s").catch(() => null);
     const open = new Set(entries.filter((it) => it.element.open).map((it) => it.item.name));
     entries = (current ?? (await readSchema("none"))).map((item) => {
       const note = el("small", {}, item.on !== item.name && `on ${item.on}`);
       const element = folded([item.name, note], () =>
-        details(item, current ? "weak" : "none", reload),
+        details(item, current ? "linearizable" : "none", reload),
       );
       element.open = open.has(item.name);
       return { item, note, element };
