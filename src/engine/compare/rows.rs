@@ -11,7 +11,7 @@
 use std::io::Write;
 
 use rusqlite::Row;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 
 use super::DiffError;
 use crate::engine::compare::changed_rows::RowFilter;
@@ -200,7 +200,7 @@ impl<'t> DiffScan<'t> {
                 continue;
             }
             for at in 0..self.key.len() {
-                lookup.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(row.get_ref(at)?))?;
+                lookup.raw_bind_parameter(at + 1, row.get_ref(at)?)?;
             }
             let is_pair = |pair: &&Row<'_>| (0..self.key.len()).all(|at| is_same(row, pair, at));
             visit(row, lookup.raw_query().next()?.filter(is_pair))?;

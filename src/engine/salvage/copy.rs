@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rusqlite::Connection;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 
 use super::layout::RecordLayout;
 use super::survey::{
@@ -373,7 +373,7 @@ impl StrayTable {
         let numbers = [Some(tree.into()), Some((!is_live).into()), fields, record.rowid];
         let numbers = numbers.map(|number| number.map_or(ValueRef::Null, ValueRef::Integer));
         for (at, value) in [candidates.into()].iter().chain(&numbers).chain(values).enumerate() {
-            insert.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(*value))?;
+            insert.raw_bind_parameter(at + 1, *value)?;
         }
         insert.raw_execute().map(drop)
     }

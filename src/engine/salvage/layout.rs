@@ -5,7 +5,7 @@
 //! decide whether a record can belong to a table, and to map the record's fields to the columns of
 //! an INSERT. The layout is read from the new database, after the table was created there.
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 
 /// Lists the fields of an index or of a WITHOUT ROWID table. It returns no rows for other tables.
@@ -114,7 +114,7 @@ impl RecordLayout {
             }
         };
         for (at, (_, value)) in given.enumerate() {
-            statement.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(value))?;
+            statement.raw_bind_parameter(at + 1, value)?;
         }
         statement.raw_execute()
     }

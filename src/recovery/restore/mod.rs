@@ -145,3 +145,4 @@ pub(crate) use store::{ArchiveError, ArchiveStore};
 pub(crate) use succession::{Succession, TargetTimelines};
 pub(crate) use tail::ConfiguredArchives;
 pub(crate) use verify::{VerifiedBackup, verify};
+pub(crate) use zones::local as local_zone;

@@ -18,7 +18,7 @@ pub(super) fn named(name: &str) -> Option<TimeZone> {
 }
 
 /// Returns the local zone, or `None` if `TZ` names an unknown zone.
-pub(super) fn local() -> Option<TimeZone> {
+pub(crate) fn local() -> Option<TimeZone> {
     static PACKED: LazyLock<Option<TimeZone>> = LazyLock::new(|| {
         if let Some(name) = std::env::var_os("TZ") {
             return packed_by_path(name.to_str()?.trim_start_matches(':'));

@@ -9,7 +9,6 @@
 //! versions decide.
 
 use rusqlite::Result;
-use rusqlite::types::ToSqlOutput;
 
 use super::table::TableInfo;
 use super::{FileSchema, SchemaObject};
@@ -126,7 +125,7 @@ impl<'s> TableMigration<'s> {
         let (mut lookup, mut rows) = (self.now.connection.prepare(&sql)?, scan.query([])?);
         while let Some(row) = rows.next()? {
             for at in 0..key.len() {
-                lookup.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(row.get_ref(at + 2)?))?;
+                lookup.raw_bind_parameter(at + 1, row.get_ref(at + 2)?)?;
             }
             if let Some(pair) = lookup.raw_query().next()? {
                 let value = pair.get_ref(0)?;

@@ -10,7 +10,7 @@
 
 use std::path::Path;
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, Params, Row, Statement};
 
 use super::error::LoadError;
@@ -376,7 +376,7 @@ pub(super) fn prepare<'c>(
             // prevents a table in the file from shadowing it.
             let sql = format!("SELECT * FROM temp.pragma_{pragma}(?1, 'main')");
             let mut statement = connection.prepare(&sql)?;
-            statement.raw_bind_parameter(1, ToSqlOutput::Borrowed(ValueRef::Text(name)))?;
+            statement.raw_bind_parameter(1, ValueRef::Text(name))?;
             return Ok(statement);
         }
     };

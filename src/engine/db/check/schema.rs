@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 
 use super::error::LoadError;
@@ -79,7 +79,7 @@ pub(in crate::engine::db) fn check(connection: &Connection) -> Result<Option<Str
         }
     }
     let mut lookup = connection.prepare(LOOKUP_SQL)?;
-    let text = |bytes| ToSqlOutput::Borrowed(ValueRef::Text(bytes));
+    let text = |bytes| ValueRef::Text(bytes);
     for entry in &list {
         if !lookup.exists((entry.rowid, text(&entry.name), text(&entry.table)))? {
             return entry.refuse("has a name or tbl_name that is not valid UTF-16");

@@ -34,7 +34,7 @@ pub(super) fn install(
     name: &str,
     seen: &Arc<Mutex<SeenLocks>>,
 ) -> Result<()> {
-    const MODULE: Module<'_, LockTable> = Module::eponymous_only_module();
+    const MODULE: Module<LockTable> = Module::eponymous_only_module();
     connection.create_module(name, &MODULE, Some(Arc::clone(seen)))
 }
 
@@ -44,18 +44,21 @@ struct LockTable {
     seen: Arc<Mutex<SeenLocks>>,
 }
 
+// SAFETY: only SQLite uses the pointers in its struct, on the thread that has the connection.
+unsafe impl Send for LockTable {}
+
 // SAFETY: the struct is `repr(C)` and begins with SQLite's.
-unsafe impl VTab<'_> for LockTable {
+unsafe impl VTab for LockTable {
     type Aux = Arc<Mutex<SeenLocks>>;
-    type Cursor = LockCursor;
+    type Cursor<'t> = LockCursor;
 
     fn connect(
         connection: &mut VTabConnection,
         seen: Option<&Self::Aux>,
-        _: &[u8],
-        _: &[u8],
-        _: &[u8],
-        _: &[&[u8]],
+        _: &str,
+        _: &str,
+        _: &str,
+        _: &[&str],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         connection.config(VTabConfig::Innocuous)?;
         let seen = seen.cloned().unwrap_or_default();
@@ -67,7 +70,7 @@ unsafe impl VTab<'_> for LockTable {
         Ok(true)
     }
 
-    fn open(&mut self) -> Result<LockCursor> {
+    fn open(&self) -> Result<LockCursor> {
         let mut seen = os::lock(&self.seen);
         seen.was_read = true;
         let rows = seen.state.iter().flat_map(|state| state.all()).collect();
@@ -85,7 +88,7 @@ struct LockCursor {
 
 // SAFETY: as for `LockTable`.
 unsafe impl VTabCursor for LockCursor {
-    fn filter(&mut self, _: c_int, _: Option<&str>, _: &Filters<'_>) -> Result<()> {
+    fn filter(&mut self, _: c_int, _: Option<&CStr>, _: &Filters<'_>) -> Result<()> {
         self.position = 0;
         Ok(())
     }

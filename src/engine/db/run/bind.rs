@@ -4,7 +4,7 @@
 //! positional values in order and extra values are ignored. `bind_exactly` follows libSQL, where
 //! values and parameters must match one to one.
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Error, Statement};
 
 use crate::replication::command::{Parameters, Value};
@@ -183,5 +183,5 @@ fn bind_one(compiled: &mut Statement<'_>, position: usize, value: &Value) -> Res
         Value::Text(text) => ValueRef::Text(text.as_bytes()),
         Value::Blob(bytes) => ValueRef::Blob(bytes),
     };
-    compiled.raw_bind_parameter(position, ToSqlOutput::Borrowed(value)).map_err(BindError::Refused)
+    compiled.raw_bind_parameter(position, value).map_err(BindError::Refused)
 }

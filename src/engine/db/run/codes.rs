@@ -201,7 +201,7 @@ mod tests {
         let failed = applier.writer.connection.execute_batch(sql).expect_err(sql);
         let code = match &failed {
             Error::SqlInputError { error, .. } | Error::SqliteFailure(error, _) => {
-                error.extended_code
+                error.extended_code.get()
             }
             _ => ffi::SQLITE_OK,
         };

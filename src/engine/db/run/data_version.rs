@@ -32,7 +32,7 @@ pub(in crate::engine::db) struct DataVersion {
 impl DataVersion {
     /// Replaces the built-in table `pragma_data_version`.
     pub(super) fn install(self: &Arc<Self>, connection: &Connection) -> Result<()> {
-        const MODULE: Module<'_, VersionTable> = Module::eponymous_only_module();
+        const MODULE: Module<VersionTable> = Module::eponymous_only_module();
         connection.create_module("pragma_data_version", &MODULE, Some(Arc::clone(self)))
     }
 
@@ -65,18 +65,21 @@ struct VersionTable {
     version: Arc<DataVersion>,
 }
 
+// SAFETY: only SQLite uses the pointers in its struct, on the thread that has the connection.
+unsafe impl Send for VersionTable {}
+
 // SAFETY: the struct is `repr(C)` and begins with SQLite's.
-unsafe impl VTab<'_> for VersionTable {
+unsafe impl VTab for VersionTable {
     type Aux = Arc<DataVersion>;
-    type Cursor = VersionCursor;
+    type Cursor<'t> = VersionCursor;
 
     fn connect(
         _: &mut VTabConnection,
         version: Option<&Self::Aux>,
-        _: &[u8],
-        _: &[u8],
-        _: &[u8],
-        _: &[&[u8]],
+        _: &str,
+        _: &str,
+        _: &str,
+        _: &[&str],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         let version = Arc::clone(version.expect("`install` passes it"));
         let table = Self { base: ffi::sqlite3_vtab::default(), version };
@@ -89,7 +92,7 @@ unsafe impl VTab<'_> for VersionTable {
     }
 
     /// SQLite has begun the statement's transaction by now.
-    fn open(&mut self) -> Result<VersionCursor> {
+    fn open(&self) -> Result<VersionCursor> {
         Ok(VersionCursor { value: self.version.read(), ..VersionCursor::default() })
     }
 }
@@ -104,7 +107,7 @@ struct VersionCursor {
 
 // SAFETY: as for `VersionTable`.
 unsafe impl VTabCursor for VersionCursor {
-    fn filter(&mut self, _: c_int, _: Option<&str>, _: &Filters<'_>) -> Result<()> {
+    fn filter(&mut self, _: c_int, _: Option<&CStr>, _: &Filters<'_>) -> Result<()> {
         self.is_done = false;
         Ok(())
     }

@@ -472,9 +472,9 @@ impl Executor<'_> {
     /// Classifies an error from SQLite. Also records its result code, and clears the authorizer's
     /// last refusal.
     pub(in crate::engine::db) fn exec_error(&self, error: &Error) -> ExecError {
-        self.authorizer.note_code(error.sqlite_error().map_or(0, |error| error.extended_code));
+        self.authorizer.note_code(error.sqlite_extended_error_code().unwrap_or(0));
         let denial = self.authorizer.take_denial();
-        match error.sqlite_error().map(|error| error.extended_code & 0xff) {
+        match error.sqlite_extended_error_code().map(|code| code & 0xff) {
             Some(code) if let Some(stop) = self.beyond_budget(code, error) => stop,
             Some(ffi::SQLITE_INTERRUPT) => ExecError::Interrupted,
             Some(ffi::SQLITE_AUTH) if let Some(denial) = denial => {

@@ -133,7 +133,7 @@ mod tests {
             };
             let (before, total) = (state(), connection.total_changes());
             let error = connection.execute(sql, []).unwrap_err();
-            let code = error.sqlite_error().unwrap().extended_code;
+            let code = error.sqlite_extended_error_code().unwrap();
             let has_counted = connection.total_changes() != total;
             let failed = FailedWrite { sql, code, has_counted, has_temporary: false };
             assert_eq!(failed.may_have_kept_work(&connection), Ok(state() != before), "{sql}");
@@ -159,7 +159,7 @@ mod tests {
             ("DELETE FROM parent", true),
         ] {
             let error = connection.execute(sql, []).unwrap_err();
-            let code = error.sqlite_error().unwrap().extended_code;
+            let code = error.sqlite_extended_error_code().unwrap();
             let failed = FailedWrite { sql, code, has_counted: false, has_temporary: false };
             assert_eq!(failed.may_have_kept_work(&connection), Ok(is_kept), "{sql}");
         }

@@ -181,7 +181,7 @@ impl Fault {
 /// `SQLITE_INTERRUPT` is a fault here. A caller with its own limit checks that limit first.
 pub(in crate::engine::db) fn classify(error: &Error) -> Result<String, Fault> {
     let message = message(error);
-    let Some(code) = error.sqlite_error().map(|error| error.extended_code) else {
+    let Some(code) = error.sqlite_extended_error_code() else {
         // Errors from rusqlite itself concern the statement, such as a bad function argument.
         return Ok(message);
     };
@@ -206,7 +206,7 @@ pub(in crate::engine::db) fn classify(error: &Error) -> Result<String, Fault> {
 
 /// Returns SQLite's error message without rusqlite's additions.
 pub(crate) fn message(error: &Error) -> String {
-    if error.sqlite_error().is_some_and(|error| error.extended_code == UnreadableState::CODE)
+    if error.sqlite_extended_error_code() == Some(UnreadableState::CODE)
         && let Some(text) = UNREADABLE_STATE.with_borrow(Clone::clone)
     {
         return text;
@@ -215,7 +215,7 @@ pub(crate) fn message(error: &Error) -> String {
         Error::SqliteFailure(_, Some(message)) | Error::SqlInputError { msg: message, .. } => {
             message.clone()
         }
-        Error::SqliteFailure(error, None) => ffi::code_to_str(error.extended_code).to_owned(),
+        Error::SqliteFailure(error, None) => ffi::code_to_str(error.extended_code.get()).to_owned(),
         other => other.to_string(),
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::ptr::{NonNull, null_mut};
 
 use rusqlite::functions::Context;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result, ffi};
 
 /// The heap memory used by the loaded schema.
@@ -166,7 +166,7 @@ pub(super) fn number_as_text(context: &Context<'_>, number: ValueRef<'_>) -> Res
     // SAFETY: as above; the statement is done before this returns.
     let connection = unsafe { context.get_connection()? };
     let mut cast = connection.prepare_cached("SELECT CAST(?1 AS TEXT)")?;
-    cast.query_row([ToSqlOutput::Borrowed(number)], |row| row.get(0))
+    cast.query_row([number], |row| row.get(0))
 }
 
 /// Whether SQLite has this keyword, in any case.

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use memchr::memmem;
 use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
+use rusqlite::types::{Assign, ToSql, ValueRef};
 use rusqlite::{Connection, Error, Result, ffi};
 
 use super::raw;
@@ -38,11 +38,11 @@ impl Drop for Replaced {
 }
 
 impl ToSql for Replaced {
-    fn to_sql(&self) -> Result<ToSqlOutput<'_>> {
-        Ok(match self {
-            Self::Unchanged => ToSqlOutput::Arg(0),
-            Self::Text(text, _) => ToSqlOutput::Borrowed(ValueRef::Text(text)),
-        })
+    fn to_sql(&self, result: Assign<'_>) -> Result<()> {
+        match self {
+            Self::Unchanged => result.assign_arg(0),
+            Self::Text(text, _) => ValueRef::Text(text).to_sql(result),
+        }
     }
 }
 

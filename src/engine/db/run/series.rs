@@ -34,7 +34,7 @@ const DESCENDING: c_int = -1;
 const NO_START: &str = "first argument to \"generate_series()\" missing or unusable";
 
 pub(super) fn install(connection: &Connection) -> Result<()> {
-    const MODULE: Module<'_, SeriesTable> = Module::eponymous_only_module();
+    const MODULE: Module<SeriesTable> = Module::eponymous_only_module();
     connection.create_module(c"generate_series", &MODULE, None::<()>)
 }
 
@@ -107,18 +107,21 @@ impl SeriesInput {
 #[repr(C)]
 struct SeriesTable(ffi::sqlite3_vtab);
 
+// SAFETY: only SQLite uses the pointers in its struct, on the thread that has the connection.
+unsafe impl Send for SeriesTable {}
+
 // SAFETY: the struct is `repr(C)` and begins with SQLite's.
-unsafe impl VTab<'_> for SeriesTable {
+unsafe impl VTab for SeriesTable {
     type Aux = ();
-    type Cursor = Cursor;
+    type Cursor<'t> = Cursor;
 
     fn connect(
         connection: &mut VTabConnection,
         _: Option<&()>,
-        _: &[u8],
-        _: &[u8],
-        _: &[u8],
-        _: &[&[u8]],
+        _: &str,
+        _: &str,
+        _: &str,
+        _: &[&str],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         connection.config(VTabConfig::Innocuous)?;
         let columns = c"CREATE TABLE x(value, start HIDDEN, stop HIDDEN, step HIDDEN)";
@@ -166,7 +169,7 @@ unsafe impl VTab<'_> for SeriesTable {
             usage.set_argv_index(number);
             usage.set_omit(true);
         }
-        plan.set_idx_str(&used.iter().map(|input| input.letter()).collect::<String>());
+        plan.set_idx_str(&used.iter().map(|input| input.letter()).collect::<String>())?;
         plan.set_idx_num(order);
         // No two values are equal, so further ORDER BY terms change nothing.
         plan.set_order_by_consumed(order != 0);
@@ -177,7 +180,7 @@ unsafe impl VTab<'_> for SeriesTable {
         Ok(true)
     }
 
-    fn open(&mut self) -> Result<Cursor> {
+    fn open(&self) -> Result<Cursor> {
         Ok(Cursor::default())
     }
 }
@@ -241,9 +244,10 @@ impl SeriesRows {
 
 // SAFETY: as for `SeriesTable`.
 unsafe impl VTabCursor for Cursor {
-    fn filter(&mut self, order: c_int, letters: Option<&str>, values: &Filters<'_>) -> Result<()> {
-        let inputs = letters.unwrap_or_default().chars().filter_map(SeriesInput::from_letter);
-        let inputs: Vec<_> = inputs.zip(values.iter()).collect();
+    fn filter(&mut self, order: c_int, letters: Option<&CStr>, values: &Filters<'_>) -> Result<()> {
+        let inputs = letters.unwrap_or_default().to_bytes().iter().copied().map(char::from);
+        let inputs: Vec<_> =
+            inputs.filter_map(SeriesInput::from_letter).zip(values.iter()).collect();
         self.series = SeriesRows::new(&inputs, order).unwrap_or_default();
         Ok(())
     }

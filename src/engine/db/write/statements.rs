@@ -144,7 +144,7 @@ impl Applier {
             self.rollback()?;
             self.effects.get_mut().roll_back();
             self.forget_written();
-            let code = error.sqlite_error().map(|error| error.extended_code);
+            let code = error.sqlite_extended_error_code();
             self.codes.extend(outcomes.len().checked_sub(1).zip(code));
             fail_last(&mut outcomes, &fault::classify(&error)?);
         }

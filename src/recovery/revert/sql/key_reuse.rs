@@ -16,7 +16,7 @@
 use std::io::{self, Write};
 
 use rusqlite::Statement;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 
 use super::error::REUSED;
 use super::later_rows::{ReusedKeys, is_primary_key};
@@ -481,5 +481,5 @@ fn find<'s>(
     lookup: &'s mut Statement<'_>,
     key: &[ValueRef<'_>],
 ) -> rusqlite::Result<rusqlite::Rows<'s>> {
-    lookup.query(rusqlite::params_from_iter(key.iter().map(|value| ToSqlOutput::Borrowed(*value))))
+    lookup.query(rusqlite::params_from_iter(key.iter().map(|value| *value)))
 }

@@ -161,5 +161,5 @@ fn comparison_of(
         "ANY" if schema.connection.prepare(sql)?.exists([table])? => AffinityClass::Blob,
         _ => AffinityClass::Number,
     };
-    Ok((affinity, quote_name(&collation.unwrap_or(c"BINARY").to_string_lossy())))
+    Ok((affinity, quote_name(&collation.as_deref().unwrap_or(c"BINARY").to_string_lossy())))
 }

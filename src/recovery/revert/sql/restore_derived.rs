@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 
 use super::derived::{DerivedColumn, count_in};
 use super::error::{IndexAdvice, TableRestoreRefusal};
@@ -321,9 +321,7 @@ fn has_missing_target(
     file.columns.retain(|column| column.eq_ignore_ascii_case(&link.trigger_column));
     rows::visit(&file, Some(&live), &file.columns, |values, pair| {
         if pair.is_some() && values[0] != ValueRef::Null {
-            has_left |= !target
-                .as_mut()
-                .map_or(Ok(false), |select| select.exists([ToSqlOutput::Borrowed(values[0])]))?;
+            has_left |= !target.as_mut().map_or(Ok(false), |select| select.exists([values[0]]))?;
         }
         Ok(())
     })?;

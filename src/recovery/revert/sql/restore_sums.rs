@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 
 use rusqlite::config::DbConfig;
-use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 
 use super::derived::DerivedColumn;
@@ -238,9 +237,7 @@ impl TableRestorePlanner<'_> {
                     temp_db.prepare(&format!("INSERT INTO quorlite_rows VALUES(0{values})"))?;
                 rows::visit(side, other.as_ref(), &inputs, |values, pair| {
                     if includes(source, event == WriteVerb::Delete && pair.is_none()) {
-                        insert.execute(params_from_iter(
-                            values.into_iter().map(ToSqlOutput::Borrowed),
-                        ))?;
+                        insert.execute(params_from_iter(values.into_iter()))?;
                     }
                     Ok(())
                 })?;

@@ -11,7 +11,6 @@
 use std::io::Write;
 
 use rusqlite::params_from_iter;
-use rusqlite::types::ToSqlOutput;
 
 use super::script::RevertScript;
 use super::staging::{InsertBatch, TableShape, copy_rows, staged};
@@ -155,7 +154,7 @@ impl RevertScript<'_> {
         let (mut passes, mut batch) = (wanted.connection.prepare(query)?, InsertBatch::new(stage));
         let key: Vec<_> = rule.key.iter().map(|part| part.column.clone()).collect();
         rows::visit(&file, Some(&live), &key, |values, pair| {
-            let key = params_from_iter(values.iter().copied().map(ToSqlOutput::Borrowed));
+            let key = params_from_iter(values.iter().copied());
             if pair.is_none() && passes.exists(key)? {
                 batch.push(&values, out)?;
             }

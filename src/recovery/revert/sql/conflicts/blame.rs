@@ -5,7 +5,7 @@
 //! possible: first the individual *suspects* that the script reported, and only if that adds
 //! nothing, the whole tables and the schema definitions that the conflicts mention.
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 
 use super::super::error::{RevertConflict, RevertError};
 use super::super::plan::RevertPlan;
@@ -73,7 +73,7 @@ impl RowLedger {
             let sql = "INSERT INTO quorlite_suspects VALUES(?1->>0,?1->>1,?1->>2,?1->>3,?1->>4)";
             let mut insert = self.connection.prepare(sql)?;
             list.visit(|line| -> Result<(), RevertError> {
-                Ok(insert.execute([ToSqlOutput::Borrowed(ValueRef::Text(line))]).map(drop)?)
+                Ok(insert.execute([ValueRef::Text(line)]).map(drop)?)
             })?;
         } else if let RevertError::Conflicts { first, .. } = failure {
             for RevertConflict { name, row, why: reason } in first {
@@ -83,8 +83,7 @@ impl RowLedger {
         if let (Some(entry), Err(_)) = (&plan.entry, plan.check_hidden()) {
             for (table, reason, labels) in &entry.hidden.conflicting {
                 let sql = "INSERT INTO quorlite_suspects SELECT ?,NULL,NULL,value,? FROM temp.json_each(?)";
-                self.connection
-                    .execute(sql, (table, reason, ToSqlOutput::Borrowed(ValueRef::Text(labels))))?;
+                self.connection.execute(sql, (table, reason, ValueRef::Text(labels)))?;
             }
         }
         Ok(transaction.commit()?)

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Statement, params_from_iter};
 use serde_json::json;
 
@@ -106,7 +106,7 @@ fn write_table(
     let mut rows = select.query([])?;
     while let Some(row) = rows.next()? {
         let (fields, mut shown) = (values(row), [None, None, None]);
-        let (reason, key) = (ToSqlOutput::Borrowed(fields[3]), &fields[4..]);
+        let (reason, key) = (fields[3], &fields[4..]);
         for (at, copier) in copiers.iter_mut().enumerate() {
             if let Some(copier) = copier
                 && row.get(at)?
@@ -148,11 +148,9 @@ impl<'c> VersionCopier<'c> {
 
     /// Copies the row with `key`, and returns it as a JSON object, or `None` if it does not exist.
     fn copy(&mut self, key: &[ValueRef<'_>]) -> rusqlite::Result<Option<String>> {
-        let mut rows =
-            self.select.query(params_from_iter(key.iter().copied().map(ToSqlOutput::Borrowed)))?;
+        let mut rows = self.select.query(params_from_iter(key.iter().copied()))?;
         let Some(row) = rows.next()? else { return Ok(None) };
-        self.insert
-            .execute(params_from_iter(values(row).into_iter().map(ToSqlOutput::Borrowed)))?;
+        self.insert.execute(params_from_iter(values(row).into_iter()))?;
         let columns = row.as_ref().column_names().zip(values(row));
         let fields: Vec<_> =
             columns.map(|(name, value)| format!("{}:{}", json!(name), to_json(value))).collect();

@@ -33,7 +33,6 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 use serde_json::json;
 
@@ -522,9 +521,7 @@ fn fill(
     let mut insert = connection.prepare(&format!("INSERT INTO {stage} VALUES({placeholders})"))?;
     let (transaction, mut rows) = (connection.unchecked_transaction()?, select.query([])?);
     while let Some(row) = rows.next()? {
-        insert.execute(params_from_iter(
-            staging::values(row).into_iter().map(ToSqlOutput::Borrowed),
-        ))?;
+        insert.execute(params_from_iter(staging::values(row).into_iter()))?;
     }
     transaction.commit()
 }
