@@ -91,7 +91,7 @@ pub(super) fn columns(
 }
 
 /// Returns the rows of a query, with all values as text.
-fn query_as_text(
+pub(super) fn query_as_text(
     session: &mut Session,
     sql: &str,
     levels: &ReadLevelOptions,

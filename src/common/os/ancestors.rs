@@ -18,7 +18,7 @@ const ANCESTORS_MAX: usize = 256;
 const KEYBOARD_SIGNALS: u64 = (1 << (libc::SIGINT - 1)) | (1 << (libc::SIGQUIT - 1));
 
 /// The mask of SIGTSTP, which a shell with job control ignores.
-pub(super) const STOP_SIGNAL: u64 = 1 << (libc::SIGTSTP - 1);
+const STOP_SIGNAL: u64 = 1 << (libc::SIGTSTP - 1);
 
 /// A process as described by `/proc/PID/stat`.
 #[derive(Clone)]
@@ -30,9 +30,9 @@ pub(crate) struct SessionProcess {
     pub(crate) is_background: bool,
     /// Whether the process is neither stopped nor a zombie.
     is_running: bool,
-    pub(super) name: String,
+    name: String,
     parent: u64,
-    pub(super) group: u64,
+    group: u64,
     session: u64,
     /// The foreground process group of its terminal, if it has a terminal.
     foreground: Option<u64>,
@@ -42,7 +42,7 @@ pub(crate) struct SessionProcess {
 
 impl SessionProcess {
     /// Reads the status of `process`, which is a process id or `self`.
-    pub(super) fn read(process: &str) -> Option<Self> {
+    fn read(process: &str) -> Option<Self> {
         let status = fs::read(format!("/proc/{process}/stat")).ok()?;
         let status = String::from_utf8_lossy(&status);
         let (id, rest) = status.split_once(" (")?;
@@ -63,7 +63,7 @@ impl SessionProcess {
         })
     }
 
-    pub(super) fn ignores(&self, signals: u64) -> bool {
+    fn ignores(&self, signals: u64) -> bool {
         self.ignored_signals & signals == signals
     }
 }

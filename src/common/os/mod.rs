@@ -17,7 +17,6 @@ pub(crate) mod network;
 mod process;
 pub(crate) mod process_tree;
 mod random;
-pub(crate) mod script;
 mod send_window;
 #[cfg(test)]
 #[path = "../../../tests/node_simulation/simulated.rs"]

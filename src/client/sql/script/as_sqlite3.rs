@@ -15,7 +15,6 @@ use crate::client::sender::{InputStatement, PragmaRule};
 use crate::client::session::Session;
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::command_line::CommandLine;
-use crate::client::sql::sqlite3::guessed_names::GuessedName;
 use crate::client::sql::sqlite3::words::unsupported;
 use crate::client::sql::sqlite3::{copies, placeholder};
 use crate::client::terminal;
@@ -30,8 +29,7 @@ FILE stands for the cluster if it is a placeholder: a file with a line of text.
 Name it in QUORLITE_PLACEHOLDER, or with --placeholder=FILE in the settings
 file, ~/.config/quorlite/config. Separate several names with colons.
 All other files are passed to the real sqlite3.
-Always set a placeholder. Without one, even a scratch file such as test.db may
-mean the live cluster.
+Without a placeholder, every file name is refused.
 Without SQL or dot-commands as arguments, it reads standard input.
 Connection options go before the word sqlite3.
 
@@ -42,7 +40,8 @@ Dot-commands: .backup .bail .dump .exit .headers .import .indexes .mode
   .nullvalue .once .output .parameter .print .quit .read .restore .schema
   .separator .tables .timeout .width
 Anything else stops the script with an error and exit status 2, as do
-ATTACH, EXPLAIN and :memory:. `help client` lists the differences.
+ATTACH, EXPLAIN, and 'localtime' if the server has another time zone.
+`help client` lists the differences.
 .backup and VACUUM INTO write a verified file on this machine.
 
 After the old app.db has been loaded and moved away:
@@ -68,17 +67,12 @@ impl Sqlite3Command {
 
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let line = CommandLine::parse(&self.words)?;
-        let guessed_name =
-            placeholder::check_means_cluster(&line, &self.words, session.client.settings())?;
+        placeholder::check_means_cluster(&line)?;
         let rules = ScriptRules { keep_going: !line.bails, ..ScriptRules::default() };
         let mut runner = ScriptRunner::new(session, rules, PragmaRule::AsSqlite3);
         (runner.is_sqlite3, runner.is_read_only) = (true, line.is_read_only);
-        runner.guessed_name = guessed_name;
         runner.print_as_sqlite3();
         let ran = runner.run_command_line(&line);
-        if let (Ok(()), Some(name)) = (&ran, &mut runner.guessed_name) {
-            name.warn_if_undecided();
-        }
         if ran.is_ok() && runner.sender.stream.is_open {
             terminal::warn("the transaction was not committed, so it was rolled back");
         }
@@ -119,9 +113,10 @@ impl ScriptRunner<'_> {
     /// Handles one statement by the rules of `sqlite3`. The client itself handles `VACUUM INTO` and
     /// the pragmas that only tune a local file.
     pub(super) fn add_as_sqlite3(&mut self, mut statement: InputStatement) -> Result<(), Failure> {
-        let (refusal, class) = (self.refusal(&statement), statement.class);
+        let zone_refusal = self.time_zone.refusal(self.session, &statement)?;
+        let is_copy = zone_refusal.is_none() && copies::is_vacuum_into(&statement);
+        let (refusal, class) = (zone_refusal.or_else(|| self.refusal(&statement)), statement.class);
         let begins = class.begins() && !self.nesting.is_open();
-        let is_copy = copies::is_vacuum_into(&statement);
         if refusal.is_some() || is_copy || begins || class == StatementClass::Pragma {
             self.send()?;
         }
@@ -137,7 +132,6 @@ impl ScriptRunner<'_> {
         if let Some(failure) = refusal {
             return self.fail(statement.line, &failure);
         }
-        self.check_guessed_name(&statement)?;
         if class == StatementClass::Pragma
             && let Some(sql) = self.tuning.answer(&statement.sql)
         {
@@ -152,23 +146,6 @@ impl ScriptRunner<'_> {
         }
         self.pending.push(statement)?;
         if self.is_transaction_full() { self.send() } else { Ok(()) }
-    }
-
-    /// If the database name is only guessed to mean the cluster, checks that `statement` may run
-    /// there. See `guessed_names`.
-    fn check_guessed_name(&mut self, statement: &InputStatement) -> Result<(), Failure> {
-        if self.guessed_name.as_ref().is_some_and(GuessedName::may_query) {
-            self.send()?;
-            // Sending may have revealed an error earlier in this line, so that the statement is
-            // skipped.
-            if self.skips_line && statement.is_joined {
-                return Ok(());
-            }
-        }
-        let Some(mut name) = self.guessed_name.take() else { return Ok(()) };
-        let checked = name.check_statement(statement, &mut self.context());
-        self.guessed_name = Some(name);
-        checked
     }
 
     /// Returns the failure for a statement that must not be sent, because it is unsupported or

@@ -85,6 +85,12 @@ impl ScriptRunner<'_> {
         };
         let is_in_order = (self.transaction_line.is_some() && can_wait) || self.send_early()?;
         self.flush()?;
+        if self.is_sqlite3
+            && let Some((name, ..)) = command
+        {
+            let checked = self.time_zone.check_command(self.session, name, words);
+            checked.map_err(|failure| self.at_line(line, &failure))?;
+        }
         let starts_program = matches!(command, Some(("import" | "once" | "output", ..)))
             && words.iter().any(|word| word.starts_with('|'));
         let ran = match action {
@@ -103,10 +109,7 @@ impl ScriptRunner<'_> {
             _ if uses_data && self.transaction_line.is_some() && self.is_skipping => Ok(()),
             Some(DotAction::Format(run)) => self.set_format(run, words),
             Some(DotAction::Writes(_)) if self.is_read_only => Err(read_only()),
-            Some(DotAction::Reads(run)) => run(&mut self.context(), words),
-            Some(DotAction::Writes(run)) => {
-                self.run_write(run, words, matches!(command, Some(("restore", ..))))
-            }
+            Some(DotAction::Reads(run) | DotAction::Writes(run)) => run(&mut self.context(), words),
             Some(DotAction::Control(run)) => run(self, words),
             Some(DotAction::ReadFile) => match self.open_file(words) {
                 Ok(input) => return interpreter::run(self, input),
@@ -115,20 +118,6 @@ impl ScriptRunner<'_> {
         };
         self.flush()?;
         ran.or_else(|failure| self.fail_command(line, failure, is_setting))
-    }
-
-    fn run_write(
-        &mut self,
-        run: ContextCommand,
-        words: &[String],
-        is_restore: bool,
-    ) -> Result<(), Failure> {
-        self.guessed_name.as_mut().map_or(Ok(()), |name| name.check_write(is_restore))?;
-        run(&mut self.context(), words)?;
-        if is_restore && let Some(name) = &self.guessed_name {
-            name.warn_after_restore(self.session.client.settings());
-        }
-        Ok(())
     }
 
     /// Handles the failure of a dot-command. In `script`, a failed shell setting (`is_setting`)

@@ -23,9 +23,9 @@ use super::level::ReadLevelOptions;
 use super::printing::PrintOptions;
 use super::source::{InputFile, SharedProgress};
 use super::sqlite3::bindings::ScriptParameters;
-use super::sqlite3::guessed_names::GuessedName;
 use super::sqlite3::modes::OutputMode;
 use super::sqlite3::redirect::Redirect;
+use super::sqlite3::time_zone::ZoneCheck;
 use super::sqlite3::tuning::Tuning;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::warn_of_changed_dump;
@@ -101,9 +101,7 @@ struct ScriptRunner<'a> {
     /// Whether the script runs as `quorlite sqlite3`. If so, `transaction_line` stays `None`.
     is_sqlite3: bool,
     is_read_only: bool,
-    /// For `quorlite sqlite3`: the database name on the command line, if it is only guessed to mean
-    /// the cluster because no placeholder (a text file that stands for the cluster) is configured.
-    guessed_name: Option<GuessedName>,
+    time_zone: ZoneCheck,
     session: &'a mut Session,
     input: Input,
     /// The line of the latest statement or dot-command.
@@ -182,7 +180,7 @@ impl<'a> ScriptRunner<'a> {
             script,
             is_sqlite3: false,
             is_read_only: false,
-            guessed_name: None,
+            time_zone: ZoneCheck::default(),
             session,
             input: Input::default(),
             line: 1,

@@ -1,16 +1,12 @@
 //! Parses the arguments of `quorlite sqlite3`, which follow the syntax of SQLite's shell. Options
 //! have one dash or two, and may appear anywhere.
 
-use super::guessed_names::InputUse;
 use super::modes::OutputMode;
 use super::placeholder;
 use super::words::unsupported;
 use crate::client::failure::Failure;
 
 const WITH_VALUE: [&str; 5] = ["cmd", "init", "newline", "nullvalue", "separator"];
-
-/// The file names with which a dot-command can refer to standard input.
-const INPUT_NAMES: [&str; 4] = ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0", "|cat"];
 
 const VERSION: &str = "SELECT sqlite_version() || ' ' || sqlite_source_id()";
 
@@ -68,26 +64,11 @@ impl<'w> CommandLine<'w> {
         if matches!(&*path, "" | ":memory:") || has("mode=memory") || has("vfs=memdb") {
             return Err(Failure::usage(
                 "without a file's name, or with :memory:, a script expects an empty database of \
-                 its own: run it with the real sqlite3, or name a file to work on the cluster",
+                 its own: run it with the real sqlite3, or name a placeholder to work on the cluster",
             ));
         }
         self.is_read_only |= has("mode=ro") || has("immutable=1");
         self.file = Some(path.into_owned());
         Ok(())
-    }
-
-    /// Returns when this invocation reads standard input, judging by its commands.
-    pub(super) fn input_use(&self) -> InputUse {
-        let commands =
-            self.options.iter().filter(|option| option.0 == "cmd").filter_map(|option| option.1);
-        let mut work = self.init.into_iter().chain(commands).chain(self.arguments.iter().copied());
-        let reads = |text: &str| INPUT_NAMES.iter().any(|name| text.contains(name));
-        if work.next().is_none_or(reads) {
-            InputUse::First
-        } else if self.arguments.is_empty() || work.any(reads) {
-            InputUse::Later
-        } else {
-            InputUse::Never
-        }
     }
 }

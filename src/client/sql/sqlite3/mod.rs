@@ -2,7 +2,7 @@
 //! scripts can run against the cluster. The runner in `script` calls these modules, for both
 //! `quorlite script` and `quorlite sqlite3`.
 //!
-//! Such a script passes the name of a database file. The user can configure a *placeholder*, a text
+//! Such a script passes the name of a database file. The user configures a *placeholder*, a text
 //! file whose name makes the script run on the cluster instead of on a local database.
 //!
 //! Here, a usage failure (`Failure::usage`) means that SQLite's shell supports something that
@@ -12,7 +12,7 @@
 //! |-----------------|---------------------------------------------------------------|
 //! | `command_line`  | parses the options of `sqlite3`                               |
 //! | `placeholder`   | decides whether a file name stands for the cluster            |
-//! | `guessed_names` | guesses what a name stands for if no placeholder is set       |
+//! | `time_zone`     | refuses `'localtime'` if the server has another zone          |
 //! | `words`         | parses the arguments of a dot-command                         |
 //! | `context`       | a dot-command's access to the session and the output          |
 //! | `redirect`      | `.output` and `.once`                                         |
@@ -35,13 +35,13 @@ pub(super) mod command_line;
 pub(super) mod context;
 pub(super) mod copies;
 pub(super) mod dump;
-pub(super) mod guessed_names;
 pub(super) mod import;
 pub(super) mod modes;
 pub(super) mod placeholder;
 mod reals;
 mod records;
 pub(super) mod redirect;
+pub(super) mod time_zone;
 pub(super) mod tuning;
 mod values;
 pub(super) mod words;

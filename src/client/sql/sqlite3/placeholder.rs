@@ -2,8 +2,8 @@
 //!
 //! A *placeholder* is a text file that the user has configured to stand for the cluster, typically
 //! at the path of the old database. A call with a placeholder runs on the cluster, and a call with
-//! any other file is passed to the real `sqlite3`. If no placeholder is configured, `guessed_names`
-//! decides.
+//! any other file is passed to the real `sqlite3`. If no placeholder is configured, every file
+//! name is refused, because nothing tells the live database from a scratch file.
 //!
 //! A placeholder must exist and must not be a database, so that the real `sqlite3` fails if a
 //! script attaches it, and so that an `rm` or a `cp` onto it is noticed.
@@ -18,8 +18,7 @@ use std::process::Command;
 use percent_encoding::percent_decode_str;
 
 use super::command_line::CommandLine;
-use super::guessed_names::GuessedName;
-use crate::client::connection::{self, ConnectionSettings};
+use crate::client::connection;
 use crate::client::failure::Failure;
 use crate::client::input::SQLITE_MAGIC;
 use crate::client::inspect;
@@ -77,21 +76,18 @@ pub(super) fn path_and_query(file: &str) -> (Cow<'_, str>, &str) {
     (percent_decode_str(path).decode_utf8_lossy(), query)
 }
 
-/// Fails if the call is not meant for the cluster. Returns a `GuessedName` if no placeholder is
-/// configured to confirm that it is.
-pub(in crate::client::sql) fn check_means_cluster(
-    line: &CommandLine<'_>,
-    words: &[String],
-    settings: &ConnectionSettings,
-) -> Result<Option<GuessedName>, Failure> {
-    let Some(name) = &line.file else { return Ok(None) };
-    match Placeholders::read()? {
-        Some(placeholders) if placeholders.contain(name.as_ref()) => Ok(None),
-        Some(Placeholders { source, .. }) => {
-            Err(Failure::usage(format!("{name} is not a file that {source} names")))
-        }
-        None => GuessedName::check(name, line.input_use(), words, settings).map(Some),
-    }
+/// Fails unless the file on the command line is a placeholder.
+pub(in crate::client::sql) fn check_means_cluster(line: &CommandLine<'_>) -> Result<(), Failure> {
+    let Some(name) = &line.file else { return Ok(()) };
+    Err(Failure::usage(match Placeholders::read()? {
+        Some(placeholders) if placeholders.contain(name.as_ref()) => return Ok(()),
+        Some(Placeholders { source, .. }) => format!("{name} is not a file that {source} names"),
+        None => format!(
+            "no placeholder is declared, so {name} could mean the cluster or a local file. Put a \
+             line of text into the file that means the cluster, and set {VARIABLE} to its full \
+             path; other files then go to the real sqlite3. See `quorlite help sqlite3`"
+        ),
+    }))
 }
 
 /// Replaces this process with the real `sqlite3` if placeholders are configured and no argument is
