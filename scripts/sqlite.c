@@ -1,22 +1,21 @@
-/* SQLite's source, with one correction, an index of parameter names, and three functions that its
- * API lacks. */
+/* SQLite's source, with two changes, and three functions that its API lacks. */
 
-/* SQLite strips a leading byte order mark from UTF-16 text that an application hands to it. By
- * mistake, vdbeColumnFromOverflow does that to a stored text too, and the next UPDATE of the row
- * stores the loss. These macros skip the stripping for a stored text. They detect it by its
- * destructor, sqlite3RCStrUnref, which no other UTF-16 text has.
+/* SQLite leaves out the triggers when it loads the schema of a read-only database. We compile
+ * statements on such connections to learn what they would do, and open files that way to check
+ * them. Without the triggers, DROP TRIGGER IF EXISTS would look like a read, and a file with a
+ * malformed trigger would look valid. These macros make the schema loader see a writable database.
  *
- * Where the function is declared or defined, its argument begins with `Mem`, and it is only
- * renamed. At its one call, the argument is `pMem`, and the call becomes conditional. */
-#define sqlite3VdbeMemHandleBom(argument) QUORLITE_BOM_##argument)
-#define QUORLITE_BOM_Mem quorlite_strip_bom(Mem
-#define QUORLITE_BOM_pMem (xDel != sqlite3RCStrUnref && quorlite_strip_bom(pMem)
+ * The first word of the argument tells a call from a declaration or definition, which is only
+ * renamed. A new kind of call in a later SQLite does not compile. */
+#define sqlite3BtreeIsReadonly(argument) QUORLITE_READONLY_##argument)
+#define QUORLITE_READONLY_Btree quorlite_is_readonly(Btree
+#define QUORLITE_READONLY_pBt quorlite_is_readonly(pBt
+#define QUORLITE_READONLY_db quorlite_seems_readonly(__func__, db
 
 /* SQLite keeps the names of a statement's parameters in a list, and searches it once for each
  * parameter. With 250,000 names that takes minutes, during which nothing can cancel the statement.
  * These macros send the calls of the list's three functions to the versions below, which add hash
- * tables. As above, the first word of the arguments tells a call from a declaration or definition.
- * A new kind of call in a later SQLite does not compile. */
+ * tables. They work like the macros above. */
 #define sqlite3VListAdd(...) QUORLITE_ADD_##__VA_ARGS__)
 #define QUORLITE_ADD_sqlite3 quorlite_append_name(sqlite3
 #define QUORLITE_ADD_db quorlite_add_name(db
@@ -29,12 +28,18 @@
 #define QUORLITE_NAME_pParse quorlite_find_name(pParse
 #define QUORLITE_NAME_p quorlite_find_name(p
 
+struct Btree;
 struct sqlite3;
+static int quorlite_seems_readonly(const char *caller, struct Btree *tree);
 static int *quorlite_add_name(struct sqlite3 *db, int *list, const char *name, int length, int number);
 static int quorlite_find_number(int *list, const char *name, int length);
 static const char *quorlite_find_name(int *list, int number);
 
 #include "sqlite3.c"
+
+static int quorlite_seems_readonly(const char *caller, Btree *tree) {
+  return strcmp(caller, "sqlite3InitOne") != 0 && quorlite_is_readonly(tree);
+}
 
 /* The list is an array of integers: its capacity, the part in use, and then the entries. An entry
  * has a number, its own size and a name, so it takes at least three integers.
