@@ -9,8 +9,9 @@ use std::io::{self, BufRead as _, BufReader, Read};
 use crate::client::failure::Failure;
 use crate::client::sql_text::SqlText;
 use crate::client::statement_limit;
+use crate::engine::db::decoder::Decoder;
 use crate::engine::db::scan::first_word;
-use crate::engine::db::splitter::{self, Splitter, count_lines};
+use crate::engine::db::splitter::{Splitter, count_lines};
 
 /// The size of the read buffer. It is larger than a chunk of [`SqlText`], so that no pending line
 /// stays hidden in that reader's own buffer. A longer line of SQL is processed in parts.
@@ -24,7 +25,7 @@ pub(in crate::client) enum Syntax {
     /// A command is a line that begins with a dot after any spaces, or is `quit` or `exit`.
     Shell,
     /// A dot in the first column begins a command, and a `#` there begins a comment. A line with
-    /// only `go` or `/` counts as a semicolon, and CR LF becomes LF even in quotes.
+    /// only `go` or `/` counts as a semicolon.
     Sqlite3,
 }
 
@@ -55,6 +56,7 @@ pub(super) struct InputReader {
     has_paused: bool,
     has_ended: bool,
     splitter: Splitter,
+    decoder: Decoder,
     /// The current line, or a part of it.
     line: Vec<u8>,
     /// How many bytes of `line` have been split into items. `None` while `line` is still being
@@ -84,6 +86,7 @@ impl InputReader {
             has_paused: false,
             has_ended: false,
             splitter: Splitter::new(),
+            decoder: Decoder::default(),
             line: Vec::new(),
             at: None,
             starts_line: true,
@@ -160,16 +163,16 @@ impl InputReader {
         count_lines(&self.text[..self.text.len() - self.text.trim_ascii_start().len()])
     }
 
-    /// Applies the rules of `Syntax::Sqlite3` for `go`, `/`, `#` and CR LF to `line`.
+    /// Applies the rules of `Syntax::Sqlite3` for `go`, `/` and `#` to `line`.
     fn rewrite_as_sqlite3(&mut self) {
         let words = self.line.trim_ascii();
         let is_end = words == b"/" || words.eq_ignore_ascii_case(b"go");
         if self.starts_line && is_end && !self.splitter.is_inside() {
-            self.line = b";\n".to_vec();
+            // The line end stays, because it shows how the statement was saved.
+            let end: &[u8] = if self.line.ends_with(b"\r\n") { b";\r\n" } else { b";\n" };
+            self.line = end.to_vec();
         } else if self.starts_line && self.line.starts_with(b"#") && self.splitter.is_between() {
             self.line = b"\n".to_vec();
-        } else if self.line.ends_with(b"\r\n") {
-            self.line.remove(self.line.len() - 2);
         }
     }
 
@@ -186,7 +189,6 @@ impl InputReader {
 
     fn finish_statement(&mut self) -> io::Result<InputItem> {
         let mut item = self.finish(ItemKind::Statement)?;
-        splitter::check_comments(&item.text)?;
         if std::mem::replace(&mut self.last_end, self.number) == item.line {
             item.kind = ItemKind::Joined;
         } else if first_word(&item.text).is_none() {
@@ -198,10 +200,9 @@ impl InputReader {
 
     fn finish(&mut self, kind: ItemKind) -> io::Result<InputItem> {
         let blank_lines = self.blank_lines();
-        let text = String::from_utf8(std::mem::take(&mut self.text)).map_err(|error| {
-            self.number += count_lines(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
-            splitter::invalid("the script is not UTF-8")
-        })?;
+        let next = self.at.and_then(|at| self.line.get(at)).copied();
+        let decoded = self.decoder.decode(std::mem::take(&mut self.text), next);
+        let text = decoded.inspect_err(|error| self.number += error.lines_before)?;
         let text = statement_limit::finish(text).inspect_err(|_| self.number += blank_lines)?;
         let (before, rest) = text.as_bytes().split_at(first_word(&text).unwrap_or(text.len()));
         let line = self.number + count_lines(before);

@@ -55,21 +55,19 @@ impl Read for OneByteReader<'_> {
 /// other and with SQLite.
 pub(crate) fn sql(data: &[u8]) {
     let mut text = Vec::new();
-    let decoded = Utf8::new(data).read_to_end(&mut text).map(|_| String::from_utf8(text));
-    let Ok(Ok(text)) = decoded else {
-        // Invalid text must be rejected, not truncated.
+    let is_decoded = Utf8::new(data).read_to_end(&mut text).is_ok();
+    let (true, Ok(text)) = (is_decoded, str::from_utf8(&text)) else {
+        // Invalid text must be rejected or read to its end, not truncated.
         let mut source = data;
         let mut statements = Statements::new(&mut source);
-        while let Some(statement) = statements.next().transpose() {
-            if statement.is_err() {
-                return;
-            }
-        }
-        panic!("a script that is no text was taken");
+        let read: io::Result<Vec<_>> =
+            std::iter::from_fn(|| statements.next().transpose()).collect();
+        assert!(read.is_err() || is_decoded && source.is_empty(), "a part of a script was taken");
+        return;
     };
-    let tokens: String = Tokens::of(&text).map(|token| token.text).collect();
+    let tokens: String = Tokens::of(text).map(|token| token.text).collect();
     assert_eq!(tokens, text, "tokens are the text");
-    let pieces = Splitter::pieces(&text);
+    let pieces = Splitter::pieces(text);
     // Only the streaming reader handles shell commands, NULs and carriage returns specially.
     let is_other = text.contains(['\0', '\r'])
         || pieces.iter().any(|piece| {

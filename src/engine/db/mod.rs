@@ -107,7 +107,7 @@ pub(crate) use run::{
     bind, codes, counters, effects, extensions, heap, query_log, session_step, state_warning,
 };
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
-pub(crate) use sql::{assignment, class, nesting, pragmas, statement, tokens};
+pub(crate) use sql::{assignment, class, decoder, nesting, pragmas, statement, tokens};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub(crate) use write::changes::database_bytes_after;
 pub(crate) use write::draft::{SpooledFile, unless_files_fail};

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `lexer`, `tokens` | tokens, and helpers for slices of them |
 //! | `splitter`, `incomplete` | where statements end, and whether input needs more lines |
+//! | `decoder` | the line ends and the encoding of a statement in a file |
 //! | `class`, `scan` | what one statement does; quick checks on a whole text |
 //! | `pragmas`, `foreign_keys` | the policy for each pragma; the rules for `foreign_keys` |
 //! | `nesting` | tracks transactions and savepoints |
@@ -18,6 +19,7 @@
 
 pub(crate) mod assignment;
 pub(crate) mod class;
+pub(crate) mod decoder;
 pub(super) mod foreign_keys;
 pub mod incomplete;
 pub mod lexer;

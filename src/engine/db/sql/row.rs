@@ -178,10 +178,10 @@ fn skip_digits(mut text: &[u8]) -> &[u8] {
     text
 }
 
-/// Reads from a quote to the next one.
+/// Reads from a quote to the next one. A NUL or a carriage return is left to `decoder`.
 fn quoted(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = sql.strip_prefix(b"'")?;
-    let (inside, rest) = rest.split_at(memchr::memchr2(b'\'', 0, rest)?);
+    let (inside, rest) = rest.split_at(memchr::memchr3(b'\'', 0, b'\r', rest)?);
     Some((inside, rest.strip_prefix(b"'")?))
 }
 
@@ -290,13 +290,13 @@ mod tests {
 
     #[test]
     fn the_line_breaks_of_dumps_are_literals_unless_an_extension_is_loaded() {
-        let plain = split("INSERT INTO t VALUES('a''\r\n\\')").unwrap();
+        let plain = Parameters::Positional(vec![Value::Text("a'\r\n\\".to_owned())]);
         for call in [
             r"replace(replace('a''\r\n\','\r',char(13)),'\n', char(10))",
             r"unistr('a''\u000d\u000a\\')",
         ] {
             let sql = format!("INSERT INTO t VALUES({call})");
-            assert_eq!(split(&sql).as_ref(), Some(&plain));
+            assert_eq!(split(&sql).unwrap().parameters, plain);
             assert_eq!(
                 with_parameters(&sql, LiteralRules { knows_functions: false, ..RULES }),
                 None

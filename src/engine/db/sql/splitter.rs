@@ -5,12 +5,12 @@
 //!
 //! `Statements` uses it to read a script from a stream, holding only one statement in memory, so a
 //! dump of any size can be loaded. It also counts lines for error messages, skips harmless commands
-//! of the `sqlite3` shell, and rejects text that SQLite would silently ignore.
+//! of the `sqlite3` shell, and passes each statement through `decoder`.
 
 use std::fmt;
 use std::io::{self, Read};
 
-use super::lexer::{Kind, Tokens};
+use super::decoder::Decoder;
 use super::scan;
 use crate::common::memory;
 use crate::common::text::Utf8;
@@ -301,6 +301,7 @@ pub fn is_open(sql: &str) -> bool {
 pub struct Statements<'r> {
     source: Utf8<&'r mut dyn Read>,
     splitter: Splitter,
+    decoder: Decoder,
     chunk: Vec<u8>,
     /// The position of the first unread byte in `chunk`.
     at: usize,
@@ -327,6 +328,7 @@ impl<'r> Statements<'r> {
         Self {
             source,
             splitter,
+            decoder: Decoder::default(),
             chunk: Vec::new(),
             at: 0,
             line_next: 1,
@@ -360,17 +362,11 @@ impl<'r> Statements<'r> {
         memory::refund(std::mem::take(&mut self.charged));
         self.line = self.line_next;
         loop {
-            if self.at == self.chunk.len() {
-                self.chunk.resize(CHUNK_BYTES, 0);
-                let length = self.source.read(&mut self.chunk)?;
-                self.chunk.truncate(length);
-                self.at = 0;
-                if length == 0 {
-                    if text.len() > UNCLOSED_BYTES_MAX && self.splitter.is_in_quotes() {
-                        return Err(self.unfinished(&text, UNCLOSED_QUOTE));
-                    }
-                    return self.statement(text);
+            if self.peek()?.is_none() {
+                if text.len() > UNCLOSED_BYTES_MAX && self.splitter.is_in_quotes() {
+                    return Err(self.unfinished(&text, UNCLOSED_QUOTE));
                 }
+                return self.statement(text, None);
             }
             let rest = &self.chunk[self.at..];
             let end = self.splitter.find_end(rest);
@@ -386,12 +382,24 @@ impl<'r> Statements<'r> {
                 return Err(self.unfinished(&text, "a statement of the script is too long"));
             }
             if end.is_some() {
-                let statement = self.statement(std::mem::take(&mut text))?;
+                let next = self.peek()?;
+                let statement = self.statement(std::mem::take(&mut text), next)?;
                 if statement.is_some() {
                     return Ok(statement);
                 }
             }
         }
+    }
+
+    /// Returns the first unread byte, and reads the next chunk if necessary.
+    fn peek(&mut self) -> io::Result<Option<u8>> {
+        if self.at == self.chunk.len() {
+            self.chunk.resize(CHUNK_BYTES, 0);
+            let length = self.source.read(&mut self.chunk)?;
+            self.chunk.truncate(length);
+            self.at = 0;
+        }
+        Ok(self.chunk.get(self.at).copied())
     }
 
     /// The error for a statement that cannot be read to its end. It reports the statement's first
@@ -417,22 +425,17 @@ impl<'r> Statements<'r> {
         self.at += bytes;
     }
 
-    /// Validates a piece and strips shell commands. Returns `None` if the rest is blank.
-    fn statement(&mut self, piece: Vec<u8>) -> io::Result<Option<String>> {
-        let mut text = String::from_utf8(piece).map_err(|error| {
-            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            self.line = self.line_next + count_lines(valid);
-            invalid("the script is not UTF-8")
-        })?;
+    /// Decodes a piece, which the byte `next` follows, and strips shell commands. Returns `None` if
+    /// the rest is blank.
+    fn statement(&mut self, piece: Vec<u8>, next: Option<u8>) -> io::Result<Option<String>> {
         if self.is_legacy {
+            let text = String::from_utf8(piece).map_err(|_| invalid("the script is not UTF-8"))?;
             self.count += u64::from(!scan::is_blank(&text));
             return Ok(scan::first_word(&text).map(|_| text));
         }
-        if let Some(at) = text.find('\0') {
-            self.line = self.line_next + count_lines(&text.as_bytes()[..at]);
-            return Err(invalid("the script contains a NUL character: is it a text file?"));
-        }
-        check_comments(&text)?;
+        let decoded = self.decoder.decode(piece, next);
+        let mut text =
+            decoded.inspect_err(|error| self.line = self.line_next + error.lines_before)?;
         loop {
             let first = scan::first_word(&text);
             let begin = first.unwrap_or(text.len());
@@ -453,21 +456,6 @@ impl<'r> Statements<'r> {
             text.drain(..end);
         }
     }
-}
-
-/// Fails if a `--` comment swallows text after a bare carriage return.
-pub(crate) fn check_comments(text: &str) -> io::Result<()> {
-    let hides = |comment: &str| {
-        let mut rest = comment.split('\r').skip(1);
-        comment.starts_with("--") && rest.any(|line| !line.trim().is_empty())
-    };
-    if text.contains('\r') && Tokens::of(text).any(|t| t.kind == Kind::Blank && hides(t.text)) {
-        return Err(invalid(
-            "a comment continues after a carriage return, and would hide what follows: end the \
-             lines with a line feed",
-        ));
-    }
-    Ok(())
 }
 
 pub(crate) fn is_shell_setting(command: &str) -> bool {
