@@ -1,7 +1,4 @@
 //! Lays out `quorlite --help`: the commands grouped by task, the options and the exit statuses.
-//!
-//! `scripts/interface` extracts the commands from this text, up to the first empty line. It treats
-//! every line that is indented by two spaces as a command, so group headings are indented by one.
 
 use clap::Command;
 use clap::builder::styling::Style;

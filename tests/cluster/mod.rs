@@ -72,3 +72,4 @@ mod three_hosts;
 #[cfg(test)]
 mod time_travel;
 mod torture;
+mod upgrade;

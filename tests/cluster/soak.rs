@@ -5,8 +5,8 @@
 //! mirror, a watch, a lock and a Python application run concurrently with them. Node 1 is never
 //! killed, so that any leak in it accumulates.
 //!
-//! If `SOAK_FROM` is the path of an older `quorlited`, the nodes start with that program, and the
-//! test begins with a rolling upgrade under the same load.
+//! If `UPGRADE_FROM` is the path of an older `quorlited`, the nodes start with that program, and
+//! the test begins with a rolling upgrade under the same load.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -17,6 +17,7 @@ use std::time::Duration;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
 use crate::cluster::scenario::{Scenario, seed};
+use crate::cluster::upgrade::{old_server, upgrade_node};
 use crate::support::faults::Fault;
 use crate::support::golden::print_stderr;
 use crate::support::programs::client_program;
@@ -285,12 +286,7 @@ fn upgrade(cluster: Cluster, operator: &mut Operator) -> (Cluster, u64) {
     let mut scenario = Scenario::from_cluster("rolling upgrade", cluster, seed());
     for number in order {
         operator.feed(SECONDS_BEFORE_UPGRADE);
-        let node = scenario.cluster.node_mut(number);
-        node.terminate();
-        node.launch_options.program = None;
-        scenario.spawn(number);
-        scenario.cluster.await_all_ready(CONVERGE_MAX);
-        scenario.await_writes(20);
+        upgrade_node(&mut scenario, number);
         operator.do_chores();
     }
     scenario.end()
@@ -303,7 +299,7 @@ fn three_small_nodes_lose_and_leak_nothing() {
     let target = &*format!("file://{}", dir.path().display()).leak();
     let flags = vec!["-memory-max", "64M", "-auto-backup", target];
     let megabytes = DISK_MEGABYTES;
-    let program = std::env::var("SOAK_FROM").ok();
+    let program = old_server();
     let is_upgraded = program.is_some();
     let plan =
         Plan { flags, has_faults: true, megabytes, seed: seed(), program, ..Plan::default() };
