@@ -1,9 +1,10 @@
-//! Tests what happens to a statement that is still running when its node loses the leadership.
+//! Tests what happens to the requests of a node that loses the leadership.
 
 use serde_json::{Value, json};
 
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
-use crate::cluster::node::Node;
+use crate::cluster::links::Rule;
+use crate::cluster::node::{ANSWER_MAX, Node};
 use crate::support::client::Client;
 use crate::support::eventually;
 
@@ -70,4 +71,43 @@ fn after_an_election_the_statement_runs_once_on_the_next_leader() {
     }
     cluster.converge(CONVERGE_MAX);
     assert_eq!(cluster.node(old).rows("SELECT v FROM t"), json!([[7], [1]]));
+}
+
+#[test]
+fn a_paused_former_leader_returns_no_old_rows_without_a_level() {
+    const READS: [(&str, &str, &str); 5] = [
+        ("GET", "/db/query?q=SELECT+v+FROM+t", ""),
+        ("GET", "/db/query?q=SELECT+v+FROM+t&level=unknown", ""),
+        ("GET", "/db/query?q=SELECT+v+FROM+t&watch", ""),
+        ("POST", "/db/request?pretty", r#"["SELECT v FROM t"]"#),
+        ("GET", "/db/backup?fmt=sql", ""),
+    ];
+    let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
+    let old = cluster.leader();
+    cluster.node(old).execute(&["CREATE TABLE t AS SELECT 'granted' AS v"]);
+    cluster.node_mut(old).pause();
+    // The partition keeps the node from hearing of its successor, however slowly it answers.
+    let cut = Rule { is_cut: true, ..Rule::default() };
+    for other in cluster.others(old) {
+        cluster.links().set(old, other, cut);
+        cluster.links().set(other, old, cut);
+    }
+    cluster.node(cluster.other_leader(old)).execute(&["UPDATE t SET v = 'revoked'"]);
+    let waiting = READS.map(|(method, target, body)| {
+        let mut client = Client::connect_within(cluster.node(old).http, ANSWER_MAX).unwrap();
+        let target = format!("{target}&timeout=1s&linearizable_timeout=1s");
+        client.send(method, &target, &[], Some(body.as_bytes())).unwrap();
+        client
+    });
+    cluster.node_mut(old).resume();
+    for (mut client, (method, target, _)) in waiting.into_iter().zip(READS) {
+        let text = client.reply(method).unwrap().text();
+        assert!(text.contains("leader") && !text.contains("granted"), "{target}: {text}");
+    }
+    cluster.heal();
+    cluster.converge(CONVERGE_MAX);
+    for (method, target, body) in READS {
+        let text = cluster.node(old).request(method, target, body.as_bytes()).text();
+        assert!(text.contains("revoked"), "{target}: {text}");
+    }
 }

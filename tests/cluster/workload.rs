@@ -317,8 +317,8 @@ fn value_of(results: &Value, index: usize) -> Option<u64> {
 }
 
 fn read(session: &mut Session, key: u64) -> bool {
-    let level = if session.random.below(4) == 0 { "strong" } else { "linearizable" };
-    let target = format!("/db/query?timeout=2s&linearizable_timeout=2s&level={level}");
+    let level = ["&level=strong", "&level=linearizable", "", ""][session.random.index(4)];
+    let target = format!("/db/query?timeout=2s&linearizable_timeout=2s{level}");
     let body = json!([["SELECT v FROM register WHERE k = ?", key]]);
     let begin = session.shared.now();
     let Some(Outcome::Done(results)) = session.send(&target, &body) else { return false };
@@ -330,7 +330,7 @@ fn read(session: &mut Session, key: u64) -> bool {
 
 fn read_weakly(session: &mut Session, key: u64) -> bool {
     let body = json!([["SELECT v FROM register WHERE k = ?", key]]);
-    let outcome = session.send("/db/query?timeout=2s", &body);
+    let outcome = session.send("/db/query?timeout=2s&level=weak", &body);
     let Some(Outcome::Done(results)) = outcome else { return false };
     let end = session.shared.now();
     session.record.weak.extend(value_of(&results, 0).map(|value| (key, value, end)));

@@ -199,6 +199,17 @@ fn a_schema_row_that_drop_would_miss_is_refused() {
     }
 }
 
+/// Plain SQLite does not parse the triggers of a read-only database.
+#[test]
+fn a_malformed_trigger_is_refused() {
+    let home = temp_dir();
+    let change = "UPDATE sqlite_schema SET sql=replace(sql, 'SELECT 1', 'SELECT') WHERE name='g'";
+    let result =
+        load::check(&create_database(home.path(), &format!("{OBJECTS} {change}")), || true);
+    let is_explained = |reason: &str| reason.contains("malformed database schema (g)");
+    assert!(matches!(&result, Err(LoadError::Damaged(text)) if is_explained(text)), "{result:?}");
+}
+
 #[test]
 fn a_name_in_another_case_is_a_warning() {
     for (row, change) in [

@@ -54,7 +54,7 @@ fn assert_reads_continue(server: &mut Server, done: &[i64]) {
     assert_all_there(server, done);
     for level in ["none", "weak", "linearizable"] {
         let reply = server.get(&format!("/db/query?level={level}&q=SELECT%20count(*)%20FROM%20t"));
-        assert!(reply.is_success() || level == "linearizable", "{level}: {}", reply.text());
+        assert!(reply.is_success(), "{level}: {}", reply.text());
     }
     assert_eq!(server.get("/status").status(), 200, "/status");
 }

@@ -99,3 +99,43 @@ fn a_node_that_cannot_apply_its_log_accepts_a_restore() {
         server.start();
     }
 }
+
+/// SQLite 3.54.1 refused a statement that met a `WITH` after it had opened 1,000 cursors.
+#[test]
+fn a_trigger_may_expand_many_views() {
+    let arms = (1..=4).map(|kind| {
+        format!(
+            "SELECT a.id source, b.id target, c.factor FROM product p JOIN conversion c \
+             ON c.kind = {kind} JOIN unit a ON a.id = c.source JOIN unit b ON b.id = c.target"
+        )
+    });
+    let view = format!(
+        "CREATE VIEW resolved AS WITH direct AS ({}) SELECT * FROM direct
+         UNION SELECT x.source, y.target, x.factor * y.factor
+             FROM direct x JOIN direct y ON y.source = x.target
+         UNION SELECT x.source, z.target, x.factor * y.factor * z.factor
+             FROM direct x JOIN direct y ON y.source = x.target JOIN direct z ON z.source = y.target",
+        arms.collect::<Vec<_>>().join(" UNION ")
+    );
+    let step = "UPDATE stock SET amount = amount * \
+        (SELECT factor FROM resolved WHERE source = old.unit AND target = new.unit);";
+    let server = Server::fresh();
+    server.execute(&[
+        "CREATE TABLE unit(id INTEGER PRIMARY KEY); INSERT INTO unit VALUES(1), (2)",
+        "CREATE TABLE conversion AS SELECT 1 kind, 1 source, 2 target, 2 factor",
+        "CREATE TABLE stock AS SELECT 1 amount; CREATE TABLE product AS SELECT 1 unit",
+        &view,
+        &format!("CREATE TRIGGER convert AFTER UPDATE ON product BEGIN {} END", step.repeat(12)),
+    ]);
+    server.execute(&["UPDATE product SET unit = 2"]);
+    assert_eq!(server.value("SELECT amount FROM stock"), 1 << 12);
+}
+
+/// Plain SQLite omits the triggers on read-only connections, which decide whether a request writes.
+#[test]
+fn a_request_that_drops_a_trigger_if_it_exists_is_a_write() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(v); CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END"]);
+    assert!(server.post("/db/request", &json!(["DROP TRIGGER IF EXISTS g"])).is_success());
+    assert_eq!(server.query("SELECT name FROM sqlite_schema"), json!([["t"]]));
+}
