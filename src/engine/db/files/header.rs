@@ -8,7 +8,7 @@ pub(crate) const HEADER_BYTES: usize = 100;
 /// A file with this prefix is treated as a database and must have a valid header.
 pub(crate) const MAGIC_PREFIX: &[u8] = b"SQLite format";
 
-const MAGIC: &[u8] = b"SQLite format 3\0";
+pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
 
 /// Header offset of the two journal mode bytes (SQLite: fileformat2.html, section 1.3.3).
 pub const JOURNAL_BYTES_AT: usize = 18;

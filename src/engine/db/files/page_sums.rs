@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::checksum::{self, PageId};
+use super::header;
 use super::healing::{CorruptPages, Healer};
 use super::resident::ResidentPages;
 use super::sums_table::{self, SumsTable};
@@ -185,23 +186,19 @@ impl PageSums {
 
     /// Records that SQLite is about to write the header of a frame.
     pub(in crate::engine::db) fn record_frame(&self, frame: u32, page: u32) {
-        let frames = &mut self.known_mut().wal.frames;
-        if frames.len() <= frame as usize {
-            frames.resize(frame as usize + 1, PageId::default());
-        }
-        frames[frame as usize].page = page;
+        self.known_mut().wal.frame_mut(frame).page = page;
     }
 
-    /// Records that SQLite is about to write the page of a frame.
+    /// Records that SQLite is about to write the page of a frame. It may write the frame's header
+    /// before or after the page.
     pub(in crate::engine::db) fn record_frame_page(&self, frame: u32, bytes: &[u8]) {
         debug_assert_eq!(bytes.len(), self.page_bytes() as usize, "a frame holds a whole page");
         let sum = checksum::sum(bytes);
         let wal = &mut self.known_mut().wal;
-        if let Some(id) = wal.frames.get_mut(frame as usize) {
-            id.sum = sum;
-            if id.page == 1 {
-                bytes.clone_into(&mut wal.page_one);
-            }
+        wal.frame_mut(frame).sum = sum;
+        // The page's number may be unknown yet. A repair verifies this copy before it uses it.
+        if bytes.starts_with(header::MAGIC) {
+            bytes.clone_into(&mut wal.page_one);
         }
     }
 
@@ -237,6 +234,14 @@ impl PageSums {
 
     fn known_mut(&self) -> RwLockWriteGuard<'_, ExpectedSums> {
         self.0.known.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WalSums {
+    /// Returns the record of a frame, and adds it if the frame is new.
+    fn frame_mut(&mut self, frame: u32) -> &mut PageId {
+        self.frames.resize(self.frames.len().max(frame as usize + 1), PageId::default());
+        &mut self.frames[frame as usize]
     }
 }
 
