@@ -47,7 +47,8 @@ const LINKER_OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all
 
 /// A change to these paths or to `src` makes the script look up the commit again. A commit alone
 /// does not, because the new hash would recompile the whole crate.
-const SOURCES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "scripts/build.rs", "scripts/sqlite.c"];
+const SOURCES: [&str; 5] =
+    ["Cargo.lock", "Cargo.toml", "scripts/build.rs", "scripts/sqlite.c", "scripts/sqlite_outline.c"];
 
 /// The only part of `src` that is not compiled into the programs.
 const PYTHON_DRIVER: &str = "src/python";
@@ -138,7 +139,7 @@ fn compile_sqlite() -> io::Result<()> {
     let folder = variable("OUT_DIR");
     let stamp = Path::new(&folder).join("sqlite-command");
     let compiler = build.get_compiler();
-    let source = include_str!("sqlite.c");
+    let source = [include_str!("sqlite.c"), include_str!("sqlite_outline.c")];
     let command = format!("{:?} {:?} {source:?}", compiler.path(), compiler.args());
     if fs::read_to_string(&stamp).is_ok_and(|last| last == command) {
         println!("cargo::rustc-link-lib=static:+whole-archive=quorlite_sqlite");

@@ -35,7 +35,41 @@ static int *quorlite_add_name(struct sqlite3 *db, int *list, const char *name, i
 static int quorlite_find_number(int *list, const char *name, int length);
 static const char *quorlite_find_name(int *list, int number);
 
+/* These macros send the calls that compile a statement to sqlite_outline.c, in the same way. */
+#define sqlite3Select(...) QUORLITE_SELECT_##__VA_ARGS__)
+#define QUORLITE_SELECT_Parse quorlite_compile_select(Parse
+#define QUORLITE_SELECT_pParse quorlite_select(pParse
+#define sqlite3MultiValues(...) QUORLITE_VALUES_##__VA_ARGS__)
+#define QUORLITE_VALUES_Parse quorlite_compile_values(Parse
+#define QUORLITE_VALUES_pParse quorlite_values(pParse
+#define sqlite3Insert(...) QUORLITE_INSERT_##__VA_ARGS__)
+#define QUORLITE_INSERT_Parse quorlite_compile_insert(Parse
+#define QUORLITE_INSERT_pParse quorlite_insert(pParse
+#define sqlite3Update(...) QUORLITE_UPDATE_##__VA_ARGS__)
+#define QUORLITE_UPDATE_Parse quorlite_compile_update(Parse
+#define QUORLITE_UPDATE_pParse quorlite_update(pParse
+#define sqlite3DeleteFrom(...) QUORLITE_DELETE_##__VA_ARGS__)
+#define QUORLITE_DELETE_Parse quorlite_compile_delete(Parse
+#define QUORLITE_DELETE_pParse quorlite_delete(pParse
+
+struct Expr;
+struct ExprList;
+struct IdList;
+struct Parse;
+struct SelectDest;
+struct SrcList;
+struct Upsert;
+static struct Select *quorlite_values(struct Parse *, struct Select *, struct ExprList *);
+static int quorlite_select(struct Parse *, struct Select *, struct SelectDest *);
+static void quorlite_insert(struct Parse *, struct SrcList *, struct Select *, struct IdList *, int,
+                            struct Upsert *);
+static void quorlite_update(struct Parse *, struct SrcList *, struct ExprList *, struct Expr *, int,
+                            struct ExprList *, struct Expr *, struct Upsert *);
+static void quorlite_delete(struct Parse *, struct SrcList *, struct Expr *, struct ExprList *,
+                            struct Expr *);
+
 #include "sqlite3.c"
+#include "sqlite_outline.c"
 
 static int quorlite_seems_readonly(const char *caller, Btree *tree) {
   return strcmp(caller, "sqlite3InitOne") != 0 && quorlite_is_readonly(tree);
