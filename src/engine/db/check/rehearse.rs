@@ -81,18 +81,6 @@ pub(crate) fn rehearse_limited(
     run(open_temp_database(path, foreign_keys)?, Statements::new(source).with_limit(limit), None)
 }
 
-/// Returns the first table that `sql` fails to find in an empty database. The name may be qualified
-/// with a schema.
-pub(crate) fn missing_table(sql: &str) -> Option<String> {
-    let error = rusqlite::Connection::open_in_memory().ok()?.prepare(sql).err()?;
-    let (rusqlite::Error::SqliteFailure(_, Some(message))
-    | rusqlite::Error::SqlInputError { msg: message, .. }) = error
-    else {
-        return None;
-    };
-    message.strip_prefix("no such table: ").map(str::to_owned)
-}
-
 /// Thins out a script for a quick dry run, by dropping most of the INSERTs that directly follow an
 /// INSERT into the same table.
 pub(crate) fn with_few_rows(source: &mut dyn Read, limit: LengthCheck) -> impl Read {
