@@ -17,12 +17,15 @@ use super::body::{self, BufferedBody, Submission, UNRESERVED_BYTES_MAX};
 use super::encode::errors::ApiError;
 use super::encode::json::indent;
 use super::encode::reply::{self, NOT_DONE};
+use super::encode::results::SqlEndpoint;
 use super::encode::results::{self, ResponseEnvelope, ResultOptions};
 use super::guards::memory::{BODY_COPIES, refusal};
 use super::params::{Params, QueryFlag};
+use super::sql::request_state;
 use crate::common::http::{Client, Reply, Request};
 use crate::common::memory::{MemoryJob, MemoryTimeout};
 use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::outcome::{Outcome, StatementResult};
 use crate::engine::db::readers::Gone;
 use crate::engine::db::running;
 use crate::engine::db::scan::disallowed_pragma;
@@ -155,14 +158,27 @@ impl RouteCall<'_, '_> {
         Submission::without_body(statements, &self.api.requests)
     }
 
-    /// Rejects the whole request if it contains a disallowed pragma.
+    /// Rejects the whole request if it contains a disallowed pragma, or would lose its state.
     pub(super) fn check_pragmas(
         &self,
         statements: &[Statement],
         form: ResultOptions,
     ) -> Result<(), Reply> {
         let is_refused = statements.iter().any(|statement| disallowed_pragma(&statement.sql));
-        if is_refused { Err(self.disallowed(form)) } else { Ok(()) }
+        if is_refused {
+            return Err(self.disallowed(form));
+        }
+        let Some(error) = request_state::refusal(self.node, form.endpoint, statements) else {
+            return Ok(());
+        };
+        if self.has(QueryFlag::Queue) && form.endpoint == SqlEndpoint::Execute {
+            return Err(form.failed(self.without_results(&error, form)));
+        }
+        // Some of rqlite's clients look for errors only in the results.
+        let failed = Outcome { result: StatementResult::Failed(error), seconds: None };
+        let outcomes = vec![failed; statements.len()];
+        let body = results::encode(&outcomes, ResponseEnvelope::default(), form);
+        Err(form.failed(self.served(reply::bytes(body))))
     }
 
     /// Builds the response that rejects a disallowed pragma.

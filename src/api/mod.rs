@@ -184,8 +184,6 @@ pub struct Api {
     used_batons: hrana::UsedBatons,
     /// Issues the tokens with which a Hrana client asks what a batch has committed.
     tickets: hrana::Tickets,
-    /// The Hrana clients whose `PRAGMA foreign_keys=OFF` was lost with their session.
-    lost_pragmas: hrana::LostPragmas,
     forwarded_sessions: hrana::ForwardedSessions,
     temp_db: Arc<temp_db::TempWorkspace>,
     /// The current step of the running revert, or an empty string if there is none.
@@ -231,7 +229,6 @@ pub fn start(
         repeat_guard: once::RepeatGuard::default(),
         used_batons: hrana::UsedBatons::default(),
         tickets: hrana::Tickets::new(),
-        lost_pragmas: hrana::LostPragmas::default(),
         forwarded_sessions: hrana::ForwardedSessions::new(),
         revert_step: Mutex::default(),
         recent_senders: Mutex::default(),

@@ -68,8 +68,8 @@ pub(super) enum QueryFlag {
     Incomplete,
     Fail,
     Codes,
-    /// Undoes a `PRAGMA foreign_keys=OFF` in the request when the request ends.
-    KeepForeignKeys,
+    /// Ends a write request at its first error, even outside a transaction.
+    StopOnError,
     Leader,
     Clock,
     Lineage,
@@ -329,7 +329,7 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "incomplete" => QueryFlag::Incomplete,
         "fail" => QueryFlag::Fail,
         "codes" => QueryFlag::Codes,
-        "keep_foreign_keys" => QueryFlag::KeepForeignKeys,
+        "stop_on_error" => QueryFlag::StopOnError,
         "leader" => QueryFlag::Leader,
         "clock" => QueryFlag::Clock,
         "lineage" => QueryFlag::Lineage,

@@ -145,9 +145,23 @@ pub(crate) struct WriteOptions {
     /// Whether the request may run while other writes are paused, because it is the script for
     /// which they were paused.
     pub(crate) passes_hold: bool,
+    /// Whether the request applies the flag `-fk`, which `settings set fk` overrides.
+    pub(crate) is_from_flag: bool,
+}
+
+/// The SQL of a request that changes the cluster's setting `fk`.
+pub(super) fn foreign_keys_pragma(is_on: bool) -> &'static str {
+    if is_on { "PRAGMA foreign_keys=ON" } else { "PRAGMA foreign_keys=OFF" }
 }
 
 impl WriteOptions {
+    pub(super) fn setting_foreign_keys(is_on: bool) -> Self {
+        Self {
+            report: Some(Arc::new(RequestReport::setting_foreign_keys(is_on))),
+            ..Self::default()
+        }
+    }
+
     /// Whether this is a barrier that has waited for more than `ABANDONED_AFTER`, so that every
     /// earlier write will be checked for a disconnected client before it begins.
     pub(super) fn is_old_barrier(&self) -> bool {

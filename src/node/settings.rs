@@ -23,7 +23,7 @@ pub struct Settings {
     pub raft_address: String,
     /// Advertised HTTP address, host:port.
     pub http_address: String,
-    /// Turns on foreign key enforcement. If false, an existing database keeps its own setting.
+    /// Turns the cluster's setting `fk` on when this node leads, unless a command has set it.
     pub foreign_keys: bool,
     /// Maximum number of read connections; 0 means no limit.
     pub readers_max: usize,

@@ -20,7 +20,6 @@ use super::consensus::ConsensusDriver;
 use super::directory::archive_recovery::{ArchiveSource, state_at_end};
 use super::directory::{DataDirectory, StartError, start_error};
 use super::handle::backups::BackupTracker;
-use super::handle::shared_counters::SharedCounters;
 use super::handle::{Handle, HandleInner};
 use super::identity::monitor::{IdentityMonitor, RecoveryOutcome};
 use super::identity::{files, startup};
@@ -394,7 +393,7 @@ pub(super) fn assemble<T>(
         shared,
         readers,
         sessions,
-        counters: SharedCounters::default(),
+        has_foreign_keys_flag: settings.foreign_keys,
         backups,
         loads,
         log,

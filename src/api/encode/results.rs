@@ -16,7 +16,7 @@ use super::reply::SQL_FAILED;
 use super::table::ResultSetEncoder;
 use super::text::TextFormat;
 use crate::api::params::{Params, QueryFlag};
-use crate::common::http::{Header, Outlet, Reply};
+use crate::common::http::{Outlet, Reply};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::db::codes;
 use crate::engine::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
@@ -294,7 +294,6 @@ pub(in crate::api) trait ResponseSink {
     fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()>;
     fn has_begun(&self) -> bool;
     fn set_status(&mut self, status: u16);
-    fn add_header(&mut self, header: Header);
 }
 
 impl ResponseSink for Outlet<'_> {
@@ -308,10 +307,6 @@ impl ResponseSink for Outlet<'_> {
 
     fn set_status(&mut self, status: u16) {
         Outlet::set_status(self, status);
-    }
-
-    fn add_header(&mut self, header: Header) {
-        Outlet::add_header(self, header);
     }
 }
 

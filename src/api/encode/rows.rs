@@ -21,7 +21,6 @@ use super::results::{
 use super::table::ResultSetEncoder;
 use super::tag::{EtagReceiver, ResultEtag};
 use super::text::TextEncoder;
-use crate::api::sql::warnings;
 use crate::common::http::Outlet;
 use crate::engine::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
 use crate::engine::db::running::{self, ListedWork, WorkSql};
@@ -238,10 +237,6 @@ impl<'o> JsonEncoder<'o> {
 }
 
 impl Receiver for JsonEncoder<'_> {
-    fn warn(&mut self, message: &'static str) {
-        self.outlet.add_header(warnings::announce(message));
-    }
-
     fn columns(&mut self, columns: Columns) {
         self.open();
         self.table = Some(ResultSetEncoder::new(columns, self.form));

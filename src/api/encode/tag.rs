@@ -75,10 +75,6 @@ impl Receiver for EtagReceiver<'_> {
         self.1.result_code(code);
     }
 
-    fn warn(&mut self, message: &'static str) {
-        self.1.warn(message);
-    }
-
     fn end(&mut self, outcome: Outcome<()>) -> bool {
         self.0.add(b'e', &[]);
         self.1.end(outcome)

@@ -14,7 +14,6 @@ use super::json::{push_double, push_integer, push_real};
 use super::reply::{PLAIN, SQL_FAILED};
 use super::results::{ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
-use crate::api::sql::warnings;
 use crate::common::util::separated::{
     TSV_NULL, escaped, formula_guard, name_needs_quotes, needs_quotes, within_quotes,
 };
@@ -183,10 +182,6 @@ impl<'s> TextEncoder<'s> {
 }
 
 impl Receiver for TextEncoder<'_> {
-    fn warn(&mut self, message: &'static str) {
-        self.sink.add_header(warnings::announce(message));
-    }
-
     fn columns(&mut self, columns: Columns) {
         self.width = columns.names.len();
         if self.text == TextFormat::Lines {

@@ -37,7 +37,7 @@ const NOT_FORWARDED: [&str; 14] = [
 ];
 
 /// Response headers relayed to the client, in the spelling that this node sends.
-const RELAYED: [&str; 28] = [
+const RELAYED: [&str; 27] = [
     "Accept-Ranges",
     "Allow",
     "Cache-Control",
@@ -52,7 +52,6 @@ const RELAYED: [&str; 28] = [
     "Retry-After",
     "WWW-Authenticate",
     "X-Content-Type-Options",
-    error_code::FOREIGN_KEYS_HEADER,
     error_code::HEADER,
     crate::engine::db::lineage::HEADER,
     error_code::UNDO_BYTES_HEADER,

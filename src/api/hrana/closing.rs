@@ -6,22 +6,27 @@
 //! is dropped although its temporary copy is gone, or the second half of a transaction commits
 //! without the first.
 //!
-//! Therefore, a statement (step) that only sets up state that the close would discard is refused
-//! before it runs, and a write that the close rolls back is reported as failed.
+//! Therefore, a request that sets up state which the close would discard unused is refused before
+//! it runs, and a write that the close rolls back is reported as failed.
 
-use crate::engine::db::class::{self, StatementClass};
+use crate::api::sql::request_state;
+use crate::common::util::advice::advice;
+use crate::engine::db::class::StatementClass;
 use crate::engine::db::connection::has_recursive_triggers;
-use crate::engine::db::pragmas::{Pragma, PragmaPolicy, is_on};
+use crate::engine::db::lost_state::{LostState, NewRequestSettings};
+use crate::engine::db::pragmas::{Pragma, PragmaPolicy};
 use crate::engine::db::session::{
-    SESSION_CLOSES, SessionStep, SessionStepResult, StepAction, StepError,
+    SESSION_CLOSES, SessionKind, SessionStep, SessionStepResult, StepAction, StepError,
 };
+use crate::node::Session;
 
 const ROLLED_BACK: &str = "the client closes its session with this request, inside a transaction, \
                            so all of that transaction was rolled back: send COMMIT first; for \
                            MikroORM, see `quorlite help transactions`";
 
-const IN_ONE_SESSION: &str = "send it in one batch, script or transaction with the statements that \
-                              need it";
+const LOST_TRANSACTION: &str = "the client closes its session with this request, so the transaction \
+                                would be lost before any statement could use it: use the client's \
+                                transaction() or batch()";
 
 /// What a successful step loses if its transaction is rolled back.
 #[derive(Clone, Copy)]
@@ -71,63 +76,43 @@ pub(super) fn fail_rolled_back<'d>(
     }
 }
 
-/// Makes the steps of a closing request fail if they only set up state that the close would
-/// discard. `is_alone` means that the body has only one request other than the close.
-pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
-    if !steps.iter().all(|step| is_setup_only(step)) {
+/// Makes all steps of a closing request fail if they set up state that the close would discard
+/// unused. `foreign_keys` is the setting of the client's next session, or `None` if its URL has
+/// chosen that. `is_alone` means that the body has only one request other than the close.
+pub(super) fn refuse_lost_state(
+    steps: Vec<&mut SessionStep>,
+    session: &Session,
+    foreign_keys: Option<bool>,
+    is_alone: bool,
+) {
+    let kind = session.context.kind;
+    if kind == SessionKind::Lasting {
         return;
     }
-    let is_alone = is_alone && steps.len() == 1;
+    let running = steps.iter().filter(|step| step.class() != StatementClass::Blank);
+    let texts = running.map(|step| step.statement.sql.as_str());
+    let settings =
+        NewRequestSettings { foreign_keys, recursive_triggers: has_recursive_triggers() };
+    let message = match (LostState::find(texts, settings, !session.is_autocommit()), &steps[..]) {
+        (Some(lost), _) if kind == SessionKind::LibSql => {
+            request_state::describe(lost, Some(keys_remedy(lost)))
+        }
+        (Some(lost), _) => request_state::describe(lost, None),
+        (None, [step]) if is_alone && step.class().begins() => LOST_TRANSACTION.to_owned(),
+        (None, _) => return,
+    };
     for step in steps {
-        let (what, remedy) = match (step.class(), Pragma::parse(&step.statement.sql)) {
-            (StatementClass::Create, _) => ("temporary object", IN_ONE_SESSION),
-            (StatementClass::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
-                if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
-                    continue;
-                }
-                let remedy = "send it with the statements that need it, or change \
-                               -recursive-triggers with quorlite settings set";
-                ("setting", remedy)
-            }
-            (
-                StatementClass::Pragma,
-                Some(Pragma { policy: PragmaPolicy::AffectsRows, value: Some(value), .. }),
-            ) if is_on(value) => ("setting", IN_ONE_SESSION),
-            (class, _) if class.begins() && is_alone => {
-                ("transaction", "use the client's transaction() or batch()")
-            }
-            _ => continue,
-        };
-        let message = format!(
-            "the client closes its session with this request, so the {what} would be lost before \
-             any statement could use it: {remedy}"
-        );
         step.kind = StepAction::invalid(SESSION_CLOSES, &message);
     }
 }
 
-/// Returns the value of the last `PRAGMA foreign_keys` in a request, if that value is ON, or if it
-/// is OFF and the session closes before any statement uses it. Otherwise returns `None`.
-pub(super) fn lost_foreign_keys(steps: &[&mut SessionStep], closes: bool) -> Option<bool> {
-    let is_on = steps.iter().rev().find_map(|step| match step.class() {
-        StatementClass::ForeignKeys(is_on) => Some(is_on),
-        _ => None,
-    })?;
-    let is_unused =
-        steps.iter().all(|step| is_setup_only(step) || step.class() == StatementClass::Pragma);
-    (is_on || closes && is_unused).then_some(is_on)
-}
-
-/// Whether the step neither reads nor writes the database.
-fn is_setup_only(step: &SessionStep) -> bool {
-    let sql = &step.statement.sql;
-    match step.class() {
-        StatementClass::Create => class::creates_temporary(sql),
-        StatementClass::Pragma => Pragma::parse(sql)
-            .is_none_or(|pragma| pragma.value.is_some() && pragma.policy != PragmaPolicy::Query),
-        class => {
-            class.is_control()
-                || matches!(class, StatementClass::Blank | StatementClass::ForeignKeys(_))
-        }
+/// How a client of libSQL gets its foreign key setting in every session.
+fn keys_remedy(lost: LostState) -> String {
+    if lost == LostState::ForeignKeys(true) {
+        let command = advice!("quorlite settings unset session-foreign-keys");
+        return format!("turn foreign keys on in all sessions with: {command}");
     }
+    "turn foreign keys off for this program by ending its URL with /foreign-keys-off/, including \
+     the last slash"
+        .to_owned()
 }

@@ -15,7 +15,6 @@ use crate::api::encode::json::push_array;
 use crate::api::encode::reply;
 use crate::api::encode::results::{ResponseSink, RowWithTexts};
 use crate::api::encode::rows::BUFFER_BYTES_MAX;
-use crate::api::sql::warnings;
 use crate::common::http::Reply;
 use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
 use crate::engine::db::session::{SessionStepResult, StepError, StepOutput};
@@ -40,9 +39,6 @@ pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineRe
             );
             all = result
                 .unwrap_or_else(|error| vec![SessionStepResult::Failed(step_error(error.into()))]);
-            for header in warnings::announce_all(session.context.warnings) {
-                encoder.outlet.add_header(header);
-            }
         }
         all.iter().try_for_each(|result| encoder.end_step(result))?;
         encoder.finish()

@@ -12,7 +12,6 @@
 //! | `parse` | parses request bodies, and results for our own client |
 //! | `stream` | runs the requests of one body in its session |
 //! | `closing` | reports state that a request loses by closing its session |
-//! | `lost_pragmas` | remembers clients that disabled foreign keys in a closed session |
 //! | `commits` | decides whether a request, or an earlier attempt, may have committed |
 //! | `tickets` | reports what a batch has committed after its response was lost |
 //! | `baton` | the token that identifies a session between two requests |
@@ -26,7 +25,6 @@ mod commits;
 mod cursor;
 mod encode;
 mod forwarded;
-mod lost_pragmas;
 pub(super) mod parse;
 pub(super) mod routes;
 mod stream;
@@ -36,5 +34,4 @@ mod tickets;
 pub(super) use baton::Baton;
 pub(super) use baton::UsedBatons;
 pub(super) use forwarded::ForwardedSessions;
-pub(super) use lost_pragmas::LostPragmas;
 pub(super) use tickets::Tickets;

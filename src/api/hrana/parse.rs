@@ -58,6 +58,8 @@ pub(in crate::api) struct Pipeline {
     pub(super) ticket: TicketUse,
     /// The `last_insert_rowid()` of a new session that replaces a lost one.
     pub(super) last_row_id: i64,
+    /// Whether a new session stands for only one request, although its header says that it lasts.
+    pub(super) is_short_lived: bool,
 }
 
 /// How a body uses a ticket (a token with which the client can later ask what a batch committed;
@@ -132,8 +134,17 @@ pub(in crate::api) fn parse(
     body: &[u8],
     endpoint: HranaEndpoint,
 ) -> Result<Pipeline, BadHranaBody> {
-    let WireBody { baton, requests, stmt, batch, wants_ticket, ticket, outcome_of, last_row_id } =
-        serde_json::from_slice(body)?;
+    let WireBody {
+        baton,
+        requests,
+        stmt,
+        batch,
+        wants_ticket,
+        ticket,
+        outcome_of,
+        last_row_id,
+        short_lived,
+    } = serde_json::from_slice(body)?;
     let ticket = match (ticket, outcome_of) {
         _ if endpoint != HranaEndpoint::Pipeline => TicketUse::None,
         (None, None) if wants_ticket == Some(true) => TicketUse::Wanted,
@@ -159,12 +170,14 @@ pub(in crate::api) fn parse(
     if requests.iter().rev().skip(1).any(|request| matches!(request, HranaRequest::Close)) {
         return Err(BadHranaBody::AfterClose);
     }
-    Ok(Pipeline { baton, requests, ticket, last_row_id: last_row_id.unwrap_or(0) })
+    let (last_row_id, is_short_lived) = (last_row_id.unwrap_or(0), short_lived == Some(true));
+    Ok(Pipeline { baton, requests, ticket, last_row_id, is_short_lived })
 }
 
 #[derive(Deserialize)]
 struct WireBody {
     last_row_id: Option<i64>,
+    short_lived: Option<bool>,
     baton: Option<String>,
     requests: Option<Vec<WireRequest>>,
     stmt: Option<WireStatement>,

@@ -10,7 +10,6 @@
 use std::io::ErrorKind;
 
 use super::commits::MAY_HAVE_COMMITTED;
-use super::lost_pragmas::ClientKind;
 use super::parse::{self, HranaEndpoint, Pipeline, TicketUse};
 use super::stream::{HranaCaller, HranaResponse, PipelineError, PipelineResponse};
 use super::{cursor, encode, forwarded};
@@ -26,7 +25,6 @@ use crate::api::guards::memory::refusal;
 use crate::api::params::Params;
 use crate::api::running::listing::tag;
 use crate::api::sql::sender::recorded_sender;
-use crate::api::sql::warnings;
 use crate::common::auth::{Credentials, Needed, Permission, Verdict};
 use crate::common::http::{Content, Reply, Request};
 use crate::common::memory::Reservation;
@@ -34,7 +32,6 @@ use crate::common::settings::Setting;
 use crate::common::util::error_code::FOREIGN_KEYS_HEADER;
 use crate::engine::db::session::{SessionStepResult, StepError};
 use crate::engine::db::session_step::ResultBudget;
-use crate::engine::db::state_warning::StateWarnings;
 use crate::node::{ClientRequestState, SessionClient};
 
 /// The content type has no charset, because the JavaScript client otherwise does not read an error
@@ -136,13 +133,11 @@ pub(in crate::api) fn serve(call: &mut RouteCall<'_, '_>, endpoint: HranaEndpoin
     let ((baton, responses), ticket) = run_body(call, sent, &mut caller).or_else(|reply| {
         failure_to_results(reply, sent, &mut caller).map(|response| (response, None))
     })?;
-    let warnings = warnings::announce_all(caller.warnings);
-    let mut reply = if endpoint == HranaEndpoint::Cursor {
+    let reply = if endpoint == HranaEndpoint::Cursor {
         cursor::answer(caller, (baton, responses))
     } else {
         answer(endpoint, (baton, responses), ticket, (caller.held, caller.request_state.held))
     };
-    reply.headers.extend(warnings);
     Ok(call.served(reply))
 }
 
@@ -251,7 +246,6 @@ fn build_caller<'a>(
     let query_time_max = shorter(params.db_timeout, limits.query_time_max);
     let recorded = recorded_sender(call, user.clone());
     let agent = request.header("User-Agent").unwrap_or_default();
-    let kind = ClientKind::new(user.clone(), agent);
     let request_state = ClientRequestState {
         sender: SessionClient { user, recorded, address: request.peer },
         baton: None,
@@ -272,26 +266,23 @@ fn build_caller<'a>(
         has_committed: false,
         held: None,
     };
-    // `None` leaves the choice to the session's default. With `rows`, the client enables foreign
-    // keys if the cluster has them, and otherwise keeps that default.
-    let foreign_keys = match request.header(FOREIGN_KEYS_HEADER) {
-        Some("cluster") => Some(api.node.has_foreign_keys()),
-        Some("rows") if api.node.has_foreign_keys() => Some(true),
-        Some("rows") => None,
-        Some(other) => Some(other != "off"),
-        None if api.node.setting_values().is_on(Setting::SESSION_FOREIGN_KEYS) => None,
-        None => Some(false),
+    let header = request.header(FOREIGN_KEYS_HEADER);
+    let foreign_keys = match header {
+        Some("on") => true,
+        Some("off") => false,
+        // A session may begin before a new cluster has applied its flag.
+        Some(_) => api.node.has_foreign_keys() || api.node.wants_foreign_keys(),
+        None => api.node.setting_values().is_on(Setting::SESSION_FOREIGN_KEYS),
     };
+    let has_keys_off_url = request.header(FROM_URL_HEADER).is_some();
     Ok(HranaCaller {
         api,
         tag: tag(request),
         request_state,
         may_read,
         foreign_keys,
-        keeps_sessions: request.header(FOREIGN_KEYS_HEADER).is_some()
-            && request.header(FROM_URL_HEADER).is_none(),
-        warnings: StateWarnings::default(),
-        kind,
+        has_keys_off_url,
+        keeps_sessions: header.is_some() && !has_keys_off_url,
         is_knex: agent.starts_with(KNEX_AGENT),
         forwarder: forwarded::read_forwarder_id(request),
         held: api.requests.hold(),

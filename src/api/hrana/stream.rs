@@ -11,7 +11,6 @@
 use super::baton::{Baton, SessionRef};
 use super::closing::{self, RollbackLoss};
 use super::commits::{self, classify, may_commit, texts};
-use super::lost_pragmas::ClientKind;
 use super::parse::{HranaRequest, HranaStatement, Pipeline, SqlSource};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
@@ -20,13 +19,12 @@ use crate::common::os;
 use crate::common::util::error_code::ErrorCode;
 use crate::common::util::sql_cause::NOT_PERMITTED;
 use crate::engine::db::class::StatementClass;
-use crate::engine::db::counters::CounterOrigin;
 use crate::engine::db::running::WorkClient;
 use crate::engine::db::session::{
-    SessionContext, SessionStep, SessionStepResult, StepAction, StepCondition, StepError,
+    SessionContext, SessionKind, SessionStep, SessionStepResult, StepAction, StepCondition,
+    StepError,
 };
 use crate::engine::db::splitter::Splitter;
-use crate::engine::db::state_warning::{StateWarning, StateWarnings};
 use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
 use crate::replication::command::{self, Parameters};
 
@@ -48,18 +46,17 @@ const SESSION_GONE: &str = "this leader does not have the session: it was idle f
 pub(super) struct HranaCaller<'a> {
     pub(super) api: &'a Api,
     pub(super) request_state: ClientRequestState,
-    /// Identifies the client's program, for `lost_pragmas`.
-    pub(super) kind: ClientKind,
     pub(super) may_read: bool,
     /// The client's own tag for the request, by which it can later kill it.
     pub(super) tag: Option<u64>,
-    /// Whether a new session enforces foreign keys, or `None` for the default.
-    pub(super) foreign_keys: Option<bool>,
+    /// Whether a new session enforces foreign keys.
+    pub(super) foreign_keys: bool,
+    /// Whether the URL turns foreign keys off for all sessions of this client.
+    pub(super) has_keys_off_url: bool,
     /// Whether the client keeps one session for each connection, as Quorlite's own clients do.
     /// Other clients may close the session after any statement, so their new session may be the
     /// logical continuation of an earlier one.
     pub(super) keeps_sessions: bool,
-    pub(super) warnings: StateWarnings,
     /// Whether the client is knex, which needs workarounds: it sends no ROLLBACK after a failed
     /// COMMIT, and its driver abandons a session after an error status.
     pub(super) is_knex: bool,
@@ -123,7 +120,7 @@ impl HranaCaller<'_> {
         &mut self,
         pipeline: Pipeline,
     ) -> Result<PipelineResponse, PipelineError> {
-        let Pipeline { baton, requests, last_row_id, .. } = pipeline;
+        let Pipeline { baton, requests, last_row_id, is_short_lived, .. } = pipeline;
         let Api { node, settings, used_batons, .. } = self.api;
         // Check this before the baton is used, so that the session survives and the client can send
         // smaller batches.
@@ -134,11 +131,13 @@ impl HranaCaller<'_> {
         let run: StepRunner<'_> =
             &|session, steps, state| session.run_steps(node, steps, state, wait_max);
         let Some(baton) = baton else {
-            let mut context = SessionContext::new(self.foreign_keys);
+            let kind = match (self.keeps_sessions, is_short_lived) {
+                (_, true) => SessionKind::ShortLived,
+                (true, false) => SessionKind::Lasting,
+                (false, false) => SessionKind::LibSql,
+            };
+            let mut context = SessionContext::new(kind, self.foreign_keys);
             context.last_insert_id = last_row_id;
-            if !self.keeps_sessions {
-                context.counter_origins = [CounterOrigin::Unknown; 2];
-            }
             return self.run_requests(Session::new(context), requests, run);
         };
         let baton = self.accept(&baton)?;
@@ -271,21 +270,12 @@ impl HranaCaller<'_> {
             PreparedRequest::Autocommit | PreparedRequest::Done(_) => &mut [],
         });
         let steps: Vec<_> = steps.collect();
-        if self.foreign_keys.is_none()
-            && let Some(is_on) = closing::lost_foreign_keys(&steps, closes)
-        {
-            self.api.lost_pragmas.record(&self.kind, is_on);
-            if !is_on {
-                self.warnings.add(StateWarning::UnusedKeysOff);
-            }
-        }
-        session.context.has_unused_state = false;
         if closes {
             losses.extend(steps.iter().map(|step| RollbackLoss::for_step(step)));
+            let foreign_keys = (!self.has_keys_off_url).then_some(self.foreign_keys);
             // A count of 2 is the close and one other request.
-            closing::refuse_lost_state(steps, count == 2);
+            closing::refuse_lost_state(steps, session, foreign_keys, count == 2);
         }
-        session.context.expects_keys_off = self.api.lost_pragmas.expects_keys_off(&self.kind);
         let mut finished = Vec::with_capacity(count);
         for request in prepared {
             // Report autocommit directly before a close, because libSQL's Rust crate remembers this
@@ -345,11 +335,7 @@ impl HranaCaller<'_> {
         session.work.begin_request(WorkClient { user, tag, is_verified: true, is_node: false });
         let responses = self.run_prepared(&mut session, prepared, closes, run)?;
         let wait_max = self.api.settings.apply_timeout;
-        self.warnings.add_all(std::mem::take(&mut session.context.warnings));
         if closes {
-            if session.context.has_unused_state && !self.keeps_sessions {
-                self.warnings.add(StateWarning::UnusedState);
-            }
             session.close(&self.api.node, &mut self.request_state, wait_max);
             return Ok((None, responses));
         }

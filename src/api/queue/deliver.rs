@@ -13,10 +13,11 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::api::encode::reply::status_for;
+use crate::api::encode::results::SqlEndpoint;
 use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::api::guards::limits::instructions;
 use crate::api::running::owner::work_client;
-use crate::api::sql::warnings;
+use crate::api::sql::request_state::turns_keys_on;
 use crate::common::auth::{Needed, Permission, Users};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::settings::Setting;
@@ -106,19 +107,14 @@ impl BatchSender {
         }
         let work = node.running().begin(WorkKind::Write, client);
         QUEUED.clone_into(&mut work.facts().detail);
-        // The arguments are `keeps_foreign_keys` and `shares_counters`.
-        let report = Arc::new(RequestReport::new(false, true));
-        let options = WriteOptions {
-            is_queued: true,
-            report: Some(Arc::clone(&report)),
-            ..WriteOptions::default()
-        };
+        let new_foreign_keys =
+            turns_keys_on(SqlEndpoint::Execute, &batch.statements).then_some(true);
+        let report = Arc::new(RequestReport { new_foreign_keys, ..RequestReport::default() });
+        let options =
+            WriteOptions { is_queued: true, report: Some(report), ..WriteOptions::default() };
         let answer = stats::timed_write(|| {
             node.execute_by(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
         });
-        // The clients of the batch already have their responses, so the warnings can only be
-        // logged.
-        warnings::announce_all(report.state().warnings);
         work.finish()
             .map_err(|reason| BatchWriteError::Lost(status_for(ErrorCode::Killed), reason))?;
         let answer = answer.map_err(|error| match error {

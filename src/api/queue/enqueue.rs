@@ -17,7 +17,6 @@ use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
-use crate::api::sql::foreign_keys;
 use crate::api::sql::sender::read_caller_id;
 use crate::api::sql::statements::check_legacy;
 use crate::common::os;
@@ -133,9 +132,6 @@ fn put(
     let credentials = call.request.header("Authorization").map(str::to_owned);
     stats::add(Stat::QueuedWaits, call.has(QueryFlag::Wait).into());
     let (waiter, result) = call.has(QueryFlag::Wait).then(|| bounded(1)).unzip();
-    let new_foreign_keys = foreign_keys::last_setting(&submission.statements).filter(|is_on| {
-        !call.api.settings.queue.transaction && *is_on != call.node.has_foreign_keys()
-    });
     let is_alone = must_be_alone(&submission.statements);
     let (unwritten, count) = (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
     unwritten.fetch_add(count, Ordering::Relaxed);
@@ -178,8 +174,7 @@ fn put(
         sequence_number: Some(number),
         ..ResponseEnvelope::default()
     };
-    let mut reply = reply::bytes(results::encode(&[], envelope, form));
-    reply.headers.extend(new_foreign_keys.map(foreign_keys::warn));
+    let reply = reply::bytes(results::encode(&[], envelope, form));
     Ok(match unwritten {
         Some(unwritten) => form.failed(unwritten.apply_to(reply)),
         None => reply,

@@ -12,7 +12,7 @@ use crate::common::memory::Reservation;
 use crate::engine::db::history::REQUEST_SEPARATOR;
 use crate::engine::db::lexer::{Kind, Tokens};
 use crate::engine::db::query_log::SqlSender;
-use crate::engine::db::scan::must_run_alone;
+use crate::engine::db::scan::{contains, must_run_alone};
 use crate::replication::command::sender::{CALLER_IDS_BYTES_MAX, WriteSender};
 use crate::replication::command::{Asked, Statement, parse_statements};
 
@@ -31,11 +31,13 @@ pub(super) struct WriteQueueItem {
 }
 
 /// Whether the statements need their own batch. An open transaction, a pragma or a temporary table
-/// lasts until the batch ends and would affect other requests.
+/// lasts until the batch ends and would affect other requests, and a counter could be theirs.
 pub(super) fn must_be_alone(statements: &[Statement]) -> bool {
+    let reads_counter =
+        |sql| ["last_insert_rowid", "changes"].iter().any(|name| contains(sql, name));
     statements
         .iter()
-        .any(|statement| must_run_alone(&statement.sql) || is_temporary(&statement.sql))
+        .any(|Statement { sql, .. }| must_run_alone(sql) || is_temporary(sql) || reads_counter(sql))
 }
 
 /// Whether `sql` creates a temporary object or refers to the `temp` schema.

@@ -32,7 +32,7 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let changes = call.change_state(edit)?;
         changes.iter().for_each(|line| log::info!("restored from a backup target: {line}"));
         if settings.foreign_keys {
-            node.enforce_foreign_keys().map_err(ApiError::from)?;
+            node.set_foreign_keys(Some(true)).map_err(ApiError::from)?;
         }
         changes
     };

@@ -12,10 +12,12 @@ use crate::api::encode::errors::ApiError;
 use crate::api::{Api, Limits};
 use crate::common::settings::calls::{SettingsQuery, ValueAnswer};
 use crate::common::settings::routes::{ListedSetting, SettingList, ValueRequest};
-use crate::common::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
+use crate::common::settings::{
+    CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues, overrides_foreign_keys,
+};
 use crate::common::util::advice::advice;
 use crate::integrations::cdc::{self, CdcConfig};
-use crate::node::Level;
+use crate::node::{Handle, Level};
 
 /// How long a request that turns off change data capture waits for pending events to be delivered,
 /// unless `timeout` is shorter. It allows for one failed attempt and a retry.
@@ -71,19 +73,28 @@ pub(super) fn validate(name: &str, raw_value: &Value) -> Result<Value, ApiError>
     Ok(value)
 }
 
-fn row(values: &SettingValues, setting: Setting) -> ListedSetting {
-    let value = redacted(&values.get(setting));
-    ListedSetting {
-        name: setting.name.to_owned(),
-        value,
-        source: values.source(setting).to_owned(),
-    }
+fn row(node: &Handle, setting: Setting) -> ListedSetting {
+    let (value, source) = if setting == Setting::FOREIGN_KEYS {
+        let is_set = overrides_foreign_keys(&node.cluster_state().get());
+        let source = match (is_set, node.has_foreign_keys()) {
+            (false, false) => "default",
+            (false, true) if node.wants_foreign_keys() => "flag",
+            _ => "cluster",
+        };
+        (node.has_foreign_keys().into(), source)
+    } else {
+        let values = node.setting_values();
+        (redacted(&values.get(setting)), values.source(setting))
+    };
+    ListedSetting { name: setting.name.to_owned(), value, source: source.to_owned() }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let values = call.node.setting_values();
-    let settings = Setting::ALL.iter().map(|setting| row(&values, *setting)).collect();
+    let all = Setting::ALL.iter().copied().chain([Setting::FOREIGN_KEYS]);
+    let mut settings: Vec<_> = all.map(|setting| row(call.node, setting)).collect();
+    settings.sort_by(|first, second| first.name.cmp(&second.name));
     let warnings = values.overridden().map(|(_, warning)| warning).collect();
     Ok(call.json(&json!(SettingList { settings, warnings })))
 }
@@ -105,7 +116,10 @@ pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
         state.put(setting.name, &record);
         Ok(())
     })?;
-    let settings = vec![row(&call.node.setting_values(), setting)];
+    if setting == Setting::FOREIGN_KEYS {
+        call.node.set_foreign_keys(record.value.as_bool()).map_err(ApiError::from)?;
+    }
+    let settings = vec![row(call.node, setting)];
     Ok(call.json(&json!(SettingList { settings, warnings: Vec::new() })))
 }
 
@@ -119,6 +133,9 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
         await_delivery(call)?;
     }
     call.change_state(|state| Ok(state.remove::<ClusterValue>(setting.name)))?;
+    if setting == Setting::FOREIGN_KEYS {
+        call.node.set_foreign_keys(None).map_err(ApiError::from)?;
+    }
     let (name, default) = (setting.name, setting.default_value().to_string());
     let mut warnings = Vec::new();
     let question = SettingsQuery::Value { value: name.to_owned() };
@@ -131,7 +148,7 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
             ));
         }
     }
-    let settings = vec![row(&call.node.setting_values(), setting)];
+    let settings = vec![row(call.node, setting)];
     Ok(call.json(&json!(SettingList { settings, warnings })))
 }
 

@@ -23,7 +23,7 @@ const CLIENT_AGENT: &str = "quorlite/";
 const RECENT_MAX: usize = 128;
 
 /// Whether the request comes from the program `quorlite`.
-pub(super) fn is_own_client(call: &RouteCall<'_, '_>) -> bool {
+fn is_own_client(call: &RouteCall<'_, '_>) -> bool {
     call.request.header("User-Agent").is_some_and(|agent| agent.starts_with(CLIENT_AGENT))
 }
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::sender::{is_own_client, recorded_sender, writing_user};
-use super::{foreign_keys, keys, warnings};
+use super::sender::{recorded_sender, writing_user};
+use super::{keys, request_state};
 use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
@@ -28,7 +28,7 @@ use crate::common::stats::{self, Stat};
 use crate::engine::db::history::REQUEST_SEPARATOR;
 use crate::engine::db::idempotency::SkipReason;
 use crate::engine::db::outcome::{Outcome, StatementResult};
-use crate::engine::db::report::{RequestFacts, RequestReport};
+use crate::engine::db::report::{RequestReport, ResultCodes};
 use crate::engine::db::running::{WorkKind, WorkSql};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
 use crate::replication::command::{Batch, Statement};
@@ -190,11 +190,12 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let allowance =
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
-    // Each call of the `quorlite` client acts as a new connection, as each call of `sqlite3` does,
-    // so it does not share counters such as `last_insert_rowid()`.
-    let shares_counters = !is_own_client(call);
-    let report =
-        Arc::new(RequestReport::new(call.has(QueryFlag::KeepForeignKeys), shares_counters));
+    let turns_keys_on = request_state::turns_keys_on(mode.form.endpoint, &batch.statements);
+    let report = Arc::new(RequestReport {
+        new_foreign_keys: turns_keys_on.then_some(true),
+        stops_on_error: call.has(QueryFlag::StopOnError),
+        ..RequestReport::default()
+    });
     let terms = WriteOptions {
         begin_by,
         client: Some((mode.started, call.gone())),
@@ -209,11 +210,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         let caution = if terms.key.is_some() { OTHER_ATTEMPTS } else { "" };
         work.finish().map_err(|reason| ProposeError::Refused(reason + caution)).and(answer)
     };
-    let answered = |answer| {
-        let mut reply = results(call, answer, report.take(), held, mode);
-        reply.headers.extend(warnings::announce_all(report.state().warnings));
-        reply
-    };
+    let answered = |answer| results(call, answer, Some(report.take_codes()), held, mode);
     Ok(
         match (
             stats::timed_write(write),
@@ -318,7 +315,7 @@ pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
 fn results(
     call: &RouteCall<'_, '_>,
     answer: Answer,
-    facts: Option<RequestFacts>,
+    codes: Option<ResultCodes>,
     held: Reservation,
     mode: RequestMode,
 ) -> Reply {
@@ -330,9 +327,7 @@ fn results(
     let raft_index = if call.has(QueryFlag::RaftIndex) { answer.index } else { 0 };
     let envelope = ResponseEnvelope { seconds, raft_index, ..ResponseEnvelope::default() };
     let bytes: u64 = answer.outcomes.iter().map(Outcome::bytes).sum();
-    let headers = facts.as_ref().map(|facts| foreign_keys::headers(facts, mode.form.codes));
-    let codes = facts.map(|facts| facts.codes);
-    let mut reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
+    let reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
         let envelope = ResponseEnvelope { codes: codes.as_ref(), ..envelope };
         reply::bytes(results::encode(&answer.outcomes, envelope, mode.form))
     } else {
@@ -343,7 +338,6 @@ fn results(
             rows::send_buffered(outlet, answer.outcomes, envelope, mode.form)
         }))
     };
-    reply.headers.extend(headers.unwrap_or_default());
     call.served(if failures > 0 { mode.form.failed(reply) } else { reply })
 }
 

@@ -23,7 +23,7 @@ use crate::api::guards::memory::{FORWARD_BYTES, refusal};
 use crate::api::params::{QueryFlag, RequestOrigin};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::common::auth::{Needed, Permission};
-use crate::common::http::{Header, Method, Reply};
+use crate::common::http::{Method, Reply};
 use crate::common::{memory, os};
 use crate::node::{Level, ReadError};
 
@@ -166,7 +166,7 @@ fn run_once(
     };
     let (mut buffered, mut tag) = (BufferedResponse::default(), ResultEtag::default());
     let result = job.run(|| responder.run(&mut buffered, Some(&mut tag), drop));
-    let BufferedResponse { mut bytes, status, headers, refused } = buffered;
+    let BufferedResponse { mut bytes, status, refused } = buffered;
     refused.map_or(Ok(()), Err)?;
     bytes.extend(
         result.map_err(|error| reply::text(status.unwrap_or(SQL_FAILED), &error.to_string()))?,
@@ -178,7 +178,6 @@ fn run_once(
         let reply = reply::stream(Some(bytes.len() as u64), Box::new(Cursor::new(bytes)));
         reply::holding(mode.form.with_content_type(Reply { status, ..reply }), job)
     };
-    reply.headers.extend(headers);
     if status == 200 {
         reply = reply.with("ETag", tag).with("Cache-Control", "no-store");
         let ago = call.node.locks_replaced_ago().map(|ago| ago.as_millis().to_string());
@@ -192,7 +191,6 @@ fn run_once(
 struct BufferedResponse {
     bytes: Vec<u8>,
     status: Option<u16>,
-    headers: Vec<Header>,
     /// The error response to send instead, if the result does not fit.
     refused: Option<Reply>,
 }
@@ -210,12 +208,6 @@ impl ResponseSink for BufferedResponse {
         };
         self.refused = Some(refused);
         Err(io::ErrorKind::OutOfMemory.into())
-    }
-
-    fn add_header(&mut self, header: Header) {
-        if !self.headers.contains(&header) {
-            self.headers.push(header);
-        }
     }
 
     fn has_begun(&self) -> bool {

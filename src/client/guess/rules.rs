@@ -317,7 +317,7 @@ users password {any} {other}                => users password {any} --new-passwo
 users add {any} . !--perms                  => users add {any} --perms=query,execute # For a user who reads and writes:
 config|conf|configure|configuration|setting|options|variables => settings
 set|unset                                   => settings {1}
-settings set foreign-keys|foreign_keys|fk {any} => execute "PRAGMA foreign_keys = {any}"
+settings set foreign-keys|foreign_keys {any} => settings set fk {any}
 settings get|show|ls|view ..                => settings
 settings reset|delete|rm|remove             => settings unset
 settings set {pair} .                       => settings set {pair}

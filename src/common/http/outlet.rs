@@ -5,7 +5,6 @@
 //! sending anything, the body that it returns is sent with a `Content-Length`. An unfinished body
 //! never looks complete to the client.
 
-use std::borrow::Cow;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -20,7 +19,7 @@ pub struct Outlet<'o> {
     /// Buffer for the response head.
     pub(super) head: &'o mut Vec<u8>,
     pub(super) status: u16,
-    pub(super) headers: Cow<'o, [Header]>,
+    pub(super) headers: &'o [Header],
     pub(super) options: SendOptions,
     pub(super) state: OutletState,
 }
@@ -68,13 +67,6 @@ impl Outlet<'_> {
     /// Changes the status. Has no effect once sending has started.
     pub fn set_status(&mut self, status: u16) {
         self.status = status;
-    }
-
-    /// Adds a header, unless the response has it already. Has no effect once sending has started.
-    pub(crate) fn add_header(&mut self, header: Header) {
-        if !self.headers.contains(&header) {
-            self.headers.to_mut().push(header);
-        }
     }
 
     /// Runs `producer` and returns whether the connection can be kept alive.
@@ -130,6 +122,6 @@ impl Outlet<'_> {
     fn print_head(&mut self, framing: &ReplyFraming) -> Option<()> {
         let keeps_alive = self.options.keeps_alive && !matches!(framing, ReplyFraming::Close);
         let options = SendOptions { keeps_alive, ..self.options };
-        reply::print_head(self.head, self.status, &self.headers, framing, options)
+        reply::print_head(self.head, self.status, self.headers, framing, options)
     }
 }

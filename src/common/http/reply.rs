@@ -105,8 +105,7 @@ pub(super) fn send(
         _ if matches!(status, 204 | 304) => ReplyFraming::NoBody,
         Content::Pushed(producer) if !options.is_head => {
             let (head, headers, state) = (head_buffer, headers.as_slice(), OutletState::NotBegun);
-            return Outlet { stream, head, status, headers: headers.into(), options, state }
-                .run(producer);
+            return Outlet { stream, head, status, headers, options, state }.run(producer);
         }
         Content::Empty => ReplyFraming::Length(0),
         Content::Bytes(ref bytes) => ReplyFraming::Length(bytes.len() as u64),

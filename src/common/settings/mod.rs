@@ -24,7 +24,9 @@ pub(crate) mod routes;
 mod state;
 
 pub(crate) use forgotten::UndoLogCutoff;
-pub(crate) use named::{CDC_OFF, ClusterValue, NamedValues, Setting, SettingValues};
+pub(crate) use named::{
+    CDC_OFF, ClusterValue, NamedValues, Setting, SettingValues, overrides_foreign_keys,
+};
 pub(crate) use state::{
     ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX, SharedClusterState, StateChange,
 };

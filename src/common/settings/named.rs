@@ -83,25 +83,21 @@ pub(crate) enum SettingError {
         "no setting has that name: quorlite settings lists them. The others are flags of quorlited"
     )]
     Unknown,
-    #[error(
-        "foreign keys are configured separately for each API. For rqlite's API, run quorlite \
-         execute 'PRAGMA foreign_keys=ON' or OFF. For libSQL's clients, set session-foreign-keys"
-    )]
-    ForeignKeys,
     #[error("{0} takes {1}")]
     Invalid(&'static str, &'static str),
 }
 
 impl Setting {
+    /// This setting is not in [`Self::ALL`], because all hosts have the same value: each log entry
+    /// records it, as a replay and a revert need. A [`ClusterValue`] of this name only keeps a
+    /// leader's flag from changing that value.
+    pub(crate) const FOREIGN_KEYS: Self =
+        Self { name: "fk", kind: SettingKind::Switch, default: "false" };
+
     pub(crate) fn named(name: &str) -> Result<Self, SettingError> {
-        match name.replace('_', "-").as_str() {
-            "fk" | "foreign-keys" => Err(SettingError::ForeignKeys),
-            name => Self::ALL
-                .iter()
-                .copied()
-                .find(|setting| setting.name == name)
-                .ok_or(SettingError::Unknown),
-        }
+        let name = name.replace('_', "-");
+        let mut all = Self::ALL.iter().copied().chain([Self::FOREIGN_KEYS]);
+        all.find(|setting| setting.name == name).ok_or(SettingError::Unknown)
     }
 
     /// Validates a value, and returns the canonical form in which it is stored and compared.
@@ -158,6 +154,11 @@ pub(crate) struct ClusterValue {
 
 impl Record for ClusterValue {
     const KIND: &'static str = "value";
+}
+
+/// Whether a command has set `fk`, so that the flag `-fk` does not apply.
+pub(crate) fn overrides_foreign_keys(state: &ClusterState) -> bool {
+    state.get::<ClusterValue>(Setting::FOREIGN_KEYS.name).is_some()
 }
 
 /// Values by the names of their settings.

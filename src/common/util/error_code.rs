@@ -35,9 +35,8 @@ pub(crate) const UNDO_LOST_HEADER: &str = "X-QUORLITE-PAST-LOST";
 /// in bytes of the undo log, which keeps the old pages.
 pub(crate) const UNDO_BYTES_HEADER: &str = "X-QUORLITE-PAST-BYTES";
 
-/// The header for foreign key enforcement. In a response, it reports the cluster's setting: `on` or
-/// `off`. In a request, it selects the setting of a new session: `on`, `off`, `cluster`, or `rows`,
-/// which leaves DROP and ALTER to the cluster's setting.
+/// The request header that selects the foreign key setting of a new session: `on`, `off` or
+/// `cluster`. It also declares that the session lasts as long as the client's connection.
 pub(crate) const FOREIGN_KEYS_HEADER: &str = "X-QUORLITE-FOREIGN-KEYS";
 
 /// The request header with the tag by which a client can kill its request.

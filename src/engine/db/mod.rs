@@ -103,11 +103,11 @@ pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::session_reader;
 pub(crate) use run::raw::is_keyword;
-pub(crate) use run::{
-    bind, codes, counters, effects, extensions, heap, query_log, session_step, state_warning,
-};
+pub(crate) use run::{bind, codes, effects, extensions, heap, query_log, session_step};
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
-pub(crate) use sql::{assignment, class, decoder, nesting, pragmas, statement, tokens};
+pub(crate) use sql::{
+    assignment, class, decoder, lost_state, nesting, pragmas, raw_bytes, statement, tokens,
+};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub(crate) use write::changes::database_bytes_after;
 pub(crate) use write::draft::{SpooledFile, unless_files_fail};

@@ -18,10 +18,9 @@ use serde::{Deserialize, Serialize};
 use crate::common::os;
 use crate::common::util::advice::advice;
 use crate::engine::db::run::codes;
-use crate::engine::db::run::counters::CounterOrigins;
+use crate::engine::db::run::counters::{CounterOrigins, UNSET_COUNTERS};
 use crate::engine::db::run::outcome::Rows;
 use crate::engine::db::run::row_spool::RowSpool;
-use crate::engine::db::run::state_warning::StateWarnings;
 use crate::engine::db::sql::class::StatementClass;
 use crate::engine::db::sql::foreign_keys::KeyEnforcement;
 use crate::engine::db::sql::lexer::Tokens;
@@ -87,13 +86,6 @@ impl StepCondition {
 }
 
 impl SessionStep {
-    /// Whether the step looks like the work of a migration tool, because it is part of a script or
-    /// empties a whole table. See `api::hrana::lost_pragmas`.
-    pub(in crate::engine::db) fn is_from_tool(&self) -> bool {
-        let has = |word| scan::has_word(&self.statement.sql, word);
-        !self.wants_rows || has("DELETE") && !has("WHERE")
-    }
-
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
         let mut kind = StepAction::from_sql(&statement.sql);
@@ -232,15 +224,6 @@ impl StepError {
         Self::new("SQLITE_READONLY", "attempt to write in a read-only transaction")
     }
 
-    pub(in crate::engine::db) fn unexpected_key_action() -> Self {
-        let message = "this statement could change other rows through a foreign key, and a client \
-                       like this one has just sent PRAGMA foreign_keys=OFF in a session that has \
-                       closed. To run without foreign keys, send the pragma in one script with the \
-                       statements that need it, or end the program's URL with /foreign-keys-off/, \
-                       including the last slash. To allow the change, send PRAGMA foreign_keys=ON";
-        Self::new(SESSION_CLOSES, message)
-    }
-
     /// Whether this is a constraint error, in which case the SQL itself may have requested the
     /// rollback that came with it.
     pub(in crate::engine::db) fn is_constraint(&self) -> bool {
@@ -255,9 +238,8 @@ pub(crate) struct SessionContext {
     pub(crate) foreign_keys: bool,
     #[serde(default)]
     keys_origin: KeysOrigin,
-    /// Whether the same client has just turned foreign keys off in a session that has since closed.
-    #[serde(skip)]
-    pub(crate) expects_keys_off: bool,
+    #[serde(default)]
+    pub(crate) kind: SessionKind,
     /// Whether the last statement was the COMMIT of a lost transaction.
     #[serde(default)]
     pub(crate) has_failed_commit: bool,
@@ -267,16 +249,23 @@ pub(crate) struct SessionContext {
     /// Whether the session has set `last_insert_id` and `changes`.
     #[serde(default)]
     pub(crate) counter_origins: CounterOrigins,
-    /// Whether the request has created a temporary object or a setting that no statement has used.
-    #[serde(skip)]
-    pub(crate) has_unused_state: bool,
-    /// The warnings that the client has not been sent yet.
-    #[serde(skip)]
-    pub(crate) warnings: StateWarnings,
     /// The other pragmas that the session has set, with their values.
     pub(in crate::engine::db) pragmas: BTreeMap<String, String>,
     #[serde(skip)]
     pub(in crate::engine::db) temporary: Option<Arc<TempDatabase>>,
+}
+
+/// How a client uses its session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SessionKind {
+    /// The client may close the session after any statement, and continue in a new one as if it
+    /// still had the old session's state. libSQL's clients do that.
+    #[default]
+    LibSql,
+    /// The session stands for one request to rqlite's API, such as one call of `quorlite execute`.
+    ShortLived,
+    /// The session lasts as long as the client's connection, so it behaves like one of SQLite.
+    Lasting,
 }
 
 /// Where a session's setting of `foreign_keys` comes from.
@@ -295,12 +284,10 @@ enum KeysOrigin {
 }
 
 impl SessionContext {
-    /// Creates the state of a new session. Foreign keys are on unless the client chooses otherwise,
-    /// as in libSQL.
-    pub(crate) fn new(foreign_keys: Option<bool>) -> Self {
-        let keys_origin =
-            if foreign_keys.is_some() { KeysOrigin::Chosen } else { KeysOrigin::Default };
-        Self { foreign_keys: foreign_keys.unwrap_or(true), keys_origin, ..Self::default() }
+    pub(crate) fn new(kind: SessionKind, foreign_keys: bool) -> Self {
+        let counter_origins =
+            if kind == SessionKind::Lasting { CounterOrigins::default() } else { UNSET_COUNTERS };
+        Self { foreign_keys, kind, counter_origins, ..Self::default() }
     }
 
     /// Updates the state after a step has succeeded outside a transaction, if it reads or sets
@@ -309,7 +296,9 @@ impl SessionContext {
         use KeysOrigin as O;
         let shows = || Pragma::parse(&step.statement.sql).is_some_and(Pragma::shows_foreign_keys);
         self.keys_origin = match (step.class(), self.keys_origin) {
-            (StatementClass::Pragma, O::Default) if shows() => O::Seen,
+            (StatementClass::Pragma, O::Default) if self.kind == SessionKind::LibSql && shows() => {
+                O::Seen
+            }
             (StatementClass::ForeignKeys(false), O::Seen | O::Suspended) => O::Suspended,
             (StatementClass::ForeignKeys(true), O::Suspended) => O::Seen,
             (StatementClass::ForeignKeys(_), _) => O::Chosen,
@@ -320,21 +309,12 @@ impl SessionContext {
         }
     }
 
-    /// Whether a statement runs with foreign keys off although they are on by default. Clients may
-    /// close their session at any time, which loses a migration's `foreign_keys=OFF`. The
-    /// migration's `DROP TABLE` would then delete the rows of other tables.
+    /// Whether a statement runs with foreign keys off, because they are on only by default. See
+    /// `sql::foreign_keys` for the reason.
     pub(in crate::engine::db) fn suspends_foreign_keys(&self, class: StatementClass) -> bool {
-        self.has_default_keys() && !KeyEnforcement::ForRows.covers(class)
-    }
-
-    /// Whether a statement must not run foreign key actions, such as a cascade, because the client
-    /// probably believes that foreign keys are off.
-    pub(in crate::engine::db) fn forbids_key_actions(&self, class: StatementClass) -> bool {
-        self.expects_keys_off && self.has_default_keys() && class.changes_rows()
-    }
-
-    fn has_default_keys(&self) -> bool {
-        self.foreign_keys && self.keys_origin != KeysOrigin::Chosen
+        self.foreign_keys
+            && self.keys_origin != KeysOrigin::Chosen
+            && !KeyEnforcement::ForRows.covers(class)
     }
 
     /// Adds advice to the error if foreign keys, being on by default, have stopped a migration from
@@ -346,6 +326,7 @@ impl SessionContext {
     ) -> StepError {
         let tokens = || Tokens::of(&step.statement.sql);
         if failure.extended_code != Some("SQLITE_CONSTRAINT_FOREIGNKEY")
+            || self.kind != SessionKind::LibSql
             || self.keys_origin == KeysOrigin::Chosen
             || step.class() != StatementClass::Insert
             || !tokens().any(|token| token.is_word("FROM"))

@@ -17,7 +17,8 @@ use super::Consensus;
 use crate::node::cluster::membership::Member;
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::{
-    NewEntry, PendingReply, Proposal, ReplyTo, WriterRequest, internal_statement,
+    NewEntry, PendingReply, Proposal, ReplyTo, WriteOptions, WriterRequest, foreign_keys_pragma,
+    internal_statement,
 };
 use crate::node::requests::{
     Allowance, AnswerReceiver, MemberError, ProposeError, TRANSFERRING_LEADERSHIP,
@@ -49,6 +50,10 @@ impl Consensus {
 
     /// Admits a proposal, then sends SQL to the writer thread and appends anything else to the log.
     pub(super) fn propose(&mut self, proposal: Proposal) {
+        self.propose_with(proposal, WriteOptions::default());
+    }
+
+    fn propose_with(&mut self, proposal: Proposal, options: WriteOptions) {
         // The requests that produced a page entry were already admitted before they ran.
         if !matches!(proposal.command.work, Work::Pages(_))
             && let Err(error) = self.shared.admit(&proposal)
@@ -56,7 +61,7 @@ impl Consensus {
             return proposal.refuse(error);
         }
         if matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. }) {
-            return self.send_to_writer(proposal);
+            return self.send_to_writer(proposal, options);
         }
         self.propose_as_is(proposal);
     }
@@ -104,11 +109,12 @@ impl Consensus {
     }
 
     /// Sends a request to the writer thread, which runs it and proposes its entry.
-    fn send_to_writer(&mut self, proposal: Proposal) {
+    fn send_to_writer(&mut self, proposal: Proposal, options: WriteOptions) {
         if let Err(refusal) = self.core.check_leads() {
             return proposal.refuse(to_propose_error(refusal));
         }
-        self.notify_writer(WriterMessage::Run(WriterRequest::new(proposal, &self.shared)));
+        let request = WriterRequest { options, ..WriterRequest::new(proposal, &self.shared) };
+        self.notify_writer(WriterMessage::Run(request));
     }
 
     /// Keeps an accepted entry's body until the core asks for it to be written.
@@ -188,7 +194,10 @@ impl Consensus {
             }
         }
         if self.wants_foreign_keys {
-            self.state.flags_answer = Some(self.propose_internal("PRAGMA foreign_keys=ON"));
+            let options =
+                WriteOptions { is_from_flag: true, ..WriteOptions::setting_foreign_keys(true) };
+            self.state.flags_answer =
+                Some(self.propose_internal(foreign_keys_pragma(true), options));
         }
         self.state.flags_proposed_at = Some(self.core.last().index);
     }
@@ -210,7 +219,7 @@ impl Consensus {
             let ahead = Duration::from_millis(self.shared.reset_time());
             log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
             // Append an entry so that later leaders learn the new time.
-            drop(self.propose_internal("SELECT 1"));
+            drop(self.propose_internal("SELECT 1", WriteOptions::default()));
             Ok(())
         } else {
             Err(MemberError::NotLeader)
@@ -232,9 +241,10 @@ impl Consensus {
     }
 
     /// Proposes a statement on the leader's own behalf. It may use the reserved disk space.
-    fn propose_internal(&mut self, sql: &str) -> AnswerReceiver {
+    fn propose_internal(&mut self, sql: &str, options: WriteOptions) -> AnswerReceiver {
         let ((batch, payload), (reply, answer)) = (internal_statement(sql), oneshot::channel());
-        self.propose(Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Reserve));
+        let proposal = Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Reserve);
+        self.propose_with(proposal, options);
         answer
     }
 

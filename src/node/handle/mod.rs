@@ -22,7 +22,6 @@ mod rebuild;
 mod repair;
 pub(super) mod routes;
 mod sessions;
-pub(super) mod shared_counters;
 mod status;
 mod time_travel;
 mod write_hold;
@@ -66,7 +65,8 @@ pub(super) struct HandleInner {
     pub(super) shared: Arc<SharedState>,
     pub(super) readers: Arc<Readers>,
     pub(super) sessions: Arc<Sessions>,
-    pub(super) counters: shared_counters::SharedCounters,
+    /// Whether this node was started with `-fk`.
+    pub(super) has_foreign_keys_flag: bool,
     pub(super) backups: BackupTracker,
     pub(super) loads: UploadStore,
     /// Reads the Raft log.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, HandleInner, killing, writes};
+use crate::common::settings::overrides_foreign_keys;
 use crate::common::stats;
 use crate::engine::db::session::{SessionStep, SessionStepResult};
 use crate::engine::db::session_reader::RowStream;
@@ -56,7 +57,13 @@ impl Handle {
         self.inner.sessions.limits.set(limits);
     }
 
-    /// Whether the cluster enforces foreign keys on rqlite's routes.
+    /// Whether this node has the flag `-fk`, and no command has overridden it. As the leader, the
+    /// node then turns the setting on before it runs any other SQL.
+    pub(crate) fn wants_foreign_keys(&self) -> bool {
+        self.inner.has_foreign_keys_flag && !overrides_foreign_keys(&self.cluster_state().get())
+    }
+
+    /// The cluster's setting `fk`.
     pub(crate) fn has_foreign_keys(&self) -> bool {
         self.inner.shared.writer.disk().foreign_keys
     }

@@ -30,7 +30,9 @@ use crate::engine::db::outcome::StatementResult;
 use crate::engine::db::running;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
-use crate::node::proposals::{Proposal, WriteOptions, WriterRequest, internal_statement};
+use crate::node::proposals::{
+    Proposal, WriteOptions, WriterRequest, foreign_keys_pragma, internal_statement,
+};
 use crate::node::requests::{
     Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError, TRANSFERRING_LEADERSHIP,
 };
@@ -109,17 +111,7 @@ impl Handle {
         }
         // The clone counts this write as in progress, so that a strong read waits for it.
         let _under_way = Arc::clone(&self.inner.shared.writes);
-        let sharing = options.report.as_ref().filter(|report| report.shares_counters);
-        let term = self.term();
-        if let Some(report) = sharing {
-            report.inherit_counters(self.inner.counters.origins(term));
-        }
-        let answer =
-            self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, options))?;
-        if let Some(report) = sharing {
-            self.inner.counters.store(term, report.state().counters_after);
-        }
-        Ok(answer)
+        self.propose(Work::Batch(batch), payload, wait_max, (allowance, None, options))
     }
 
     /// On a leader that is low on disk space, has the writer thread release the reserved space if
@@ -147,9 +139,6 @@ impl Handle {
         // reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
-        if matches!(work, Work::Load { .. } | Work::Script { .. }) {
-            self.inner.counters.clear();
-        }
         let await_remedy = |refusal: &str| {
             if refusal == TRANSFERRING_LEADERSHIP {
                 self.await_leader_transfer();
@@ -288,12 +277,14 @@ impl Handle {
         }
     }
 
-    /// Turns foreign keys on for the cluster, also during the initial restore.
-    pub(crate) fn enforce_foreign_keys(&self) -> Result<(), ProposeError> {
+    /// Changes the cluster's setting `fk`, also during the initial restore. `None` selects the
+    /// value of this node's flag.
+    pub(crate) fn set_foreign_keys(&self, is_on: Option<bool>) -> Result<(), ProposeError> {
         /// This timeout runs only while a fault stalls the writer.
         const WAIT_MAX: Duration = Duration::from_secs(10);
-        let (batch, payload) = internal_statement("PRAGMA foreign_keys=ON");
-        let params = (Allowance::Usual, None, &WriteOptions::default());
+        let is_on = is_on.unwrap_or(self.inner.has_foreign_keys_flag);
+        let (batch, payload) = internal_statement(foreign_keys_pragma(is_on));
+        let params = (Allowance::Reserve, None, &WriteOptions::setting_foreign_keys(is_on));
         let answer = self.propose(Work::Batch(batch), &payload, WAIT_MAX, params)?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
             Some(StatementResult::Failed(reason)) => Err(ProposeError::Refused(reason)),

@@ -19,6 +19,7 @@ use super::disk_space::MARGIN_BYTES;
 use super::entry::{ChangesLocation, build_entry};
 use super::{Writer, pinning};
 use crate::common::os::UndoTrimming;
+use crate::common::settings::overrides_foreign_keys;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::common::{memory, os};
 use crate::engine::db::apply::{self, Task};
@@ -364,8 +365,8 @@ impl Writer {
         &mut self,
         requests: &[WriterRequest],
     ) -> Result<(Vec<Drafted>, usize), Fault> {
-        let has_begun = self.shared.writer.cluster_state.get().has_begun();
-        let key_table = if has_begun { keys::HIDDEN } else { keys::PLAIN };
+        let state = self.shared.writer.cluster_state.get();
+        let key_table = if state.has_begun() { keys::HIDDEN } else { keys::PLAIN };
         let callback =
             &mut pinning::statement_callback(&self.saver, watch_leadership(&self.shared));
         let mut all = Vec::with_capacity(requests.len());
@@ -373,7 +374,9 @@ impl Writer {
             all.push(match job {
                 WriteJob::Batch(batch) => {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
-                    let report = options.report.as_deref();
+                    // Decided here, because only the writer has applied all earlier entries.
+                    let is_overridden = options.is_from_flag && overrides_foreign_keys(&state);
+                    let report = if is_overridden { None } else { options.report.as_deref() };
                     let keyed =
                         |key| apply::DraftRequest::Keyed(task, key, key_table, report, work);
                     key.as_deref().map_or(apply::DraftRequest::Batch(task, report, work), keyed)

@@ -36,8 +36,7 @@ pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targ
 
 /// The message for a cluster that has loaded tables whose foreign keys it does not enforce.
 pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this cluster does \
-    not enforce them, so no DELETE cascades. If you rely on them, run: quorlite execute 'PRAGMA \
-    foreign_keys=ON'";
+    not enforce them, so no DELETE cascades. If you rely on them, run: quorlite settings set fk true";
 
 /// The content of the file. It includes password hashes and the credentials of buckets.
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -167,7 +167,7 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     writeln!(io::stdout(), "{}", token.text())?;
     if !setup.members().is_empty() && flags.iter().any(|flag| flag == "-fk=true") {
         notes += "-fk takes effect when this node becomes the leader; to enforce foreign keys now, \
-                  run: quorlite execute 'PRAGMA foreign_keys=ON'\n";
+                  run: quorlite settings set fk true\n";
     }
     if job.config.http_address.is_loopback() || job.config.raft_address.is_loopback() {
         notes += "warning: this node listens on loopback, so no other machine can join it\n";

@@ -192,7 +192,7 @@ impl SetupHandler {
             pending.extend(self.node.setting_values().overridden());
             if self.flags.lines().any(|line| line == "-fk=false") && self.node.has_foreign_keys() {
                 let reason = "the cluster still enforces foreign keys, because -fk=false only leaves \
-                           them as they are: run quorlite execute 'PRAGMA foreign_keys=OFF'";
+                           them as they are: run quorlite settings set fk false";
                 pending.insert("fk".to_owned(), reason.to_owned());
             }
             let old = self.secret.sync()?;

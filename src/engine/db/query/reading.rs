@@ -18,13 +18,12 @@ use super::cancellation::QueryCancellation;
 use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
 use crate::common::{memory, os};
 use crate::engine::db::run::authorizer::{Authorizer, ConnectionMode};
-use crate::engine::db::run::counters::{ChangeCounters, CounterOrigin, CounterOrigins};
+use crate::engine::db::run::counters::{ChangeCounters, CounterOrigins, UNSET_COUNTERS};
 use crate::engine::db::run::execute::{ExecError, Executor, ReturnedRows, RowCounts};
 use crate::engine::db::run::fault::Fault;
 use crate::engine::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::engine::db::run::query_log::StatementTimer;
 use crate::engine::db::run::rows::{FetchedRow, RowSink, SinkError};
-use crate::engine::db::run::state_warning::StateWarning;
 use crate::engine::db::run::statement_cache::CachingConnection;
 use crate::replication::command::Statement;
 
@@ -67,7 +66,7 @@ impl Reading {
         receiver: &mut dyn Receiver,
     ) -> Result<(), ReadError> {
         let reader = self.pooled.reader();
-        reader.counters.set_origins([CounterOrigin::Unset; 2]);
+        reader.counters.set_origins(UNSET_COUNTERS);
         reader.run_queries(&self.gone, options, || {
             for statement in statements {
                 let _timer = StatementTimer::start(statement);
@@ -79,15 +78,9 @@ impl Reading {
                 if matches!(outcome.result, StatementResult::Failed(_)) {
                     receiver.result_code(reader.authorizer.take_code());
                 }
-                for message in reader.counters.take_warnings().messages() {
-                    receiver.warn(message);
-                }
                 if receiver.end(outcome) && !send_buffered(receiver, &reader.cancel) {
                     return Err(reader.cancel.interrupted().err().unwrap_or(ReadError::Gone));
                 }
-            }
-            if reader.authorizer.has_unused_state.take() {
-                receiver.warn(StateWarning::UnusedState.message());
             }
             Ok(())
         })

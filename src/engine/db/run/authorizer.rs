@@ -19,7 +19,6 @@ use rusqlite::{Connection, Result};
 use super::codes;
 use super::denial::AuthorizerDenial;
 use super::schema::{self, SchemaSummary};
-use super::state_warning::{changes_later_writes, leaves_state_unused};
 use super::statement_cache::CachingConnection;
 use crate::common::os::lock;
 use crate::common::util::sql_cause::SqlCause;
@@ -125,10 +124,6 @@ pub(in crate::engine::db) struct Authorizer {
     /// Whether the connection has a temporary object or setting that must not outlive the request.
     /// The connection is then replaced when the request ends.
     pub(in crate::engine::db) session_state: SharedFlag,
-    /// Whether such an object or setting was created after the last statement that could have used
-    /// it. SQLite recompiles cached statements after either, so the authorizer sees each later
-    /// write.
-    pub(in crate::engine::db) has_unused_state: SharedFlag,
     /// Whether foreign keys may have been deferred.
     pub(in crate::engine::db) deferred: SharedFlag,
     /// Whether a query has set a pragma that can affect a write.
@@ -344,9 +339,6 @@ impl Authorizer {
                 | A::Delete { table_name: "sqlite_master" }
         );
         self.schema_changed.set_if(changes_schema);
-        if let Some(is_unused) = leaves_state_unused(context) {
-            self.has_unused_state.set(is_unused);
-        }
         let changed = match context.action {
             A::Insert { table_name } | A::Delete { table_name } | A::Update { table_name, .. }
                 if context.database_name == Some("main") =>
@@ -491,7 +483,6 @@ impl Authorizer {
             (PragmaPolicy::PerRequest | PragmaPolicy::AffectsRows, ..) => {
                 self.pragma_affects_writes.set(true);
                 self.session_state.set(true);
-                self.has_unused_state.set_if(changes_later_writes(name, policy, value));
                 Ok(Allow)
             }
             (PragmaPolicy::Layout, ConnectionMode::Write, Some(value)) => {

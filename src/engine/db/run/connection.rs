@@ -136,7 +136,7 @@ pub type Pragmas = BTreeMap<&'static str, String>;
 /// Connection settings that are replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriterSettings {
-    /// `PRAGMA foreign_keys`, as the last entry left it.
+    /// The cluster's setting `fk`, as the last entry left it.
     pub foreign_keys: bool,
 }
 
@@ -201,18 +201,6 @@ pub(in crate::engine::db) fn without_foreign_keys<T>(
     connection.set_db_config(config, false)?;
     let result = work();
     connection.set_db_config(config, was_on).map(|_| result)
-}
-
-/// Whether a statement runs foreign key actions, such as a cascade. SQLite compiles each action
-/// into a subprogram, as it does a trigger, so this compares the number of subprograms with foreign
-/// keys on and off.
-pub(in crate::engine::db) fn has_key_actions(connection: &Connection, sql: &str) -> Result<bool> {
-    let subprograms = || -> Result<usize> {
-        let mut explained = connection.prepare(&format!("EXPLAIN {sql}"))?;
-        let mut opcodes = explained.raw_query().mapped(|row| row.get::<_, String>(1));
-        opcodes.try_fold(0, |count, opcode| Ok(count + usize::from(opcode? == "Program")))
-    };
-    Ok(subprograms()? > without_foreign_keys(connection, subprograms)??)
 }
 
 /// The largest value or row that SQL may write, chosen so that it can be read again within the

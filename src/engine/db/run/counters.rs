@@ -3,13 +3,13 @@
 //!
 //! Each request or session counts as if it had a connection of its own. However, many clients send
 //! related statements in separate requests, so a statement may call one of the first two functions
-//! for a value that an earlier request has set. Returning 0 would then store a wrong foreign key,
-//! or skip an UPDATE.
+//! for a value that an earlier request has set. Returning 0, or the value of another client, would
+//! store a wrong foreign key or skip an UPDATE, so such a call fails.
 //!
-//! Such a call is detected at run time. While a statement runs, each counter that the client has
-//! not set holds a placeholder, which SQLite overwrites when it inserts or counts a row. If the
-//! replacement function finds the placeholder, the [`CounterOrigin`] decides the result. This also
-//! covers calls in triggers, views and default values. No placeholder outlives its statement.
+//! The call is detected at run time. While a statement runs, each counter that the client has not
+//! set holds a placeholder, which SQLite overwrites when it inserts or counts a row. The
+//! replacement function fails if it finds the placeholder. This also covers calls in triggers,
+//! views and default values. No placeholder outlives its statement.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,11 +19,7 @@ use rusqlite::{Connection, Error, Result};
 use serde::{Deserialize, Serialize};
 
 use super::raw;
-use super::state_warning::{StateWarning, StateWarnings};
 use crate::common::os::lock;
-use crate::engine::db::sql::class::StatementClass;
-use crate::engine::db::sql::lexer::non_blank;
-use crate::engine::db::sql::scan;
 
 /// The value of a counter that is not set. No count is negative, and an application is very
 /// unlikely to choose this row id.
@@ -44,19 +40,17 @@ pub(crate) enum CounterOrigin {
     /// The client has set the value that is on the connection.
     #[default]
     Own,
-    /// The value is 0, as on a new connection. A statement that reads it gets a warning.
-    Unset,
-    /// An earlier request has left this value. Writes see it, and queries see 0, as in rqlite.
-    Earlier(i64),
-    /// An earlier request may have set the value, but it is lost. A write that reads it fails.
+    /// The client has not set the value, so a statement that reads it fails. The alias is in the
+    /// tokens of sessions that began on a leader of release 0.7.0.
+    #[serde(alias = "Unset")]
     Unknown,
 }
 
 /// The origins of `last_insert_rowid()` and `changes()`, in this order.
 pub(crate) type CounterOrigins = [CounterOrigin; 2];
 
-/// The values of both counters, if they are known.
-pub(crate) type CounterValues = [Option<i64>; 2];
+/// The origins at the start of a request, or of a session that may last for only one request.
+pub(crate) const UNSET_COUNTERS: CounterOrigins = [CounterOrigin::Unknown; 2];
 
 /// The state shared between the replaced SQL functions and the code that runs statements.
 #[derive(Default)]
@@ -72,13 +66,8 @@ pub(in crate::engine::db) struct ChangeCounters {
 #[derive(Default)]
 struct Observed {
     origins: CounterOrigins,
-    /// What each function returns instead of the placeholder. `None` makes the call fail.
-    substitutes: CounterValues,
-    /// Whether the running statement has read the substitute.
-    was_read: [bool; 2],
     /// Whether a call has failed because the counter's value is unknown.
     has_refused: bool,
-    warnings: StateWarnings,
 }
 
 /// A session's `total_changes()` before its running statement.
@@ -93,9 +82,6 @@ pub(super) struct SessionTotals {
 pub(super) struct CounterWatch<'c> {
     counters: &'c ChangeCounters,
     connection: &'c Connection,
-    sql: &'c str,
-    class: StatementClass,
-    is_write: bool,
 }
 
 impl Counter {
@@ -120,29 +106,11 @@ impl Counter {
         }
     }
 
-    /// Whether the statement's own text calls the function before any RETURNING, so that the call
-    /// can affect what is stored. Indirect calls do not count, because a trigger that logs
-    /// `changes()` must not make every write to its table fail.
-    fn is_requested_by(self, sql: &str) -> bool {
-        if !scan::contains(sql, self.function()) {
-            return false;
-        }
-        let mut tokens = non_blank(sql).take_while(|token| !token.is_word("RETURNING"));
-        while let Some(token) = tokens.next() {
-            if token.name().is_some_and(|name| name.eq_ignore_ascii_case(self.function()))
-                && tokens.clone().take(2).map(|token| token.text).eq(["(", ")"])
-            {
-                return true;
-            }
-        }
-        false
-    }
-
     fn refusal(self) -> Error {
         let message = format!(
-            "the value of {}() is unknown, because the client has closed its session, the \
-             leader has changed or restarted, or a file was loaded. Send this statement in one request or transaction \
-             with the write that sets the value, or use the value in that write's response",
+            "the value of {}() is unknown, because no statement of this request or session has \
+             set it. Send this statement in one request or transaction with the write that sets \
+             the value, or use the value in that write's response",
             self.function()
         );
         Error::UserFunctionError(message.into())
@@ -159,12 +127,12 @@ impl ChangeCounters {
             connection.create_scalar_function(counter.function(), 0, flags, move |context| {
                 let value = raw::read_counter(context, |connection| counter.get(connection))?;
                 let mut observed = lock(&source.observed);
-                let index = counter as usize;
-                if value != PLACEHOLDER || observed.origins[index] == CounterOrigin::Own {
+                if value != PLACEHOLDER || observed.origins[counter as usize] == CounterOrigin::Own
+                {
                     return Ok(value);
                 }
-                observed.was_read[index] = true;
-                observed.substitutes[index].ok_or_else(|| counter.refusal())
+                observed.has_refused = true;
+                Err(counter.refusal())
             })?;
         }
         let source = Arc::clone(&counters);
@@ -191,26 +159,14 @@ impl ChangeCounters {
 
     /// Sets where the counters come from, and forgets what earlier statements have read.
     pub(in crate::engine::db) fn set_origins(&self, origins: CounterOrigins) {
-        *lock(&self.observed) = Observed { origins, ..Observed::default() };
+        *lock(&self.observed) = Observed { origins, has_refused: false };
     }
 
     pub(super) fn origins(&self) -> CounterOrigins {
         lock(&self.observed).origins
     }
 
-    /// The values that the request has set.
-    pub(in crate::engine::db) fn own_values(&self, connection: &Connection) -> CounterValues {
-        let origins = self.origins();
-        COUNTERS.map(|counter| {
-            (origins[counter as usize] == CounterOrigin::Own).then(|| counter.get(connection))
-        })
-    }
-
-    pub(in crate::engine::db) fn take_warnings(&self) -> StateWarnings {
-        std::mem::take(&mut lock(&self.observed).warnings)
-    }
-
-    /// Whether a statement has failed because of an unknown counter since the origins were set.
+    /// Whether the last statement has failed because of an unknown counter.
     pub(super) fn has_refused(&self) -> bool {
         lock(&self.observed).has_refused
     }
@@ -225,70 +181,35 @@ impl ChangeCounters {
     }
 
     /// Prepares the counters for a statement. Returns `None` if there is nothing to observe.
-    pub(super) fn watch<'c>(
-        &'c self,
-        connection: &'c Connection,
-        (sql, class): (&'c str, StatementClass),
-        is_write: bool,
-    ) -> Option<CounterWatch<'c>> {
+    pub(super) fn watch<'c>(&'c self, connection: &'c Connection) -> Option<CounterWatch<'c>> {
         let mut observed = lock(&self.observed);
+        observed.has_refused = false;
         if observed.origins == CounterOrigins::default() {
             return None;
         }
         for counter in COUNTERS {
-            observed.substitutes[counter as usize] = match observed.origins[counter as usize] {
-                CounterOrigin::Own => continue,
-                CounterOrigin::Earlier(value) if is_write => Some(value),
-                CounterOrigin::Unknown if is_write && counter.is_requested_by(sql) => None,
-                _ => Some(0),
-            };
-            counter.set(connection, PLACEHOLDER);
+            if observed.origins[counter as usize] == CounterOrigin::Unknown {
+                counter.set(connection, PLACEHOLDER);
+            }
         }
-        Some(CounterWatch { counters: self, connection, sql, class, is_write })
+        Some(CounterWatch { counters: self, connection })
     }
 }
 
 impl Drop for CounterWatch<'_> {
     fn drop(&mut self) {
-        let Observed { origins, substitutes, was_read, has_refused, warnings } =
-            &mut *lock(&self.counters.observed);
-        let was_read = std::mem::take(was_read);
-        let is_refused =
-            was_read.iter().zip(substitutes).any(|(read, value)| *read && value.is_none());
-        *has_refused |= is_refused;
+        let Observed { origins, has_refused } = &mut *lock(&self.counters.observed);
         for counter in COUNTERS {
-            let (origin, was_read) = (&mut origins[counter as usize], was_read[counter as usize]);
+            let origin = &mut origins[counter as usize];
             if *origin == CounterOrigin::Own {
                 continue;
             }
-            // The statement has failed on reading an unknown counter, which has set `changes()`
-            // to 0. Keep the origin, so that a retry does not mistake that 0 for the lost value.
-            if is_refused {
+            // A write that has failed on reading a counter sets `changes()` to 0. A retry must not
+            // mistake that 0 for the unknown value.
+            if *has_refused || counter.get(self.connection) == PLACEHOLDER {
                 counter.set(self.connection, 0);
-                continue;
-            }
-            // The value from an earlier request that becomes this request's own, if any.
-            let mut adopted = None;
-            match *origin {
-                _ if !was_read => {}
-                CounterOrigin::Earlier(value) if self.is_write => {
-                    warnings.add(StateWarning::EarlierCounter);
-                    // Later statements of the request get the value that this statement has read.
-                    adopted = counter.is_requested_by(self.sql).then_some(value);
-                }
-                CounterOrigin::Unset if !counter.is_requested_by(self.sql) => {}
-                _ => warnings.add(StateWarning::UnsetCounter),
-            }
-            if counter.get(self.connection) != PLACEHOLDER {
+            } else {
                 *origin = CounterOrigin::Own;
-                continue;
-            }
-            counter.set(self.connection, adopted.unwrap_or(0));
-            if adopted.is_some() {
-                *origin = CounterOrigin::Own;
-            } else if counter == Counter::RowId && self.class == StatementClass::Insert {
-                // After INSERT OR IGNORE, a program may rely on 0 to mean that no row was inserted.
-                *origin = CounterOrigin::Unset;
             }
         }
     }

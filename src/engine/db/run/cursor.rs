@@ -1,8 +1,13 @@
 //! The inner loop of the executor: steps a bound statement to its end, passes its rows to a
 //! `RowSink` and records its row counts.
 //!
-//! A write always runs to its end, even if its rows are not wanted or the sink refuses them. A read
-//! stops as soon as no more rows are needed.
+//! A write runs to its end even if its rows are not wanted, whereas a read stops as soon as no more
+//! rows are needed.
+//!
+//! SQLite makes all changes of a write before it returns the first row of RETURNING. If the sink
+//! refuses a row, the write must therefore be undone. An interrupt does that, but it rolls back the
+//! whole transaction. A session's transaction continues after an error, so there the write runs in
+//! a savepoint instead.
 
 use rusqlite::{Error, ffi};
 
@@ -17,18 +22,43 @@ impl Executor<'_> {
     pub(super) fn step(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
-        (sql, class): (&str, StatementClass),
+        class: StatementClass,
         sink: &mut dyn RowSink,
+    ) -> Result<StatementResult<()>, ExecError> {
+        let has_savepoint = self.is_exact
+            && class.changes_rows()
+            && compiled.column_count() > 0
+            && !self.connection.is_autocommit();
+        if !has_savepoint {
+            return self.step_rows(compiled, class, sink, false);
+        }
+        self.control("SAVEPOINT quorlite_returning")?;
+        let result = self.step_rows(compiled, class, sink, true);
+        if !self.connection.is_autocommit() {
+            self.control("RELEASE quorlite_returning")?;
+        }
+        result
+    }
+
+    fn control(&self, sql: &str) -> Result<(), ExecError> {
+        (self.before_each)();
+        let done = self.connection.prepare_cached(sql).and_then(|mut cached| cached.execute([]));
+        done.map(drop).map_err(|error| self.exec_error(&error))
+    }
+
+    fn step_rows(
+        &self,
+        compiled: &mut rusqlite::Statement<'_>,
+        class: StatementClass,
+        sink: &mut dyn RowSink,
+        has_savepoint: bool,
     ) -> Result<StatementResult<()>, ExecError> {
         let reads = compiled.readonly();
         let counts = !reads && class.changes_rows();
         let wanted = compiled.column_count() > 0 && (self.rows == ReturnedRows::All || counts);
         let row_id_before = self.connection.last_insert_rowid();
         let (mut is_begun, mut sink_error) = (false, None);
-        if class == StatementClass::Query {
-            self.authorizer.has_unused_state.set(false);
-        }
-        let watch = self.counters.watch(self.connection, (sql, class), !reads);
+        let watch = self.counters.watch(self.connection);
         let version = self.connection.data_version.as_ref();
         let version = version.filter(|_| data_version::is_pragma(compiled, class));
         let mut cursor = compiled.raw_query();
@@ -48,8 +78,8 @@ impl Executor<'_> {
             if !wanted && reads {
                 break; // One step finds most errors; the rows are not returned.
             }
-            if !wanted || sink_error.is_some() {
-                continue; // A write always runs to its end.
+            if !wanted {
+                continue;
             }
             if !is_begun {
                 is_begun = true;
@@ -59,9 +89,14 @@ impl Executor<'_> {
                 Some(replaced) => FetchedRow::pass_integer(row, replaced.read(), sink).err(),
                 None => FetchedRow::pass(row, sink).err(),
             };
-            if sink_error.is_some() && reads {
+            if sink_error.is_some() {
                 break;
             }
+        }
+        if sink_error.is_some() && !reads && !has_savepoint {
+            self.connection.get_interrupt_handle().interrupt();
+            let interrupted = cursor.next();
+            assert!(interrupted.is_err(), "SQLite checks for an interrupt before it continues");
         }
         drop(cursor);
         drop(watch);
@@ -70,11 +105,15 @@ impl Executor<'_> {
             // change `last_insert_rowid()`.
             raw::set_last_insert_rowid(self.connection, row_id_before);
         }
+        if let Some(reason) = sink_error {
+            if has_savepoint {
+                self.control("ROLLBACK TO quorlite_returning")?;
+                raw::set_changes(self.connection, 0);
+            }
+            return Err(self.sink_error(reason, reads));
+        }
         if counts {
             self.count(class);
-        }
-        if let Some(reason) = sink_error {
-            return Err(self.sink_error(reason, reads));
         }
         if wanted {
             if !is_begun {
@@ -95,15 +134,8 @@ impl Executor<'_> {
         };
         let advice = if is_read {
             "ask for less at a time"
-        } else if self.connection.is_autocommit() {
-            "the change was made"
-        } else if self.is_enclosed {
-            // Rerun the request in its own transaction, so that the error can report whether the
-            // change was made.
-            return ExecError::TransactionLost(None);
         } else {
-            "committing the transaction would keep the change; \
-             roll back before you try again with fewer columns or rows"
+            "the statement was rolled back; try again with fewer columns or rows"
         };
         self.authorizer.note_code(ffi::SQLITE_TOOBIG);
         ExecError::Failed(too_large(bytes_max, advice))

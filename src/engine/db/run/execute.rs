@@ -122,7 +122,7 @@ pub(in crate::engine::db) struct Executor<'c> {
     pub(in crate::engine::db) recorder: Option<&'c ChangeRecorder>,
     /// Set if the SQL and its outcomes are recorded in a log entry.
     pub(in crate::engine::db) effects: Option<&'c RefCell<RequestEffects>>,
-    /// Tracks the `foreign_keys` setting. Set in a request with the `transaction` option.
+    /// Tracks the `foreign_keys` setting. Set in a request that runs alone, outside a session.
     pub(in crate::engine::db) keys: Option<&'c RefCell<ForeignKeysTracker>>,
     /// Set in a request that may contain its own transactions.
     pub(in crate::engine::db) uncommitted: Option<&'c RefCell<UncommittedWrites>>,
@@ -234,6 +234,9 @@ impl Executor<'_> {
         if self.access == ConnectionMode::Read || self.authorizer.is_legacy() {
             return Ok(true);
         }
+        if !self.accept_dumped(sql).map_err(|error| self.exec_error(&error))? {
+            return Ok(false);
+        }
         self.arrange_keys(sql).map_err(|error| self.exec_error(&error))?;
         self.protect_locks(sql)
     }
@@ -250,7 +253,7 @@ impl Executor<'_> {
     /// compiles foreign key actions into the statement.
     fn sync_foreign_keys(&self, sql: &str) -> Result<(), ExecError> {
         let Some(keys) = self.keys else { return Ok(()) };
-        let is_on = keys.borrow_mut().follow(sql);
+        let is_on = keys.borrow_mut().follow(sql, self.connection.is_autocommit());
         let set = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on);
         set.map(drop).map_err(|error| self.exec_error(&error))
     }
@@ -350,7 +353,7 @@ impl Executor<'_> {
         compiled.reset_status(StatementStatus::VmStep);
         let (total, runs_alone) =
             (self.connection.total_changes(), self.connection.is_autocommit());
-        let result = self.run_checked(sql, || self.step(compiled, (sql, class), sink));
+        let result = self.run_checked(sql, || self.step(compiled, class, sink));
         // The total includes the rows of triggers.
         let has_counted = self.connection.total_changes() != total;
         if result.is_ok() {

@@ -27,11 +27,10 @@ impl Executor<'_> {
             && self.connection.is_autocommit()
             && !self.authorizer.in_request_transaction.get();
         if is_lost && let Some(uncommitted) = self.uncommitted {
-            if result.is_err() && self.authorizer.has_met_limit() {
-                uncommitted.borrow_mut().is_aborted = true;
-            } else {
-                // The SQL itself has ended the transaction, perhaps with OR ROLLBACK or RAISE.
+            if result.is_ok() {
                 uncommitted.borrow_mut().end_transaction();
+            } else if self.authorizer.has_met_limit() {
+                uncommitted.borrow_mut().is_aborted = true;
             }
         }
         match &result {

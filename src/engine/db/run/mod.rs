@@ -7,13 +7,14 @@
 //! |---|---|
 //! | what SQL may do | `authorizer`, `denial`, `schema` |
 //! | compiling | `compile`, `statement_cache`, `literals`, `bind` |
-//! | results | `cursor`, `columns`, `rows`, `row_spool`, `outcome`, `state_warning` |
+//! | results | `cursor`, `columns`, `rows`, `row_spool`, `outcome` |
 //! | errors | `fault`, `codes`, `limit_errors` |
 //! | what a write has done | `effects`, `fail_clause`, `uncommitted` |
 //! | limits and long statements | `instruction_limit`, `meanwhile`, `query_log` |
 //! | memory | `heap`, `recycled_blocks` |
 //! | replaced built-ins | `counters`, `data_version`, `random`, `search` |
 //! | added SQL features | `alter_column`, `alter_default`, `extensions`, `regexp`, `series` |
+//! | the schemas and dumps of `sqlite3` | `dumped` |
 //! | sessions | `session_step` |
 //! | files | `vfs`, `checksum_vfs`, `watched_vfs`, `sliced_checkpoint` |
 //! | calls that `rusqlite` does not offer | `raw` |
@@ -31,6 +32,7 @@ pub(crate) mod counters;
 mod cursor;
 pub(super) mod data_version;
 pub(super) mod denial;
+mod dumped;
 pub(crate) mod effects;
 pub(super) mod execute;
 pub(crate) mod extensions;
@@ -54,7 +56,6 @@ mod search;
 mod series;
 pub(crate) mod session_step;
 pub(super) mod sliced_checkpoint;
-pub(crate) mod state_warning;
 pub(super) mod statement_cache;
 pub(super) mod uncommitted;
 pub(super) mod vfs;

@@ -141,10 +141,6 @@ pub trait Receiver {
     #[doc(hidden)]
     fn result_code(&mut self, _code: i32) {}
 
-    /// Receives a warning about connection state that the statements have relied on.
-    #[doc(hidden)]
-    fn warn(&mut self, _message: &'static str) {}
-
     /// Receives a statement's outcome, which may be a failure even after some rows. Returns true if
     /// the buffer should be sent.
     fn end(&mut self, outcome: Outcome<()>) -> bool;

@@ -34,8 +34,8 @@ pub(in crate::engine::db) enum SinkError {
 }
 
 impl SinkError {
-    /// Adapts the error to a write. A write runs to its end even if its rows are refused, so it
-    /// needs `TooLarge`, whose message reports whether the change was made.
+    /// Adapts the error to a write, for which a memory shortage would discard the whole request.
+    /// `TooLarge` fails only the statement.
     pub(super) fn for_write(self) -> Self {
         if self == Self::Short(MemoryShortage::ExceedsLimit) {
             Self::TooLarge(buffer_bytes_max())

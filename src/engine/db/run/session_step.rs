@@ -135,7 +135,6 @@ impl Executor<'_> {
         let Self { connection, counters, .. } = *self;
         let total_before = connection.total_changes();
         counters.set_origins(context.counter_origins);
-        self.authorizer.has_unused_state.set(context.has_unused_state);
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let SessionContext { changes, total_changes, .. } = *context;
         raw::set_changes(connection, changes);
@@ -144,8 +143,6 @@ impl Executor<'_> {
         let counts = Cell::new(RowCounts::NONE);
         let result = work(&Executor { counts: &counts, ..*self });
         counters.set_session_totals(None);
-        context.warnings.add_all(counters.take_warnings());
-        context.has_unused_state = self.authorizer.has_unused_state.take();
         context.pragmas.extend(self.authorizer.take_pragmas());
 
         let rows_changed = counts.get().rows_affected();

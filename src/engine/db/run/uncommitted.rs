@@ -1,7 +1,7 @@
 //! Tracks the writes in a transaction that a request has opened itself, with BEGIN or SAVEPOINT.
 //!
-//! If the node rolls that transaction back, for example at a resource limit, the results of those
-//! writes are turned into errors, so that none is reported as successful. A *text* is one SQL
+//! If that transaction is rolled back after an error, or because it was left open, the results of
+//! those writes are turned into errors, so that none is reported as successful. A *text* is one SQL
 //! string of the request.
 
 use super::outcome::{Outcome, StatementResult};
@@ -23,13 +23,13 @@ impl UncommittedWrites {
         }
     }
 
-    /// Notes that the SQL itself has committed or rolled back.
+    /// Notes that a statement of the request has ended the transaction without an error.
     pub(super) fn end_transaction(&mut self) {
         self.writers.clear();
     }
 
-    pub(in crate::engine::db) fn end_text(&mut self) {
-        self.text += 1;
+    pub(in crate::engine::db) fn begin_text(&mut self, position: usize) {
+        self.text = position;
     }
 
     /// Replaces the successful outcomes of the uncommitted writes with an error.

@@ -1,15 +1,17 @@
-//! Emulates `PRAGMA foreign_keys` in SQL that the server wraps in a transaction: a loaded script,
-//! or a request with the `transaction` option.
+//! Decides which statements of a request or a loaded script run with foreign keys on.
 //!
-//! SQLite ignores this pragma inside a transaction. It would therefore also ignore the OFF that
-//! keeps a migration's DROP TABLE from cascading. The tracker in this module decides instead, for
-//! each statement, whether foreign keys are enforced:
+//! Each request starts with the cluster's setting, and its `PRAGMA foreign_keys` ends with it. The
+//! cluster's setting never applies to DROP or ALTER. A migration that rebuilds a table may have
+//! sent its OFF in an earlier request, and its DROP TABLE would then delete the rows of other
+//! tables.
+//!
+//! SQLite ignores the pragma inside a transaction, and so does a plain request. However, the server
+//! wraps a loaded script, or a request with the `transaction` option, in a transaction of its own,
+//! which would disable every such pragma. In wrapped SQL, these rules apply instead:
 //!
 //! * OFF always takes effect.
 //! * Inside a transaction, ON only undoes an OFF of that transaction, and never applies to DROP or
 //!   ALTER.
-//!
-//! For SQL that the server does not wrap, SQLite itself handles the pragma.
 
 use super::class::StatementClass;
 use super::nesting::TransactionNesting;
@@ -50,19 +52,28 @@ pub(in crate::engine::db) struct ForeignKeysTracker {
     nesting: TransactionNesting,
     /// Whether only pragmas have run so far, which can still change `wrapper_limit`.
     is_choosing: bool,
+    /// Whether the SQL runs in a transaction of the server.
+    is_wrapped: bool,
 }
 
 impl ForeignKeysTracker {
-    /// Creates a tracker for a loaded script. The client has not requested the server's
-    /// transaction, so only the script's own transactions restrict ON.
-    pub(in crate::engine::db) fn for_load(is_on: bool) -> Self {
+    /// Creates a tracker for a request that the server does not wrap. `is_on` is the cluster's
+    /// setting.
+    pub(in crate::engine::db) fn for_request(is_on: bool) -> Self {
         Self {
-            now: if is_on { KeyEnforcement::Always } else { KeyEnforcement::Never },
+            now: if is_on { KeyEnforcement::ForRows } else { KeyEnforcement::Never },
             wrapper_limit: KeyEnforcement::Always,
             inner_limit: KeyEnforcement::Always,
             nesting: TransactionNesting::default(),
             is_choosing: false,
+            is_wrapped: false,
         }
+    }
+
+    /// Creates a tracker for a loaded script. The client has not requested the server's
+    /// transaction, so only the script's own transactions restrict ON.
+    pub(in crate::engine::db) fn for_load(is_on: bool) -> Self {
+        Self { is_wrapped: true, ..Self::for_request(is_on) }
     }
 
     /// Creates a tracker for a request with `transaction`. The client can send nothing before
@@ -76,15 +87,17 @@ impl ForeignKeysTracker {
     }
 
     /// Processes the next statement, and returns whether it runs with foreign keys on.
-    pub(in crate::engine::db) fn follow(&mut self, sql: &str) -> bool {
+    pub(in crate::engine::db) fn follow(&mut self, sql: &str, is_autocommit: bool) -> bool {
         let class = StatementClass::from_sql(sql);
         match class {
+            StatementClass::ForeignKeys(_) if !self.is_wrapped && !is_autocommit => {}
             StatementClass::ForeignKeys(false) => self.now = KeyEnforcement::Never,
             StatementClass::ForeignKeys(true) => {
                 self.now = self.now.max(self.wrapper_limit.min(self.inner_limit));
             }
             StatementClass::Pragma | StatementClass::Blank => {}
-            _ => self.follow_transactions(class, sql),
+            _ if self.is_wrapped => self.follow_transactions(class, sql),
+            _ => {}
         }
         self.now.covers(class)
     }

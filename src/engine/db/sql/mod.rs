@@ -7,9 +7,10 @@
 //! |---|---|
 //! | `lexer`, `tokens` | tokens, and helpers for slices of them |
 //! | `splitter`, `incomplete` | where statements end, and whether input needs more lines |
-//! | `decoder` | the line ends and the encoding of a statement in a file |
+//! | `decoder`, `raw_bytes` | the line ends and the encoding of a statement in a file |
 //! | `class`, `scan` | what one statement does; quick checks on a whole text |
 //! | `pragmas`, `foreign_keys` | the policy for each pragma; the rules for `foreign_keys` |
+//! | `lost_state` | finds a pragma or a temporary object that its request would not use |
 //! | `nesting` | tracks transactions and savepoints |
 //! | `part`, `row` | special statements of dumps; the literals of their INSERTs |
 //! | `statement`, `assignment` | what a write changes, for `revert` |
@@ -23,10 +24,12 @@ pub(crate) mod decoder;
 pub(super) mod foreign_keys;
 pub mod incomplete;
 pub mod lexer;
+pub(crate) mod lost_state;
 pub(crate) mod nesting;
 pub mod part;
 pub(crate) mod pragmas;
 pub(crate) mod queries;
+pub(crate) mod raw_bytes;
 pub(super) mod redefinition;
 pub(super) mod row;
 pub mod scan;

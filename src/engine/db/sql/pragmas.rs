@@ -66,7 +66,7 @@ const PRAGMAS: &[(&str, PragmaPolicy)] = &[
     ("fullfsync", PragmaPolicy::Ignored),
     ("function_list", PragmaPolicy::ReadOnly),
     ("hard_heap_limit", PragmaPolicy::Ignored),
-    ("ignore_check_constraints", PragmaPolicy::PerRequest),
+    ("ignore_check_constraints", PragmaPolicy::AffectsRows),
     ("incremental_vacuum", PragmaPolicy::Action),
     ("index_info", PragmaPolicy::Query),
     ("index_list", PragmaPolicy::Query),

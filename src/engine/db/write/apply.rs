@@ -123,7 +123,7 @@ pub struct Applier {
     pub(super) foreign_keys: bool,
     /// A session's foreign key setting, while that is still set on the connection.
     pub(super) session_foreign_keys: Option<bool>,
-    /// Decides when foreign keys are enforced. Set while a request with `transaction` runs.
+    /// Decides when foreign keys are enforced. Set while a request runs alone.
     pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
     /// Set while a request without `transaction` runs alone.
     pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
@@ -227,14 +227,14 @@ impl Applier {
         self.limit_growth(task.stamp)?;
         self.start(task.stamp);
         self.reset_changes()?;
-        self.inherit_state(report);
+        self.unset_counters(report);
         let result = if task.batch.transaction {
             self.run_atomically(task.batch)
         } else {
-            self.run_separately(task.batch)
+            self.run_separately(task.batch, report.is_some_and(|report| report.stops_on_error))
         };
         let is_bulk = self.is_bulk();
-        self.report_state(report);
+        self.writer.counters.set_origins(CounterOrigins::default());
         self.rollback()?;
         // A failed ALTER or CREATE INDEX may have changed the planner's row counts.
         if result.iter().flatten().any(has_failed) {
@@ -395,7 +395,8 @@ impl Applier {
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
         }
         self.writer.authorizer.take_pragmas();
-        if self.session_foreign_keys.is_none() {
+        // In release 0.1.0, a pragma changed the setting of the cluster.
+        if self.writer.authorizer.is_legacy() {
             self.foreign_keys =
                 connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
         }

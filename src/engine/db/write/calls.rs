@@ -19,12 +19,11 @@ use serde_json::json;
 use super::apply::{Applied, Applier, CommittedGroup};
 use super::summary::RequestSummary;
 use crate::common::memory;
-use crate::engine::db::run::connection::{WriteConnection, has_key_actions, without_foreign_keys};
+use crate::engine::db::run::connection::{WriteConnection, without_foreign_keys};
 use crate::engine::db::run::execute::{ExecError, Executor, ReturnedRows};
 use crate::engine::db::run::fault::Fault;
 use crate::engine::db::run::instruction_limit::IsGone;
 use crate::engine::db::run::session_step::ResultBudget;
-use crate::engine::db::run::state_warning::StateWarning;
 use crate::engine::db::session::{
     SessionContext, SessionStep, SessionStepResult, StepAction, StepError, TempDatabase,
 };
@@ -297,10 +296,7 @@ impl Applier {
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
-        let skips_keys = match self.skips_foreign_keys(step, &mut result.context) {
-            Ok(skips_keys) => skips_keys,
-            Err(refusal) => return Ok(SessionStepResult::Failed(refusal)),
-        };
+        let skips_keys = result.context.suspends_foreign_keys(class);
         let run = Executor {
             keep_compiled: class.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
@@ -340,35 +336,6 @@ impl Applier {
             self.effects.get_mut().skip_text();
         }
         Ok(done)
-    }
-
-    /// Whether a step must run without foreign keys although its session has them enabled. Adds a
-    /// warning if that skips a foreign key action that the client may expect.
-    fn skips_foreign_keys(
-        &mut self,
-        step: &SessionStep,
-        context: &mut SessionContext,
-    ) -> Result<bool, StepError> {
-        // A statement that cannot be compiled gets its own error when it runs.
-        let mut has_actions = || {
-            self.as_trusted(|connection| has_key_actions(connection, &step.statement.sql))
-                == Ok(true)
-        };
-        let class = step.class();
-        if context.suspends_foreign_keys(class) {
-            if class == StatementClass::Drop && !context.expects_keys_off && has_actions() {
-                context.warnings.add(StateWarning::DropWithoutKeyActions);
-            }
-            return Ok(true);
-        }
-        if !(context.forbids_key_actions(class) && has_actions()) {
-            return Ok(false);
-        }
-        if !step.is_from_tool() {
-            return Err(StepError::unexpected_key_action());
-        }
-        context.warnings.add(StateWarning::SkippedKeyActions);
-        Ok(true)
     }
 
     pub(super) fn step_error(&self, stop: ExecError) -> Result<StepError, Fault> {

@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use super::apply::{Applied, Applier, BULK_ROWS, CommittedGroup, DraftRequest, Task, has_failed};
+use crate::engine::db::run::counters::CounterOrigins;
 use crate::engine::db::run::execute::ExecError;
 use crate::engine::db::run::fault::Fault;
 use crate::engine::db::run::outcome::Outcome;
@@ -138,10 +139,10 @@ impl Applier {
             };
             let outcomes = match *request {
                 DraftRequest::Batch(Task { batch, .. }, report, _) => {
-                    self.inherit_state(report);
+                    self.unset_counters(report);
                     let outcomes =
                         self.shared_batch(batch, limit(batch.instructions_max), position == 0)?;
-                    self.report_state(report);
+                    self.writer.counters.set_origins(CounterOrigins::default());
                     outcomes
                 }
                 DraftRequest::Keyed(..) => None,

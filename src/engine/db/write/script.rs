@@ -1,7 +1,7 @@
 //! Runs a SQL script of any size, typically a dump that is being loaded, in one transaction.
 //!
 //! Statements are read one at a time, because a dump may exceed memory. The script's own BEGIN and
-//! COMMIT are skipped. A BEGIN without COMMIT indicates a truncated dump and fails the script.
+//! COMMIT are skipped. A transaction that it leaves open indicates truncation, and fails the script.
 //! `PRAGMA foreign_keys` follows the rule of `sql::foreign_keys`, and its effect ends with the
 //! script.
 //!
@@ -29,6 +29,7 @@ use crate::engine::db::run::{authorizer, schema};
 use crate::engine::db::running;
 use crate::engine::db::sql::class::StatementClass;
 use crate::engine::db::sql::foreign_keys::ForeignKeysTracker;
+use crate::engine::db::sql::nesting::TransactionNesting;
 use crate::engine::db::sql::part::{ScriptStatement, is_generated_script};
 use crate::engine::db::sql::pragmas::{Pragma, PragmaPolicy};
 use crate::engine::db::sql::splitter::Statements;
@@ -46,6 +47,35 @@ struct ScriptEnd {
     checks_keys: bool,
     /// Whether the schema table was written directly.
     raises_version: bool,
+}
+
+/// The transactions that a script has begun and not yet committed.
+#[derive(Default)]
+struct OwnTransactions {
+    /// Each BEGIN needs its own COMMIT, so that a truncated dump cannot borrow that of the next file.
+    begins: u64,
+    savepoints: TransactionNesting,
+}
+
+impl OwnTransactions {
+    fn begin(&mut self, is_legacy: bool) {
+        self.begins = if is_legacy { 1 } else { self.begins + 1 };
+    }
+
+    fn commit(&mut self) {
+        *self = Self { begins: self.begins.saturating_sub(1), ..Self::default() };
+    }
+
+    /// Follows a statement other than BEGIN and COMMIT.
+    fn follow(&mut self, sql: &str, is_legacy: bool) {
+        if !is_legacy {
+            self.savepoints.follow(StatementClass::from_sql(sql), sql);
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        self.begins > 0 || self.savepoints.is_open()
+    }
 }
 
 impl Applier {
@@ -103,8 +133,8 @@ impl Applier {
         self.limit_growth(stamp).map_err(ExecError::Fault)?;
         let is_legacy = self.writer.authorizer.is_legacy();
         statements.is_legacy = is_legacy;
-        // `begun` refers to the real transaction, and `is_open` to the script's own BEGIN.
-        let (mut begun, mut is_open) = (false, false);
+        // `begun` refers to the real transaction, and `own` to those of the script.
+        let (mut begun, mut own) = (false, OwnTransactions::default());
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut end, mut loosened) = (ScriptEnd::default(), LoosenedTable::default());
         let mut keys = ForeignKeysTracker::for_load(self.foreign_keys);
@@ -112,11 +142,11 @@ impl Applier {
         while let Some(sql) = next(&mut statements)? {
             keeps_keys |= is_generated_script(&sql);
             if !is_legacy {
-                self.enforce_foreign_keys(keys.follow(&sql)).map_err(ExecError::Fault)?;
+                self.enforce_foreign_keys(keys.follow(&sql, false)).map_err(ExecError::Fault)?;
             }
             match if is_legacy { rules::classify(&sql) } else { ScriptStatement::classify(&sql) } {
-                ScriptStatement::Begin => is_open = true,
-                ScriptStatement::Commit => is_open = false,
+                ScriptStatement::Begin => own.begin(is_legacy),
+                ScriptStatement::Commit => own.commit(),
                 ScriptStatement::Ignored if !begun && !is_legacy && sets_layout(&sql) => {
                     self.lay_out(sql, stamp)?;
                 }
@@ -125,6 +155,7 @@ impl Applier {
                 }
                 ScriptStatement::Ignored | ScriptStatement::ForeignKeys(_) => {}
                 part => {
+                    own.follow(&sql, is_legacy);
                     if !begun {
                         self.begin_script(keeps_keys)?;
                         begun = true;
@@ -151,7 +182,7 @@ impl Applier {
                 }
             }
         }
-        if is_open {
+        if own.is_open() {
             return Err(ExecError::Failed(CUT_SHORT.to_owned()));
         }
         if begun {

@@ -3,28 +3,32 @@
 //!
 //! With the `transaction` flag, all statements run in one transaction that ends at the first
 //! failure. Without it, each statement commits on its own, unless the SQL opens a transaction
-//! itself. If the request leaves that transaction open or exceeds a limit inside it, the
-//! transaction is rolled back and its writes are reported as failed.
+//! itself. If the request leaves that transaction open, or a statement fails inside it, the
+//! transaction is rolled back and its writes are reported as failed. Its remaining statements do
+//! not run, because they would commit one by one.
 
 use std::cell::RefCell;
 
 use rusqlite::ffi;
 
 use super::apply::{Applier, CommittedGroup, has_failed};
-use super::report::{RequestFacts, RequestReport};
+use super::report::RequestReport;
 use crate::common::os;
-use crate::engine::db::run::connection::WriteConnection;
-use crate::engine::db::run::counters::CounterOrigins;
+use crate::engine::db::run::counters::UNSET_COUNTERS;
 use crate::engine::db::run::execute::ExecError;
 use crate::engine::db::run::fault::{self, Fault};
 use crate::engine::db::run::outcome::{Outcome, StatementResult};
-use crate::engine::db::run::state_warning::StateWarning;
+use crate::engine::db::sql::class::StatementClass;
 use crate::engine::db::sql::foreign_keys::ForeignKeysTracker;
-use crate::replication::command::Batch;
+use crate::engine::db::sql::nesting::TransactionNesting;
+use crate::engine::db::sql::splitter::Splitter;
+use crate::replication::command::{Batch, Statement};
 
 const LEFT_OPEN: &str = "the transaction that the request left open was rolled back";
 
-const ABORTED: &str = "rolled back, because a later statement of its transaction exceeded a limit";
+const ROLLED_BACK: &str = "rolled back, because a later statement of its transaction has failed";
+
+const SKIPPED: &str = "not run, because an earlier statement of its transaction has failed";
 
 const NOT_RUN: &str = "not run, because an earlier statement exceeded a limit in a transaction";
 
@@ -35,15 +39,17 @@ impl Applier {
         report: Option<&RequestReport>,
         run: impl FnOnce(&mut Self) -> Result<CommittedGroup, Fault>,
     ) -> Result<CommittedGroup, Fault> {
-        let had_foreign_keys = self.foreign_keys;
         let committed = run(self);
         let mut codes = std::mem::take(&mut self.codes);
         let Some(report) = report else { return committed };
         let mut committed = committed?;
         let applied = &mut committed.applied[0];
-        if report.keeps_foreign_keys && had_foreign_keys && !self.foreign_keys {
-            self.enforce_foreign_keys(true)?;
-            (self.foreign_keys, applied.foreign_keys) = (true, true);
+        // A repeated request with an idempotency key has no outcomes.
+        if let Some(is_on) = report.new_foreign_keys
+            && applied.outcomes.last().is_some_and(|outcome| !has_failed(outcome))
+        {
+            self.enforce_foreign_keys(is_on)?;
+            (self.foreign_keys, applied.foreign_keys) = (is_on, is_on);
         }
         for (position, _) in
             applied.outcomes.iter().enumerate().filter(|(_, outcome)| has_failed(outcome))
@@ -51,29 +57,16 @@ impl Applier {
             // A failed statement without its own error code was rolled back or not run.
             codes.entry(position).or_insert(ffi::SQLITE_ABORT);
         }
-        let facts = RequestFacts { codes, had_foreign_keys, has_foreign_keys: self.foreign_keys };
-        *os::lock(&report.facts) = Some(facts);
+        *os::lock(&report.codes) = codes;
         Ok(committed)
     }
 
-    /// Gives a request that is about to run the counters of the previous one.
-    pub(super) fn inherit_state(&self, report: Option<&RequestReport>) {
-        if let Some(report) = report {
-            self.writer.counters.set_origins(report.state().counters_before);
+    /// Makes the counters of a client's request unset. SQL without a report is replayed or is the
+    /// server's own, and starts at 0.
+    pub(super) fn unset_counters(&self, report: Option<&RequestReport>) {
+        if report.is_some() {
+            self.writer.counters.set_origins(UNSET_COUNTERS);
         }
-    }
-
-    /// Reports the connection state with which a request has ended.
-    pub(super) fn report_state(&self, report: Option<&RequestReport>) {
-        let WriteConnection { connection, counters, authorizer, .. } = &self.writer;
-        let Some(report) = report else { return };
-        let mut state = os::lock(&report.state);
-        state.counters_after = counters.own_values(connection);
-        state.warnings = counters.take_warnings();
-        if authorizer.has_unused_state.take() {
-            state.warnings.add(StateWarning::UnusedState);
-        }
-        counters.set_origins(CounterOrigins::default());
     }
 
     /// Runs the statement at `position`, and records its result code if it fails.
@@ -86,34 +79,62 @@ impl Applier {
     }
 
     /// Runs a request without `transaction`. The caller rolls back what it leaves open.
-    pub(super) fn run_separately(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
+    pub(super) fn run_separately(
+        &mut self,
+        batch: &Batch,
+        stops_on_error: bool,
+    ) -> Result<Vec<Outcome>, Fault> {
         // Legacy SQL entries from the log must behave as they did in the release that wrote them.
-        self.uncommitted = (!self.writer.authorizer.is_legacy()).then(RefCell::default);
-        let outcomes = self.until_aborted(batch);
+        let is_legacy = self.writer.authorizer.is_legacy();
+        self.uncommitted = (!is_legacy).then(RefCell::default);
+        self.keys = (!is_legacy).then(|| ForeignKeysTracker::for_request(self.foreign_keys).into());
+        let outcomes = self.run_texts(batch, stops_on_error);
         let uncommitted = self.uncommitted.take().unwrap_or_default().into_inner();
-        let mut outcomes = outcomes.map_err(ExecError::into_fault)?;
-        if uncommitted.is_aborted {
-            uncommitted.fail(&mut outcomes, ABORTED);
-            let result = StatementResult::Failed(NOT_RUN.to_owned());
-            outcomes.resize(batch.statements.len(), Outcome { result, seconds: None });
-        } else if self.is_in_transaction() {
+        if self.keys.take().is_some() {
+            self.enforce_foreign_keys(self.foreign_keys)?;
+        }
+        let mut outcomes = outcomes?;
+        if self.is_in_transaction() {
             fail_last(&mut outcomes, LEFT_OPEN);
             uncommitted.fail(&mut outcomes, LEFT_OPEN);
         }
         Ok(outcomes)
     }
 
-    /// Runs statements until a transaction is aborted. It must stop there, because the rest of that
-    /// transaction would otherwise commit statement by statement.
-    fn until_aborted(&mut self, batch: &Batch) -> Result<Vec<Outcome>, ExecError> {
-        let mut outcomes = Vec::with_capacity(batch.statements.len());
-        for position in 0..batch.statements.len() {
-            outcomes.push(self.run_at(batch, position)?);
-            match self.uncommitted.as_ref().map(RefCell::borrow_mut) {
-                Some(uncommitted) if uncommitted.is_aborted => break,
-                Some(mut uncommitted) => uncommitted.end_text(),
-                None => {}
+    fn run_texts(&mut self, batch: &Batch, stops_on_error: bool) -> Result<Vec<Outcome>, Fault> {
+        let texts = &batch.statements;
+        let mut outcomes = Vec::with_capacity(texts.len());
+        // The transactions that the first `followed` texts ask for. A failure may have prevented
+        // their BEGIN or ended them early, so the connection's own state does not tell.
+        let (mut nesting, mut followed) = (TransactionNesting::default(), 0);
+        while outcomes.len() < texts.len() {
+            let position = outcomes.len();
+            if let Some(writes) = &mut self.uncommitted {
+                writes.get_mut().begin_text(position);
             }
+            outcomes.push(self.run_at(batch, position).map_err(ExecError::into_fault)?);
+            let writes = match &self.uncommitted {
+                Some(writes) if has_failed(&outcomes[position]) => writes.take(),
+                _ => continue,
+            };
+            self.rollback()?;
+            if stops_on_error {
+                break;
+            }
+            writes.fail(&mut outcomes, ROLLED_BACK);
+            if writes.is_aborted {
+                outcomes.resize(texts.len(), not_run(NOT_RUN));
+                break;
+            }
+            texts[followed..=position].iter().for_each(|text| follow(&mut nesting, text));
+            while nesting.is_open()
+                && let Some(text) = texts.get(outcomes.len())
+            {
+                follow(&mut nesting, text);
+                self.end_text(text, false);
+                outcomes.push(not_run(SKIPPED));
+            }
+            followed = outcomes.len();
         }
         Ok(outcomes)
     }
@@ -150,6 +171,16 @@ impl Applier {
         }
         Ok(outcomes)
     }
+}
+
+fn follow(nesting: &mut TransactionNesting, text: &Statement) {
+    for sql in Splitter::pieces(&text.sql) {
+        nesting.follow(StatementClass::from_sql(sql), sql);
+    }
+}
+
+fn not_run(reason: &str) -> Outcome {
+    Outcome { result: StatementResult::Failed(reason.to_owned()), seconds: None }
 }
 
 fn fail_last(outcomes: &mut [Outcome], message: &str) {

@@ -91,7 +91,7 @@ impl Restore {
             return Ok(());
         };
         if settings.foreign_keys {
-            node.enforce_foreign_keys()?;
+            node.set_foreign_keys(Some(true))?;
         }
         let (cluster, options) = (&settings.cluster, WriteOptions::default());
         match node.change_cluster_state("-auto-restore", &options, |state| {
