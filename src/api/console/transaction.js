@@ -1,7 +1,7 @@
 // Turns a script with its own BEGIN and COMMIT into one request with the `transaction` parameter.
 //
-// Without that parameter, the node would continue to the COMMIT after a failure. It would also
-// apply a dump's PRAGMA foreign_keys to the whole cluster.
+// Without that parameter, the statements outside the script's transactions would still run after a
+// failure.
 
 import { Failure } from "./api.js";
 import { unquote, wordsOf } from "./sql.js";
