@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use super::encode::table::ResultSetEncoder;
-use super::params::{BadParam, Params};
+use super::params::{BadParam, Params, QueryFlag};
 use crate::engine::db::outcome::{Columns, Outcome, Receiver, Row};
 use crate::engine::db::readers::{Gone, QueryOptions, ReadError, Readers};
 use crate::replication::command::parse_statements;
@@ -48,7 +48,8 @@ pub(crate) fn query_file(
         }
     };
     let never: Gone = Arc::new(|| false);
-    let options = QueryOptions::default();
+    let options =
+        QueryOptions { is_untyped: params.has(QueryFlag::Untyped), ..QueryOptions::default() };
     let out = [results::HEAD, b"["].concat();
     let mut encoder = OfflineEncoder { form, sink, out, is_first: true, table: None };
     let readers = Readers::of_closed(path);

@@ -68,6 +68,8 @@ pub(super) enum QueryFlag {
     Incomplete,
     Fail,
     Codes,
+    /// Each statement chooses between number and text for its values.
+    Untyped,
     /// Ends a write request at its first error, even outside a transaction.
     StopOnError,
     Leader,
@@ -329,6 +331,7 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "incomplete" => QueryFlag::Incomplete,
         "fail" => QueryFlag::Fail,
         "codes" => QueryFlag::Codes,
+        "untyped" => QueryFlag::Untyped,
         "stop_on_error" => QueryFlag::StopOnError,
         "leader" => QueryFlag::Leader,
         "clock" => QueryFlag::Clock,

@@ -20,7 +20,7 @@ const ENVIRONMENT: [(&str, &str); 14] = [
     ("QUORLITE_IDENTITY", "files of secret keys, separated by colons, unless --identity is given"),
     ("QUORLITE_CONFIG", "the file of options; empty for none"),
     ("QUORLITE_CALLER", "a name; revert last reverts the last command that ran with the same name"),
-    ("QUORLITE_PLACEHOLDER", "for sqlite3: the one file name that stands for the cluster"),
+    ("QUORLITE_PLACEHOLDER", "for sqlite3: the files that stand for the cluster"),
     ("XDG_CONFIG_HOME, HOME", "where the user's own files are"),
     ("HTTP_PROXY, HTTPS_PROXY", "the proxy for each scheme; not used for this machine"),
     (

@@ -45,6 +45,8 @@ pub struct Query<'a> {
     pub transaction: bool,
     /// Column names as `table.column`.
     pub qualify_columns: bool,
+    /// Whether each statement chooses the types of its values.
+    pub is_untyped: bool,
     /// The consistency level.
     pub level: Level,
     /// The staleness limit, for level none only.

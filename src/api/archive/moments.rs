@@ -116,6 +116,7 @@ pub(in crate::api) fn read(
     let options = QueryOptions {
         transaction: call.has(QueryFlag::Transaction),
         qualify_columns: call.has(QueryFlag::QualifyColumns),
+        is_untyped: call.has(QueryFlag::Untyped),
         timeout: shorter(call.params.db_timeout, limits.query_time_max),
         result_bytes_max: limits.result_bytes_max,
     };

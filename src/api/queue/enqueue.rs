@@ -19,6 +19,7 @@ use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
 use crate::api::sql::sender::read_caller_id;
 use crate::api::sql::statements::check_legacy;
+use crate::api::sql::untyped;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::engine::db::query_log;
@@ -90,7 +91,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let is_null = body.bytes.trim_ascii() == b"null";
     // `true`: the request stays in memory after its response.
     let body = body.reserve_for_parsing(body::BodyFormat::Json, &call.memory_timeout(), true)?;
-    let submission = match body::parse_json(body, &call.api.settings.limits) {
+    let mut submission = match body::parse_json(body, &call.api.settings.limits) {
         Ok(submission) => submission,
         // An empty array with `wait` waits for the writes already queued.
         Err(bad) if waits && !is_empty && (is_null || matches!(bad, BadBody::NoStatements)) => {
@@ -113,6 +114,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
     }
+    untyped::choose_types_for_queue(call, &mut submission, form)?;
     stats::add(Stat::QueuedStatementsIn, submission.statements.len() as u64);
     let undo_losses = || call.api.queue.shared.undo_losses.load(Ordering::Relaxed);
     let (before, reply) = (undo_losses(), put(call, submission, form, started));

@@ -7,4 +7,5 @@ pub(super) mod keys;
 pub(super) mod request_state;
 pub(super) mod sender;
 pub(super) mod statements;
+pub(super) mod untyped;
 pub(super) mod watch;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::sender::{recorded_sender, writing_user};
+use super::untyped;
 use super::{keys, request_state};
 use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::body::{self, Submission};
@@ -172,7 +173,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Data(mode.form))?;
     }
     let limits = call.api.limits();
-    let batch = Batch {
+    let mut batch = Batch {
         statements,
         transaction: call.has(QueryFlag::Transaction),
         returns_rows: mode.form.endpoint == SqlEndpoint::Request,
@@ -181,9 +182,10 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
             .map_or(0, instructions),
     };
     let wait_max = call.api.settings.apply_timeout;
-    let json_bytes = payload.len();
     let user = writing_user(call);
     let key = keys::read_key(call.request, user.as_deref(), &batch, &payload);
+    untyped::choose_types(call, &mut batch.statements, &mut payload, mode.form)?;
+    let json_bytes = payload.len();
     if let Some(sender) = recorded_sender(call, user) {
         sender.append_to(&mut payload);
     }
@@ -275,6 +277,7 @@ pub(super) fn begin_read(
         statements: &statements,
         transaction: call.has(QueryFlag::Transaction),
         qualify_columns: call.has(QueryFlag::QualifyColumns),
+        is_untyped: call.has(QueryFlag::Untyped),
         level,
         freshness: if level == Level::None { call.params.freshness } else { None },
         wait_max: match level {

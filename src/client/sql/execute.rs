@@ -170,7 +170,7 @@ impl ExecuteCommand {
         request: &ExecuteRequest,
     ) -> Result<(), Failure> {
         let ExecuteRequest { body, classes, outline, .. } = request;
-        let mut url_parameters = Vec::new();
+        let mut url_parameters = Vec::from_iter(self.parameters.url_parameter());
         self.printing.add_to(style, &mut url_parameters);
         let flags = [(self.queue, "queue"), (self.wait, "wait"), (self.use_reserve, "use_reserve")];
         url_parameters

@@ -1,10 +1,10 @@
 //! Turns the PARAM arguments of `query`, `execute` and `watch` into values for the `?` and `:name`
 //! parameters of a statement, and checks that each parameter has exactly one value.
 //!
-//! Command-line arguments have no types. An argument that looks like a number is sent as a number,
-//! because otherwise `length(x) < ?` would always be true: SQLite sorts numbers before text. Values
-//! that would not round-trip, such as 01234 or 1.10, are sent as text, which a numeric column still
-//! converts. `--json-params` lets the user specify the types.
+//! Command-line arguments have no types, so the request asks the server to choose them from the
+//! statement (`engine::db::run::untyped`). No spelling may be lost on the way: only a number that
+//! SQLite prints identically is sent as a JSON number, and 01234 or 1.10 is sent as a string.
+//! `--text-params` and `--json-params` state the types instead.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,8 @@ use crate::replication::command::hex_literal;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct ParameterOptions {
-    /// Values for the statement's parameters. A number written as SQLite prints it (3, -1.5) is
-    /// bound as a number, and anything else (01234, 1.50, 1e5) as text
+    /// Values for the statement's parameters. Each is a number or text, as the statement needs. If
+    /// that is uncertain, it is refused: write CAST(? AS REAL) or CAST(? AS TEXT)
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
     #[arg(id = PARAMETERS, value_parser = read_parameter)]
     given: Vec<String>,
@@ -37,6 +37,11 @@ pub(super) struct ParameterOptions {
 impl ParameterOptions {
     pub(super) fn is_empty(&self) -> bool {
         self.given.is_empty()
+    }
+
+    /// Returns the query parameter that lets the server choose the types, unless they are stated.
+    pub(super) fn url_parameter(&self) -> Option<String> {
+        (!self.is_empty() && !self.text_params && !self.json_params).then(|| "untyped".to_owned())
     }
 
     /// Returns the JSON that follows the statement in a request: `,1,"b"` or `,{"a":1}`.

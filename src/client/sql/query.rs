@@ -71,6 +71,7 @@ impl QueryCommand {
         let style = self.printing.style(session)?;
         let mut url_parameters = self.levels.parameters()?;
         self.printing.add_to(&style, &mut url_parameters);
+        url_parameters.extend(self.parameters.url_parameter());
         let (batch, statements) = batch(self.sql.as_deref(), &self.parameters)?;
         let (count, errors) = (batch.len(), ErrorRule::Continue);
         let to_replies = |parts| SqlReplies::from_parts(parts, count, errors);

@@ -133,6 +133,7 @@ impl WatchCommand {
         let mut url_parameters = vec!["transaction".to_owned()];
         url_parameters.extend(self.levels.parameters()?);
         self.printing.add_to(style, &mut url_parameters);
+        url_parameters.extend(self.parameters.url_parameter());
         let mut batch = match &self.sql {
             Some(sql) => query::batch(Some(sql), &self.parameters)?.0,
             None => SqlBatch::default(),

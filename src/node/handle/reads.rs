@@ -61,6 +61,7 @@ impl Handle {
         let options = QueryOptions {
             transaction: query.transaction,
             qualify_columns: query.qualify_columns,
+            is_untyped: query.is_untyped,
             timeout: query.statement_time_max,
             result_bytes_max: query.result_bytes_max,
         };
@@ -362,6 +363,20 @@ impl Handle {
             }
         }
         Ok(true)
+    }
+
+    /// Chooses the types of a write's untyped values by this node's schema. The inner error is the
+    /// statement's.
+    pub(crate) fn with_types(
+        &self,
+        statement: &Statement,
+        wait_max: Duration,
+    ) -> Result<Result<Statement, String>, ReadError> {
+        if self.is_leader() {
+            self.await_inherited(wait_max)?;
+        }
+        let typed = self.inner.readers.with_types(statement);
+        typed.map_err(|error| self.inner.shared.read_failed(error))
     }
 
     /// Returns SQLite's error for `sql`, or `None` if it compiles.

@@ -26,7 +26,7 @@ use crate::engine::db::check::load::immutable_uri;
 use crate::engine::db::files::checksum::PageId;
 use crate::engine::db::files::healing::Healer;
 use crate::engine::db::run::counters::ChangeCounters;
-use crate::engine::db::run::execute::reads_only;
+use crate::engine::db::run::execute::{ExecError, reads_only};
 use crate::engine::db::run::fault::Fault;
 use crate::engine::db::run::outcome::Outcome;
 use crate::engine::db::run::{compile, connection};
@@ -63,6 +63,8 @@ pub struct QueryOptions {
     pub transaction: bool,
     /// Columns are named `table.column`.
     pub qualify_columns: bool,
+    /// Whether each statement chooses the types of its values.
+    pub is_untyped: bool,
     /// Timeout per statement, excluding time spent waiting for the client.
     pub timeout: Option<Duration>,
     /// Approximate size limit for one statement's result. 0 means no limit.
@@ -191,6 +193,19 @@ impl Readers {
             }
         }
         Ok(true)
+    }
+
+    /// Chooses the types of a statement's untyped values. The inner error is the statement's.
+    pub(crate) fn with_types(
+        &self,
+        statement: &Statement,
+    ) -> Result<Result<Statement, String>, ReadError> {
+        let (pooled, counts) = (self.acquire(INTERNAL_MAX)?, std::cell::Cell::default());
+        match pooled.reader().executor(&counts).with_types(statement) {
+            Ok(typed) => Ok(Ok(typed)),
+            Err(ExecError::Failed(message)) => Ok(Err(message)),
+            Err(stop) => Err(stop.into_fault().into()),
+        }
     }
 
     /// Aborts queries older than `older_than` to unblock a checkpoint. Returns how many.

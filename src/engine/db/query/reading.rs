@@ -73,8 +73,11 @@ impl Reading {
                 let mut sink =
                     StreamingSink::new(receiver, &reader.cancel, options.result_bytes_max);
                 reader.authorizer.take_code();
-                let outcome =
-                    reader.outcome(options, |run| run.execute_into(statement, &mut sink))?;
+                let outcome = reader.outcome(options, |run| {
+                    let typed =
+                        options.is_untyped.then(|| run.with_types(statement)).transpose()?;
+                    run.execute_into(typed.as_ref().unwrap_or(statement), &mut sink)
+                })?;
                 if matches!(outcome.result, StatementResult::Failed(_)) {
                     receiver.result_code(reader.authorizer.take_code());
                 }

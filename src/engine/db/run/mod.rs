@@ -6,7 +6,7 @@
 //! | area | files |
 //! |---|---|
 //! | what SQL may do | `authorizer`, `denial`, `schema` |
-//! | compiling | `compile`, `statement_cache`, `literals`, `bind` |
+//! | compiling | `compile`, `statement_cache`, `literals`, `bind`, `untyped` |
 //! | results | `cursor`, `columns`, `rows`, `row_spool`, `outcome` |
 //! | errors | `fault`, `codes`, `limit_errors` |
 //! | what a write has done | `effects`, `fail_clause`, `uncommitted` |
@@ -58,5 +58,6 @@ pub(crate) mod session_step;
 pub(super) mod sliced_checkpoint;
 pub(super) mod statement_cache;
 pub(super) mod uncommitted;
+mod untyped;
 pub(super) mod vfs;
 mod watched_vfs;

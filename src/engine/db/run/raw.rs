@@ -61,6 +61,71 @@ pub(super) fn read_real(number: &[u8]) -> Option<f64> {
     Some(unsafe { quorlite_read_real(text.as_ptr().cast()) })
 }
 
+/// One step in the outline of a statement. See `untyped::uses`.
+pub(super) struct OutlineStep<'s> {
+    pub(super) op: &'s str,
+    /// A name, a string literal or a declared type.
+    pub(super) text: &'s str,
+    pub(super) operands: usize,
+    pub(super) cursor: i32,
+    /// The number of a parameter, or the position of a column.
+    pub(super) number: i32,
+    pub(super) affinity: u8,
+}
+
+/// Reports the expressions of the first statement in `sql`, without running it.
+pub(super) fn outline(
+    connection: &Connection,
+    sql: &str,
+    mut follow: &mut dyn FnMut(&OutlineStep<'_>),
+) -> Result<()> {
+    #[repr(C)]
+    struct Step {
+        op: *const c_char,
+        text: *const c_char,
+        operands: c_int,
+        cursor: c_int,
+        number: c_int,
+        affinity: c_int,
+    }
+    unsafe extern "C" {
+        /// Defined in `scripts/sqlite_outline.c`.
+        fn quorlite_outline(
+            handle: *mut ffi::sqlite3,
+            sql: *const c_char,
+            bytes: c_int,
+            report: unsafe extern "C" fn(*mut c_void, &Step),
+            context: *mut c_void,
+        ) -> c_int;
+    }
+    unsafe extern "C" fn report(context: *mut c_void, step: &Step) {
+        // SAFETY: each text is null or a C string, which lives until this function returns.
+        let [op, text] = [step.op, step.text].map(|text| unsafe {
+            if text.is_null() { "".into() } else { CStr::from_ptr(text).to_string_lossy() }
+        });
+        // SAFETY: the context points to `follow`, which nothing else uses during the call.
+        let follow = unsafe { &mut *context.cast::<&mut dyn FnMut(&OutlineStep<'_>)>() };
+        let Step { cursor, number, .. } = *step;
+        let operands = usize::try_from(step.operands).unwrap_or_default();
+        let affinity = u8::try_from(step.affinity).unwrap_or_default();
+        follow(&OutlineStep { op: &op, text: &text, operands, cursor, number, affinity });
+    }
+    let failure = |code, message| rusqlite::Error::SqliteFailure(ffi::Error::new(code), message);
+    let bytes = c_int::try_from(sql.len()).map_err(|_| failure(ffi::SQLITE_TOOBIG, None))?;
+    // SAFETY: the connection is borrowed, SQLite keeps none of the pointers, and its message is
+    // copied before the next call.
+    unsafe {
+        let (handle, context) = (connection.handle(), (&raw mut follow).cast());
+        match quorlite_outline(handle, sql.as_ptr().cast(), bytes, report, context) {
+            ffi::SQLITE_OK => Ok(()),
+            code => {
+                let message = CStr::from_ptr(ffi::sqlite3_errmsg(handle)).to_string_lossy();
+                Err(failure(code, Some(message.into_owned())))
+            }
+        }
+    }
+}
+
 /// Maps the columns in the current row of the newest statement with this `sql`. `read` gets each
 /// UTF-16 text, and whether it is big-endian. Other columns yield `None`, and so does a text that
 /// `rusqlite` has already read, because reading converts it to UTF-8.
