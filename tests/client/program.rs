@@ -38,10 +38,22 @@ pub(crate) fn command(home: &Path) -> Command {
     command
 }
 
+/// If `words` call the client's command `sqlite3`, makes the file that they name a placeholder.
+pub(crate) fn declare_placeholder<'w>(command: &mut Command, words: impl Iterator<Item = &'w str>) {
+    let mut arguments = words.skip_while(|word| *word != "sqlite3");
+    let Some(name) = arguments.find(|word| word.ends_with(".db")) else { return };
+    let path = command.get_current_dir().expect("it has a directory").join(name);
+    if !path.exists() {
+        std::fs::write(&path, "The data is in Quorlite.\n").expect("it can be written");
+    }
+    command.env("QUORLITE_PLACEHOLDER", path);
+}
+
 /// Builds the call `quorlite -H 127.0.0.1 -p PORT ...`, to run in the server's temporary directory.
 pub(crate) fn quorlite(server: &Server, arguments: &[&str]) -> Call {
     let mut command = command(server.temp_dir());
     command.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]).args(arguments);
+    declare_placeholder(&mut command, arguments.iter().copied());
     Call { command, input: Vec::new() }
 }
 
@@ -49,6 +61,7 @@ pub(crate) fn quorlite(server: &Server, arguments: &[&str]) -> Call {
 pub(crate) fn quorlite_alone(home: &Path, arguments: &[&str]) -> Call {
     let mut command = command(home);
     command.args(arguments);
+    declare_placeholder(&mut command, arguments.iter().copied());
     Call { command, input: Vec::new() }
 }
 

@@ -148,6 +148,7 @@ fn command(home: &Path, starter: &[&str], arguments: &[&str]) -> Command {
         .args(starter)
         .arg(client_program())
         .args(arguments);
+    program::declare_placeholder(&mut command, arguments.iter().copied());
     command
 }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::client::fake::{Fake, reply};
-use crate::client::program::{RunOutput, command, quorlite, quorlite_alone};
+use crate::client::program::{RunOutput, command, declare_placeholder, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
 use crate::support::skipping::skip_if_missing;
 use crate::support::{database, eventually};
@@ -230,6 +230,7 @@ fn across_a_change_of_leader(arguments: &[&str], first: &str, rest: &str) -> (Op
     let new = Options::default().flags(&["-join", &old.raft().to_string()]).start();
     let mut client = command(old.temp_dir());
     client.args(["-H", &old.http().to_string(), "--http-timeout", "10m"]).args(arguments);
+    declare_placeholder(&mut client, arguments.iter().copied());
     client.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = client.spawn().unwrap();
     let mut input = child.stdin.take().unwrap();

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::client::program::RunOutput;
+use crate::client::program::{RunOutput, declare_placeholder};
 use crate::support::programs::client_program;
 use crate::support::server::Server;
 
@@ -14,6 +14,9 @@ pub(super) fn shell(dir: &Path, line: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", line]).current_dir(dir).stdin(Stdio::null());
     shell.env_clear().env("PATH", path).env("HOME", dir).env("QUORLITE_CONFIG", "");
+    if line.contains("quorlite sqlite3 ") {
+        declare_placeholder(&mut shell, line.split_whitespace());
+    }
     shell
 }
 

@@ -21,7 +21,12 @@ DATA = "/var/lib/quorlite"
 # With default flags, a node needs 64 MiB free for backups, in addition to its reserve and log.
 CARD_SIZE = "192M"
 DISK_SIZE = "32M"
-ENVIRONMENT = {"PATH": "/opt:/usr/bin:/usr/sbin:/bin:/sbin", "HOME": "/owner", "TZ": "UTC"}
+ENVIRONMENT = {
+    "PATH": "/opt:/usr/bin:/usr/sbin:/bin:/sbin",
+    "HOME": "/owner",
+    "TZ": "UTC",
+    "QUORLITE_PLACEHOLDER": "/owner/app.db",
+}
 
 
 Process = subprocess.Popen[bytes]
@@ -90,6 +95,7 @@ class Box:
             elif Path(folder).exists():
                 host(f"mount --mkdir -o bind,ro {folder} {self.path(folder)}")
         self.path("etc/hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n")
+        self.path("owner/app.db").write_text("The data is in Quorlite.\n")
         self.path("etc/passwd").write_text("root:x:0:0::/owner:/bin/sh\n")
         host(f"""
             cd {self.card}

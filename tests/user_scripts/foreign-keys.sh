@@ -9,6 +9,8 @@ sql 'PRAGMA foreign_keys=ON'
 exits 1 quorlite execute 'INSERT INTO child VALUES (2)'
 printf '%s\n' 'PRAGMA foreign_keys=OFF;' 'INSERT INTO child VALUES (3);' | quorlite script -
 exits 1 quorlite execute 'INSERT INTO child VALUES (4)'
+echo 'The data is in Quorlite.' >app.db
+export QUORLITE_PLACEHOLDER=$PWD/app.db
 quorlite sqlite3 app.db 'INSERT INTO child VALUES (5)'
 echo 'PRAGMA foreign_keys=OFF;' | quorlite execute
 sql 'INSERT INTO child VALUES (6)'

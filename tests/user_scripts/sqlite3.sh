@@ -3,6 +3,8 @@
 source "$(dirname "$0")/lib.sh"
 
 start_node 1
+echo 'The data is in Quorlite.' >app.db
+export QUORLITE_PLACEHOLDER=$PWD/app.db
 lite() { quorlite sqlite3 "$@"; }
 lite app.db "CREATE TABLE t(id INTEGER PRIMARY KEY, name TEXT); INSERT INTO t VALUES (1, 'ann')"
 rows '1|ann' 'SELECT * FROM t'
@@ -29,4 +31,4 @@ lite app.db 'BEGIN; DELETE FROM t'
 mkdir bin
 ln -s "$(command -v quorlite)" bin/sqlite3
 prints $'ann\nbob' bin/sqlite3 app.db 'SELECT name FROM t'
-test ! -e app.db
+prints 'The data is in Quorlite.' cat app.db

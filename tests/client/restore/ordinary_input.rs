@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use super::{ODD_SCHEMA, digest, gzip, put, put_database, restore, server};
-use crate::client::program::{RunOutput, quorlite};
+use crate::client::program::{RunOutput, declare_placeholder, quorlite};
 use crate::support::database;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
@@ -20,6 +20,7 @@ fn run_shell(server: &Server, line: &str) -> RunOutput {
     shell.args(["-c", line]).current_dir(server.temp_dir()).stdin(Stdio::null()).env_clear();
     shell.env("PATH", format!("{programs}:/usr/bin:/bin")).env("HOME", server.temp_dir());
     shell.env("QUORLITE_CONFIG", "").env("QUORLITE_HOST", server.http().to_string());
+    declare_placeholder(&mut shell, line.split(' '));
     let ran = shell.output().unwrap();
     let [stdout, stderr] =
         [ran.stdout, ran.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into());
@@ -40,7 +41,7 @@ fn a_backup_passed_as_sql_suggests_restore() {
             ("quorlite --batch < FILE", 7),
             ("quorlite < FILE > /dev/null", 7),
             ("echo .read FILE | quorlite --batch", 7),
-            ("quorlite sqlite3 cluster '.read FILE'", 7),
+            ("quorlite sqlite3 cluster.db '.read FILE'", 7),
         ] {
             run_shell(&server, &line.replace("FILE", name)).fails(status, "quorlite restore FILE");
         }

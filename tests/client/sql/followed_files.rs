@@ -205,10 +205,7 @@ fn a_position_separated_from_its_rows_is_reported() {
     let _client = follow(&server, &["-q", "m"]);
     await_up_to(&server, 2);
     await_message(&server, "The table has rows already");
-    let placeholder = server.temp_dir().join("a.db");
-    run_script(server.temp_dir(), "echo moved >a.db");
-    let dump = quorlite(&server, &["sqlite3", "a.db", ".dump"]);
-    let dump = dump.environment("QUORLITE_PLACEHOLDER", placeholder.to_str().unwrap()).run();
+    let dump = quorlite(&server, &["sqlite3", "a.db", ".dump"]).run();
     let restore = run(&["restore", "--yes", "--table", "t", "empty.db"]);
     for (ran, words) in [(dump, "leaves out the position"), (restore, "keeps its position for t")] {
         assert!(ran.stderr.contains(words), "{ran:?}");

@@ -110,7 +110,13 @@ fn an_unsupported_feature_is_reported_and_ends_the_script() {
     for words in [&[][..], &[":memory:"], &["file:a?mode=memory"]] {
         run(words, "").fails(2, "an empty database");
     }
-    run(&["file:a.db?mode=ro"], "").fails(1, "stdin:3: attempt to write a readonly");
+    let read_only =
+        quorlite(&server, &["sqlite3", "file:a.db?mode=ro"]).input("\n\nCREATE TABLE t(a);");
+    let placeholder = server.temp_dir().join("a.db");
+    read_only
+        .environment("QUORLITE_PLACEHOLDER", placeholder.to_str().unwrap())
+        .run()
+        .fails(1, "stdin:3: attempt to write a readonly");
     assert!(run(&["-help"], "").expect().contains("placeholder"));
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0);
 }
@@ -122,6 +128,10 @@ fn a_link_called_sqlite3_is_that_command() {
     std::os::unix::fs::symlink(client_program(), &link).unwrap();
     let mut command = Command::new(link);
     command.env_clear().env("QUORLITE_HOST", server.http().to_string());
+    crate::client::program::declare_placeholder(
+        command.current_dir(server.temp_dir()),
+        ["sqlite3", "a.db"].into_iter(),
+    );
     assert_eq!(command.args(["-tabs", "a.db", "SELECT 1, 2"]).output().unwrap().stdout, b"1\t2\n");
 }
 

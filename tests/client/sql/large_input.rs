@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::client::program::{Running, command, quorlite};
+use crate::client::program::{Running, command, declare_placeholder, quorlite};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
@@ -83,7 +83,8 @@ fn an_unterminated_statement_gets_an_error_message() {
             );
             let mut shell = Command::new("sh");
             shell.args(["-c", &line, client_program()]).env("HOME", server.temp_dir());
-            let ran = shell.current_dir(server.temp_dir()).output().unwrap();
+            declare_placeholder(shell.current_dir(server.temp_dir()), arguments.split(' '));
+            let ran = shell.output().unwrap();
             let stderr = String::from_utf8_lossy(&ran.stderr);
             let is_reported = matches!(ran.status.code(), Some(2 | 7)) && stderr.contains(words);
             assert!(is_reported, "{arguments}: {}: {stderr}", ran.status);

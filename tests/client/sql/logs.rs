@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use super::pipes::{await_message, await_rows};
-use crate::client::program::{RunOutput, Running, quorlite};
+use crate::client::program::{RunOutput, Running, declare_placeholder, quorlite};
 use crate::support::programs::client_program;
 use crate::support::server::Server;
 
@@ -38,6 +38,7 @@ fn shell(server: &Server, line: &str) -> Command {
     shell.args(["-c", line]).current_dir(server.temp_dir()).stdin(Stdio::null());
     shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()));
     shell.env("HOME", server.temp_dir()).env("QUORLITE_HOST", server.http().to_string());
+    declare_placeholder(&mut shell, line.split(' '));
     shell
 }
 

@@ -26,6 +26,8 @@ mod row_ids;
 #[cfg(test)]
 mod shell_scripts;
 #[cfg(test)]
+mod untyped;
+#[cfg(test)]
 mod versus_sqlite3;
 
 use std::path::Path;

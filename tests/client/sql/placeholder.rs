@@ -1,13 +1,13 @@
 //! Tests which database file names `quorlite sqlite3` maps to the cluster. A *placeholder* is a
 //! file, named by `QUORLITE_PLACEHOLDER`, that stands for the cluster. Once one is set, other names
-//! go to the real `sqlite3`.
+//! go to the real `sqlite3`. Also tests SQL that depends on the script's time zone.
 
 use std::fs;
 use std::process::Command;
 
 use crate::client::program::quorlite;
 use crate::support::programs::client_program;
-use crate::support::server::Server;
+use crate::support::server::{Options, Server};
 use crate::support::skipping::skip_if_missing;
 
 const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
@@ -58,7 +58,7 @@ fn a_placeholder_that_was_removed_or_replaced_is_refused_until_the_advice_is_fol
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t AS SELECT 1 AS a"]);
     let path = server.temp_dir().join("app.db");
-    let call = || quorlite(&server, &["sqlite3", "app.db", "SELECT a FROM t"]);
+    let call = || quorlite(&server, &["sqlite3", "file:app.db?mode=rw", "SELECT a FROM t"]);
     let read = || call().environment(VARIABLE, path.to_str().unwrap()).run();
     call().environment(VARIABLE, "app.db").run().fails(2, "give the full path");
     read().fails(2, "is not a file:");
@@ -89,16 +89,40 @@ fn another_file_is_refused_without_a_real_sqlite3() {
 }
 
 #[test]
-fn the_name_of_a_backup_does_not_mean_the_cluster() {
-    let server = Server::fresh();
-    quorlite(&server, &["sqlite3", "a.db", "CREATE TABLE t(a)", ".backup b.db"]).run().expect();
-    let check = |name: &str| quorlite(&server, &["sqlite3", name, "PRAGMA integrity_check"]).run();
-    let home = server.temp_dir();
-    std::os::unix::fs::symlink("b.db", home.join("latest.db")).unwrap();
-    check("b.db").fails(2, "b.db is a backup");
-    check("latest.db").fails(2, "latest.db is a backup");
-    fs::rename(home.join("b.db"), home.join("c.db")).unwrap();
-    check("c.db").fails(2, "c.db is a backup");
-    fs::copy(home.join("c.db"), home.join("a.db")).unwrap();
-    assert!(check("a.db").stderr.contains("a.db is a local database"));
+fn localtime_is_refused_unless_the_script_has_the_time_zone_of_the_server() {
+    const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
+    let server = Options::default().environment([("TZ".to_owned(), BERLIN.to_owned())]).start();
+    server.execute(&[
+        "CREATE TABLE t(a)",
+        "CREATE TABLE log(a, at DEFAULT (datetime('now', 'localtime')))",
+        "CREATE TABLE logged(a)",
+        "CREATE TRIGGER copy AFTER INSERT ON logged BEGIN INSERT INTO log(a) VALUES(new.a); END",
+        "CREATE VIEW today AS SELECT date('now', 'localtime') AS day",
+        "CREATE VIEW outer_view AS SELECT * FROM today",
+    ]);
+    let run = |zone: &str, words: &[&str]| {
+        quorlite(&server, &[&["sqlite3", "a.db"], words].concat()).environment("TZ", zone).run()
+    };
+    let summer = "SELECT time('2026-07-01 12:00', 'localtime')";
+    assert_eq!(run(BERLIN, &[summer]).expect(), "14:00:00\n");
+    for words in [
+        &[summer][..],
+        &["INSERT INTO t VALUES(unixepoch('2026-07-01', 'UTC'))"],
+        &["VACUUM INTO date('now', 'localtime')"],
+        &[".parameter set :day \"date('now', 'localtime')\""],
+        &[".parameter set :zone localtime", "SELECT time('now', :zone)"],
+        &["INSERT INTO log(a) VALUES(1)"],
+        &["INSERT INTO logged VALUES(1)"],
+        &["SELECT count(*) > 0 FROM outer_view"],
+    ] {
+        // The first zone differs only in summer, and the second only in winter.
+        for zone in ["CET-1", "CAT-2"] {
+            run(zone, &[words, &["CREATE TABLE later(a)"]].concat()).fails(2, "set TZ to the same");
+        }
+        run(BERLIN, words).expect();
+    }
+    assert_eq!(server.value("SELECT (SELECT count(*) FROM t) || count(*) FROM log"), "12");
+    let independent =
+        "SELECT count(*), date(0, 'unixepoch'), 'localtime' FROM log WHERE a != 'utc'";
+    assert_eq!(run("UTC0", &[independent]).expect(), "2|1970-01-01|localtime\n");
 }

@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::process::{Command, Output};
 
-use crate::client::program::{command, quorlite};
+use crate::client::program::{command, declare_placeholder, quorlite};
 use crate::support::server::Server;
 use crate::support::skipping::{skip, skip_if_missing};
 use crate::support::{Random, environment_number};
@@ -156,13 +156,15 @@ impl BothShells {
     fn compare(&mut self, arguments: &[&str], input: &str) -> bool {
         let dir = self.server.temp_dir();
         fs::write(dir.join("input"), input).unwrap();
-        let run = |program: &mut Command| {
-            program.args(["-init", "/dev/null", "a.db"]).args(arguments).current_dir(dir);
+        let run = |program: &mut Command, file| {
+            program.args(["-init", "/dev/null", file]).args(arguments).current_dir(dir);
             program.stdin(File::open(dir.join("input")).unwrap()).output().unwrap()
         };
-        let real = run(&mut Command::new("sqlite3"));
+        let real = run(&mut Command::new("sqlite3"), "plain.db");
         let host = self.server.http().to_string();
-        let ours = run(command(dir).env("QUORLITE_HOST", host).arg("sqlite3"));
+        let mut client = command(dir);
+        declare_placeholder(&mut client, ["sqlite3", "a.db"].into_iter());
+        let ours = run(client.env("QUORLITE_HOST", host).arg("sqlite3"), "a.db");
         let is_equal = ours.stdout == real.stdout && ours.status.success() == real.status.success();
         if !is_equal {
             let rows = fs::read_to_string(dir.join("rows")).unwrap_or_default();

@@ -20,6 +20,7 @@ const SET_UP: &str = "set -e; mkdir work nas usb; cd work
     quorlite execute 'CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, v);
         CREATE TABLE other(v); INSERT INTO other VALUES(1)'
     quorlite backup old.db
+    echo text >app.db
     printf 'id,v\\n5000,x\\n' >rows.csv
     echo 'INSERT INTO t(v) VALUES(2);' >insert.sql
     quorlite users add admin --perms all
@@ -102,6 +103,7 @@ impl NodeInUse {
         };
         let host = self.server.http().to_string();
         let mut command = shell(self.server.temp_dir(), &line);
+        command.env("QUORLITE_PLACEHOLDER", self.work.join("app.db"));
         let result = output(command.current_dir(&self.work).env("QUORLITE_HOST", host));
         (result.status != Some(0)).then(|| format!("{result:?}"))
     }

@@ -27,7 +27,8 @@ fn shop() -> Server {
 /// Runs a script in a new Unix session, as cron, `ssh` and `docker exec` do.
 fn session(server: &Server, script: &str) -> RunOutput {
     std::fs::write(server.temp_dir().join("script"), script).unwrap();
-    enter(server, "setsid -w env --default-signal bash -e script")
+    let placeholder = "echo text >shop.db; export QUORLITE_PLACEHOLDER=~/shop.db";
+    enter(server, &format!("{placeholder}; setsid -w env --default-signal bash -e script"))
 }
 
 #[track_caller]

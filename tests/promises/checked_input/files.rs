@@ -168,17 +168,17 @@ fn script_restore_with_ancestry() {
 
 #[test]
 fn sqlite3_restore() {
-    refuses_changed("backup app.db", "sqlite3 cluster < .restore app.db");
+    refuses_changed("backup app.db", "sqlite3 cluster.db < .restore app.db");
 }
 
 #[test]
 fn sqlite3_restore_with_wal() {
-    refuses_unclosed("sqlite3 cluster < .restore app.db");
+    refuses_unclosed("sqlite3 cluster.db < .restore app.db");
 }
 
 #[test]
 fn sqlite3_restore_with_ancestry() {
-    passes_on_ancestry("sqlite3 cluster < .restore app.db");
+    passes_on_ancestry("sqlite3 cluster.db < .restore app.db");
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn client_script() {
 
 #[test]
 fn client_sqlite3() {
-    warns_of_edit("sqlite3 -init app.sql cluster");
+    warns_of_edit("sqlite3 -init app.sql cluster.db");
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn script_read() {
 
 #[test]
 fn sqlite3_read() {
-    warns_of_edit("sqlite3 cluster < .read app.sql");
+    warns_of_edit("sqlite3 cluster.db < .read app.sql");
 }
 
 #[test]
