@@ -24,9 +24,9 @@ pub(super) fn upgrade_node(scenario: &mut Scenario, number: usize) {
     scenario.await_writes(20);
 }
 
-fn start_old_cluster(flags: &[&'static str]) -> Cluster {
+fn start_old_cluster() -> Cluster {
     let program = Some(old_server().expect("run this test with scripts/testing/check-upgrade"));
-    let plan = Plan { program, flags: flags.to_vec(), seed: seed(), ..Plan::steady() };
+    let plan = Plan { program, seed: seed(), ..Plan::steady() };
     let cluster = Cluster::start(plan).expect("the plan needs no privileges");
     cluster.node(1).execute(&[
         "CREATE TABLE parent(id INTEGER PRIMARY KEY)",
@@ -62,15 +62,16 @@ fn assert_enforcement(cluster: &Cluster, is_on: bool, stage: &str) {
     }
 }
 
-/// Checks that every node shows the value as the cluster's setting `fk`.
+/// Checks that every node shows the value as the setting `fk`.
 fn assert_setting(cluster: &Cluster, is_on: bool) {
+    let source = if is_on { "cluster" } else { "default" };
     for node in &cluster.nodes {
         let host = node.http.to_string();
         eventually(&format!("{} shows fk = {is_on}", node.id()), CONVERGE_MAX, || {
             let call = quorlite_alone(cluster.temp_dir(), &["-H", &host, "settings", "--json"]);
             let listed: Value = serde_json::from_str(&call.run().expect()).expect("it is JSON");
             let setting = listed["settings"].as_array()?.iter().find(|row| row["name"] == "fk")?;
-            (setting["value"] == is_on && setting["source"] == "cluster").then_some(())
+            (setting["value"] == is_on && setting["source"] == source).then_some(())
         });
     }
 }
@@ -80,19 +81,20 @@ fn assert_setting(cluster: &Cluster, is_on: bool) {
 fn assert_reads_are_linearizable(cluster: &Cluster, follower: usize) {
     const READS: u64 = 20;
     let leader = cluster.node(cluster.leader());
-    let checks =
-        || leader.get_json("/debug/vars?key=store.num_verify_leader").as_u64().expect("a counter");
-    let before = checks();
+    let checks = || leader.get_json("/debug/vars")["store"]["num_verify_leader"].as_u64();
+    let before = checks().expect("it is a counter");
     for _ in 0..READS {
         assert!(cluster.node(follower).get("/db/query?q=SELECT+1").is_success());
     }
-    assert!(checks() >= before + READS, "{} has served weak reads", leader.id());
+    assert!(checks() >= Some(before + READS), "{} has served weak reads", leader.id());
 }
 
 /// Upgrades a cluster whose foreign keys were set to `is_on` by a pragma.
-fn upgrade_under_load(flags: &[&'static str], is_on: bool) {
-    let cluster = start_old_cluster(flags);
-    execute(cluster.node(1), &format!("PRAGMA foreign_keys={}", u8::from(is_on)));
+fn upgrade_under_load(is_on: bool) {
+    let cluster = start_old_cluster();
+    for value in [!is_on, is_on] {
+        execute(cluster.node(1), &format!("PRAGMA foreign_keys={}", u8::from(value)));
+    }
     let mut scenario = Scenario::from_cluster("rolling upgrade", cluster, seed());
     assert_enforcement(&scenario.cluster, is_on, "before the upgrade");
     // Each release leads, first with a minority and then with a majority of new nodes. Node 3 is
@@ -123,19 +125,19 @@ fn upgrade_under_load(flags: &[&'static str], is_on: bool) {
 #[test]
 #[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
 fn writes_and_foreign_keys_that_a_pragma_turned_on_survive() {
-    upgrade_under_load(&[], true);
+    upgrade_under_load(true);
 }
 
 #[test]
 #[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
-fn writes_survive_and_foreign_keys_stay_off_despite_the_flag() {
-    upgrade_under_load(&["-fk"], false);
+fn writes_survive_and_foreign_keys_that_a_pragma_turned_off_stay_off() {
+    upgrade_under_load(false);
 }
 
 #[test]
 #[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
 fn a_read_between_the_two_releases_is_linearizable() {
-    let mut cluster = start_old_cluster(&[]);
+    let mut cluster = start_old_cluster();
     cluster.node_mut(1).terminate();
     cluster.node_mut(1).launch_options.program = None;
     cluster.heal();
