@@ -35,8 +35,6 @@ class Relay(socketserver.ThreadingTCPServer):
         self.after_drop: Callable[[], object] = lambda: None
         # The body of the last dropped request.
         self.dropped = b""
-        # Whether to simulate a release that does not support tickets.
-        self.hides_tickets = False
         # A request with these bytes is sent twice, and gets the second response.
         self.repeat: bytes | None = None
         # The connection breaks after this many more bytes of responses.
@@ -47,6 +45,10 @@ class Relay(socketserver.ThreadingTCPServer):
     def close(self) -> None:
         self.shutdown()
         self.server_close()
+
+    def forget_outcomes(self) -> None:
+        """Imitates a leader whose log no longer reaches back to a request."""
+        self.change = lambda piece: piece.replace(b'"committed"', b'"unknown"  ')
 
     def finish_request(self, request: object, client_address: object) -> None:
         assert isinstance(request, socket.socket)
@@ -62,9 +64,6 @@ class Relay(socketserver.ThreadingTCPServer):
             self.drop_request, self.dropped = None, piece.rpartition(b"\r\n\r\n")[2]
             self.after_drop()
             return False
-        if self.hides_tickets:
-            for key in (b"wants_ticket", b"ticket", b"outcome_of"):
-                piece = piece.replace(b'"%b":' % key, b'"%b":' % key.upper())
         if self.repeat and self.repeat in piece:
             self.repeat = None
             body = piece.rpartition(b"\r\n\r\n")[2]

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 import unittest
 import urllib.request
@@ -178,3 +179,20 @@ class NodeTest(unittest.TestCase):
         """The first column, as another connection sees it."""
         with closing(self.node.connect()) as db:
             return [row[0] for row in db.execute(sql)]
+
+
+class ProgramTest(NodeTest):
+    """A test that runs programs in an empty directory."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        scratch = tempfile.TemporaryDirectory()
+        self.addCleanup(scratch.cleanup)
+        self.directory = Path(scratch.name)
+
+    def run_program(self, text: str) -> list[str]:
+        """Returns the lines that the program prints. It finds the node's address in `URL`."""
+        start = f"import os, pathlib, sqlite3, quorlite\n{PATIENT_DRIVER}\n"
+        command = [sys.executable, "-c", f"{start}URL = {self.node.url!r}\n{textwrap.dedent(text)}"]
+        output = subprocess.check_output(command, cwd=self.directory, timeout=DEADLINE_SECONDS)
+        return output.decode().splitlines()

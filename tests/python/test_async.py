@@ -9,6 +9,7 @@ import threading
 import unittest
 from collections.abc import Awaitable, Iterator
 from typing import Any
+from unittest import mock
 
 import aiosqlite as reference
 import sqlalchemy as sa
@@ -272,7 +273,7 @@ class Cancellation(AsyncTest):
 class Unanswered(RelayTest, unittest.IsolatedAsyncioTestCase):
     async def test_begin_does_not_hide_the_unknown_outcome_of_a_cancelled_commit(self) -> None:
         may_continue = threading.Event()
-        self.relay.hides_tickets = True
+        self.relay.forget_outcomes()
         async with aiosqlite.connect(self.relay.url, isolation_level=None) as db:
             await db.execute("BEGIN")
             await db.execute(INSERT, [1])
@@ -289,6 +290,12 @@ class Unanswered(RelayTest, unittest.IsolatedAsyncioTestCase):
 
 
 class Dialect(AsyncTest):
+    def test_an_old_sqlalchemy_is_refused(self) -> None:
+        for version in ("2.0.9", "2.0.45"):
+            refusal = self.assertRaisesRegex(ImportError, f"2.0.46 or later.*{version}")
+            with mock.patch("sqlalchemy.__version__", version), refusal:
+                create_async_engine("sqlite+quorlite://")
+
     async def test_sessions_savepoints_streams_and_patterns(self) -> None:
         sessions = async_sessionmaker(self.engine())
         async with sessions.begin() as session:

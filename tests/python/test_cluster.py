@@ -47,6 +47,15 @@ class Restart(unittest.TestCase):
             node.start(0)
             self.assertEqual(busy.execute("SELECT * FROM t").fetchall(), [(1,)])
 
+    def test_the_counters_of_an_idle_connection_survive(self) -> None:
+        query = "SELECT last_insert_rowid(), changes(), total_changes()"
+        with Cluster() as node, closing(node.connect()) as new, closing(node.connect()) as used:
+            self.assertEqual(new.execute(query).fetchall(), [(0, 0, 0)])
+            used.executescript("CREATE TABLE t (a); INSERT INTO t (rowid) VALUES (6), (7)")
+            node.kill_leader()
+            self.assertEqual(new.execute(query).fetchall(), [(0, 0, 0)])
+            self.assertEqual(used.execute(query).fetchall(), [(7, 2, 2)])
+
     def test_a_silent_node_is_passed_over(self) -> None:
         address = shared_node().addresses[0]
         hasty = mock.patch("quorlite._http.SILENCE_SECONDS", 0.2)

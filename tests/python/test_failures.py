@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
 import sqlite3
 import subprocess
 import sys
+import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
@@ -41,10 +43,6 @@ class FailureTest(RelayTest):
         db.rollback()
         with db:
             db.execute(INSERT, [9])
-
-    def connect_without_tickets(self) -> None:
-        self.relay.hides_tickets = True
-        self.db = self.connect(self.relay.url)
 
     def lose_a_response(self) -> None:
         self.relay.drop_response = b"SELECT 42"
@@ -98,8 +96,8 @@ class Broken(FailureTest):
             commit()
         self.assertEqual(self.committed(), [3, 3])
 
-    def test_without_tickets_an_unanswered_commit_stays_unknown(self) -> None:
-        self.connect_without_tickets()
+    def test_without_the_log_an_unanswered_commit_stays_unknown(self) -> None:
+        self.relay.forget_outcomes()
         for begin, commit in (("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")):
             self.db.execute(begin)
             self.db.execute(INSERT, [1])
@@ -109,8 +107,8 @@ class Broken(FailureTest):
             self.assert_failed_until_rollback(OutcomeUnknown)
         self.assertEqual(self.committed(), [1, 1, 9, 9])
 
-    def test_without_tickets_no_unanswered_write_is_repeated(self) -> None:
-        self.connect_without_tickets()
+    def test_without_the_log_no_unanswered_write_is_repeated(self) -> None:
+        self.relay.forget_outcomes()
         self.relay.instead = b"HTTP/1.1 503 Proxy\r\nContent-Length: 0\r\n\r\n"
         for script in (
             "INSERT INTO t VALUES (1)",
@@ -124,8 +122,8 @@ class Broken(FailureTest):
             self.db.rollback()
         self.assertEqual(self.committed(), [1, 2, 3, 4])
 
-    def test_without_tickets_a_write_that_a_proxy_has_repeated_is_unknown(self) -> None:
-        self.connect_without_tickets()
+    def test_without_the_log_a_write_that_a_proxy_has_repeated_is_unknown(self) -> None:
+        self.relay.forget_outcomes()
         self.db.execute(INSERT, [1])
         self.relay.repeat = b"COMMIT"
         self.assert_failed_until_rollback(OutcomeUnknown)
@@ -164,11 +162,19 @@ class Broken(FailureTest):
         self.assertEqual(self.relay.sent.count(b"user_version"), 1)
 
     def test_a_new_session_invents_no_row_id(self) -> None:
+        query = "SELECT last_insert_rowid()"
         self.db.executescript("INSERT INTO t VALUES (1)")
         self.lose_a_response()
-        self.assertRaises(sqlite3.OperationalError, self.db.execute, "SELECT last_insert_rowid()")
-        self.db.execute(INSERT, [2])
-        self.assertEqual(self.db.execute("SELECT last_insert_rowid()").fetchall(), [(2,)])
+        self.assertEqual(self.db.execute(query).fetchall(), [(1,)])
+        self.assertRaisesRegex(
+            sqlite3.OperationalError, "lost", self.db.execute, "SELECT changes()"
+        )
+        partial = "INSERT OR FAIL INTO t (rowid) VALUES (2), (2)"
+        self.assertRaises(sqlite3.IntegrityError, self.db.executescript, partial)
+        self.lose_a_response()
+        self.assertRaisesRegex(sqlite3.OperationalError, "lost", self.db.execute, query)
+        self.db.execute(INSERT, [3])
+        self.assertEqual(self.db.execute(query).fetchall(), [(3,)])
 
     def test_no_statement_for_a_lost_temporary_table_meets_a_lasting_one(self) -> None:
         self.db.execute("CREATE TEMP TABLE t (a)")
@@ -207,6 +213,35 @@ class Process(FailureTest):
                     self.db.execute(ENDLESS)
         self.assert_failed_until_rollback(sqlite3.OperationalError)
         self.assertEqual(self.committed(), [9])
+
+    def test_a_progress_handler_stops_a_statement(self) -> None:
+        threads = set()
+
+        def stop() -> bool:
+            threads.add(threading.get_ident())
+            return self.runs_endlessly()
+
+        endless_write = f"INSERT INTO t SELECT 1 UNION ALL SELECT * FROM ({ENDLESS})"
+        self.db.isolation_level = None
+        for handler in (stop, lambda: stop() and 1 / 0):
+            for sql in (ENDLESS, endless_write):
+                self.db.set_progress_handler(handler, 1000)
+                self.assertRaisesRegex(
+                    sqlite3.OperationalError, "^interrupted$", self.db.execute, sql
+                )
+                eventually(lambda: not self.runs_endlessly())
+                self.assertEqual(self.db.execute("SELECT * FROM t").fetchall(), [])
+        self.assertEqual(threads, {threading.get_ident()})
+
+    def test_a_progress_handler_stops_a_query_after_its_first_rows(self) -> None:
+        many = "SELECT hex(zeroblob(500)) FROM generate_series(1, 2000)"
+        cursor = self.db.execute(f"{many} UNION ALL SELECT * FROM ({ENDLESS})")
+        calls = itertools.count()
+        self.db.set_progress_handler(lambda: next(calls) > 50, 1000)
+        self.assertRaisesRegex(sqlite3.OperationalError, "^interrupted$", cursor.fetchall)
+        eventually(lambda: not self.runs_endlessly())
+        self.db.set_progress_handler(lambda: True, 0)
+        self.assertEqual(len(self.db.execute(many).fetchall()), 2000)
 
     def test_ctrl_c_ends_the_statement_and_its_transaction(self) -> None:
         def press() -> None:

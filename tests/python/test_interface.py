@@ -11,8 +11,9 @@ import sqlite3
 import sys
 import unittest
 import weakref
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from typing import Any, Callable, Union
 
 import quorlite
@@ -152,6 +153,32 @@ class LikeSqlite(NodeTest):
             lambda db: db.executemany("SELECT ?", [[1]]),
         )
 
+    def test_executemany_leaves_the_rest_in_its_iterator(self) -> None:
+        def skip_duplicates(db: Any) -> object:
+            rows = iter([[1], [1], [2], [2], [3], [4]])
+            for _ in range(2):
+                with suppress(sqlite3.IntegrityError):
+                    db.executemany(INSERT, (row for row in rows))
+            return list(rows)
+
+        self.compare(skip_duplicates)
+
+    def test_counters_start_at_0(self) -> None:
+        counters = "last_insert_rowid(), changes(), total_changes()"
+        self.db.executescript("CREATE TABLE other (a); INSERT INTO other VALUES (1)")
+        self.compare(f"SELECT {counters}", "INSERT INTO t VALUES (last_insert_rowid() + changes())")
+
+    def test_any_thread_may_read_total_changes(self) -> None:
+        def read(db: Any) -> int:
+            with ThreadPoolExecutor() as pool:
+                return pool.submit(lambda: int(db.total_changes)).result()
+
+        self.compare(
+            "CREATE TRIGGER r AFTER DELETE ON t BEGIN INSERT INTO t VALUES (-old.a); END",
+            *(read, "INSERT OR FAIL INTO t VALUES (1), (2), (2)", read),
+            *((INSERT, [3]), "DELETE FROM t WHERE a = 1", read, "ROLLBACK", read),
+        )
+
     def test_executescript(self) -> None:
         script = """CREATE TRIGGER x AFTER INSERT ON t WHEN new.a = ';' BEGIN
             INSERT INTO t VALUES (CASE WHEN 1 THEN 5 END); SELECT 1; END;; -- it's done;
@@ -185,6 +212,9 @@ class LikeSqlite(NodeTest):
             db.row_factory = sqlite3.Row
             row, same = db.execute("SELECT 1 AS a, 2 AS B UNION ALL SELECT 1, 2")
             db.row_factory = None
+            self.assertIsInstance(row, sqlite3.Row)
+            self.assertIsInstance(row, Sequence)
+            self.assertEqual((row != same, row != (1, 2)), (False, True))
             return dict(row), row["A"], row[-1], row[:1], len(row), len({row, same}), row == (1, 2)
 
         self.compare(look, lambda db: db.execute("VALUES (1), (2), (3)").fetchmany(2))
@@ -202,9 +232,13 @@ class Differences(NodeTest):
     def test_callbacks_are_refused_by_name(self) -> None:
         with self.assertRaisesRegex(sqlite3.NotSupportedError, "set_authorizer"):
             self.db.set_authorizer(lambda *_: sqlite3.SQLITE_DENY)
-        with self.assertRaisesRegex(sqlite3.NotSupportedError, "set_progress_handler"):
-            self.db.set_progress_handler(lambda: 1, 1000)
         self.db.set_trace_callback(None)
+
+    def test_reading_total_changes_takes_no_snapshot(self) -> None:
+        self.db.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1); BEGIN")
+        self.assertEqual(self.db.total_changes, 1)
+        self.connect().executescript("INSERT INTO t VALUES (2)")
+        self.assertEqual(self.db.execute("DELETE FROM t").rowcount, 2)
 
     def test_autocommit_false_works_in_every_python(self) -> None:
         db = self.connect(autocommit=False)

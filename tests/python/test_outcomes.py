@@ -81,9 +81,23 @@ class SameLeader(OutcomeTest):
         self.db.execute("CREATE TABLE IF NOT EXISTS w(k PRIMARY KEY) WITHOUT ROWID")
         self.relay.drop_response = b"INSERT"
         self.db.execute("INSERT INTO t(rowid, a) VALUES (42, 1)")
+        self.assertEqual(self.db.execute("SELECT last_insert_rowid()").fetchall(), [(42,)])
         self.assertEqual(self.db.execute("REPLACE INTO w VALUES (1)").lastrowid, 42)
         self.db.execute("INSERT INTO t VALUES (last_insert_rowid())")
         self.assertEqual(self.rows(), [1, 42])
+
+    def test_total_changes_continues_in_the_next_session(self) -> None:
+        self.db.execute(
+            "CREATE TRIGGER r AFTER DELETE ON t BEGIN INSERT INTO parent VALUES (1); END"
+        )
+        self.db.executescript("INSERT INTO t VALUES (1); DELETE FROM t")
+        self.assertEqual(self.db.total_changes, 3)
+        self.relay.drop_response = b"INSERT"
+        self.db.execute("INSERT INTO t VALUES (5), (6)")
+        self.assertEqual(self.db.total_changes, 5)
+        self.db.executescript("DELETE FROM parent; DELETE FROM t WHERE a = 5")
+        self.assertEqual(self.db.total_changes, 8)
+        self.assertRaisesRegex(sqlite3.Error, "was lost", self.db.execute, "SELECT total_changes()")
 
     def test_returned_text_is_reported_as_lost(self) -> None:
         self.relay.drop_response = b"INSERT"
@@ -199,14 +213,3 @@ class Tickets(OutcomeTest):
         db = self.connect(0)
         self.relay.drop_response, self.relay.after_drop = b"INSERT", lambda: self.node.kill(0)
         self.assertRaises(OutcomeUnknown, db.execute, INSERT, [1])
-
-    def test_a_new_leader_without_tickets_is_not_believed(self) -> None:
-        self.relay.drop_response = b"INSERT"
-        self.relay.after_drop = lambda: setattr(self.relay, "hides_tickets", True)
-        self.assertRaises(OutcomeUnknown, self.db.execute, INSERT, [1])
-        self.assertEqual(self.rows(), [1])
-
-    def test_a_new_leader_without_tickets_gets_a_plain_request(self) -> None:
-        self.relay.hides_tickets = True
-        self.db.execute(INSERT, [1])
-        self.assertEqual(self.rows(), [1])

@@ -3,28 +3,21 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
-import tempfile
-import textwrap
-from pathlib import Path
+import sqlite3
+from contextlib import closing
 
 import quorlite
-from support import DEADLINE_SECONDS, PATIENT_DRIVER, NodeTest
+from support import ProgramTest
 
 
-class Redirect(NodeTest):
-    def setUp(self) -> None:
-        super().setUp()
-        scratch = tempfile.TemporaryDirectory()
-        self.addCleanup(scratch.cleanup)
-        self.directory = Path(scratch.name)
-
-    def run_program(self, text: str) -> list[str]:
-        start = f"import os, pathlib, sqlite3, quorlite\n{PATIENT_DRIVER}\n"
-        command = [sys.executable, "-c", f"{start}URL = {self.node.url!r}{textwrap.dedent(text)}"]
-        output = subprocess.check_output(command, cwd=self.directory, timeout=DEADLINE_SECONDS)
-        return output.decode().splitlines()
+class Redirect(ProgramTest):
+    def assert_placeholders(self, *names: str) -> None:
+        """Asserts that these are the only files, and that SQLite cannot use them."""
+        files = [path for path in self.directory.rglob("*") if path.is_file()]
+        self.assertEqual(sorted(files), [self.directory / name for name in names])
+        for path in files:
+            with closing(sqlite3.connect(path)) as db:
+                self.assertRaisesRegex(sqlite3.Error, "not a database", db.execute, "VACUUM")
 
     def test_every_spelling_of_the_path_reaches_the_cluster(self) -> None:
         self.db.execute("CREATE TABLE t (x)")
@@ -39,7 +32,7 @@ class Redirect(NodeTest):
             sqlite3.connect(names[2], 5, 0, None).execute("INSERT INTO t VALUES (5)")
         """)
         self.assertEqual(self.committed(), [0, 1, 2, 3, 4, 5])
-        self.assertEqual(os.listdir(self.directory), ["link"])
+        self.assert_placeholders("a b.db")
 
     def test_a_path_stays_redirected_in_the_home_directory_and_behind_a_changed_link(self) -> None:
         self.db.execute("CREATE TABLE t (x)")
@@ -54,7 +47,7 @@ class Redirect(NodeTest):
                 db.execute("INSERT INTO t VALUES (?)", [number])
         """)
         self.assertEqual(self.committed(), [0, 1])
-        self.assertEqual(list(self.directory.rglob("*.db")), [])
+        self.assert_placeholders("a.db", "new/b.db", "old/b.db")
 
     def test_other_databases_stay_local(self) -> None:
         schema = self.committed("SELECT name FROM sqlite_schema")
@@ -66,7 +59,7 @@ class Redirect(NodeTest):
         """)
         self.assertEqual(self.committed("SELECT name FROM sqlite_schema"), schema)
         files = sorted(str(path.relative_to(self.directory)) for path in self.directory.rglob("*"))
-        self.assertEqual(files, ["b.db", "other", "other/a.db"])
+        self.assertEqual(files, ["a.db", "b.db", "other", "other/a.db"])
 
     def test_a_call_that_cannot_be_redirected_fails(self) -> None:
         errors = self.run_program("""
@@ -75,7 +68,7 @@ class Redirect(NodeTest):
             quorlite.redirect("b.db", URL, password_file="missing")
             for attempt in [
                 lambda: early("a.db"),
-                lambda: sqlite3.connect("file:a.db?mode=ro", uri=True),
+                lambda: sqlite3.connect("file:a.db?immutable=1", uri=True),
                 lambda: sqlite3.connect("a.db", factory=sqlite3.Connection),
                 lambda: sqlite3.connect("b.db"),
             ]:
@@ -84,11 +77,59 @@ class Redirect(NodeTest):
                 except (sqlite3.Error, TypeError) as error:
                     print(error)
         """)
-        expected = ["before importing", "mode=ro", "would open a file", "cannot read missing"]
+        expected = ["before importing", "immutable", "would open a file", "cannot read missing"]
         self.assertEqual(len(errors), len(expected))
         for error, part in zip(errors, expected):
             self.assertIn(part, error)
-        self.assertEqual(os.listdir(self.directory), [])
+        self.assert_placeholders("a.db", "b.db")
+
+    def test_no_other_driver_can_write_to_the_path(self) -> None:
+        errors = self.run_program("""
+            import apsw
+            quorlite.redirect("a.db", URL)
+            for db in (apsw.Connection(":memory:"), sqlite3.connect(":memory:")):
+                try:
+                    db.execute("ATTACH 'a.db' AS a")
+                except (apsw.Error, sqlite3.Error) as error:
+                    print(error)
+            try:
+                apsw.Connection("a.db").execute("CREATE TABLE t (x)")
+            except apsw.Error as error:
+                print(error)
+        """)
+        self.assertEqual(["not a database" in error for error in errors], [True] * 3)
+        self.assert_placeholders("a.db")
+
+    def test_no_file_with_content_is_overwritten(self) -> None:
+        with closing(sqlite3.connect(self.directory / "a.db")) as db:
+            db.execute("CREATE TABLE t (x)")
+        (self.directory / "b.db-wal").write_text("pages")
+        (self.directory / "c.db").write_text("a placeholder")
+        before = {path: path.read_bytes() for path in self.directory.iterdir()}
+        errors = self.run_program("""
+            for name in ("a.db", "b.db", "c.db"):
+                try:
+                    quorlite.redirect(name, URL)
+                except sqlite3.OperationalError as error:
+                    print(os.path.basename(str(error)))
+        """)
+        self.assertEqual(errors, ["a.db", "b.db-wal"])
+        self.assertEqual({path: path.read_bytes() for path in self.directory.iterdir()}, before)
+
+    def test_a_read_only_connection_writes_nothing(self) -> None:
+        self.db.executescript("CREATE TABLE t (x); INSERT INTO t VALUES (1)")
+        lines = self.run_program("""
+            quorlite.redirect("a.db", URL)
+            db = sqlite3.connect("file:a.db?mode=ro", uri=True)
+            writes = ["DELETE FROM t", "WITH n AS (SELECT 1) DELETE FROM t", "DROP TABLE t"]
+            for sql in [*writes, "PRAGMA user_version = 1", "SELECT 1; DELETE FROM t"]:
+                try:
+                    db.executescript(sql)
+                except sqlite3.OperationalError as error:
+                    print(error)
+            print(db.execute("SELECT x FROM t").fetchall())
+        """)
+        self.assertEqual(lines, [*["attempt to write a readonly database"] * 5, "[(1,)]"])
 
     def test_bad_arguments_fail_at_once(self) -> None:
         self.assertRaises(ValueError, quorlite.redirect, ":memory:", self.node.url)
@@ -110,7 +151,7 @@ class Redirect(NodeTest):
         self.assertEqual(self.committed("SELECT count(*) FROM task"), [1])
         self.run_program(f"{start}{indent}huey.execute(huey.dequeue())")
         self.assertEqual(self.run_program(f"{start}{indent}print(huey.result({task_id!r}))"), ["3"])
-        self.assertEqual(os.listdir(self.directory), [])
+        self.assert_placeholders("huey.db")
 
     def test_diskcache_has_one_cache_in_the_cluster_and_one_in_a_file(self) -> None:
         remote, local = self.run_program("""
@@ -128,5 +169,5 @@ class Redirect(NodeTest):
         self.assertEqual(
             self.committed("SELECT key FROM Cache ORDER BY 1"), ["a", "count", "large"]
         )
-        self.assertEqual(os.listdir(self.directory / "shared"), [])
+        self.assertEqual(os.listdir(self.directory / "shared"), ["cache.db"])
         self.assertIn("cache.db", os.listdir(self.directory / "local"))

@@ -11,6 +11,9 @@
 | `_backup`     | downloads and verifies a copy of the database             |
 | `_control`    | when transactions begin and end; batches and threads      |
 | `_callbacks`  | refuses statements that use functions written in Python   |
+| `_rewrite`    | replaces calls of such a function with equivalent SQL     |
+| `_peewee`     | the SQL for the functions of peewee                       |
+| `_progress`   | the handler of `set_progress_handler()`                   |
 | `_session`    | retries, lost transactions and unknown outcomes           |
 | `_tickets`    | asks the leader what an unanswered request has committed  |
 | `_context`    | what a session carries from one transaction to the next   |
@@ -28,6 +31,7 @@
 | `_redirect`   | `redirect()`, for libraries that import `sqlite3`         |
 | `aiosqlite`   | the interface of `aiosqlite`; cancellation                |
 | `sqlalchemy`  | the dialect; `_sqlalchemy_async` has its async form       |
+| `_alembic`    | runs each migration in one transaction                    |
 | `django`      | the backend                                               |
 """
 
@@ -118,9 +122,8 @@ __all__ = [
     "threadsafety",
 ]
 
-# Programs choose their SQL by this version, so it is the oldest SQLite version of any server rather
-# than the local one.
-sqlite_version_info = (3, 54, 1)
+# Programs choose their SQL by this version, so it is the server's rather than the local one.
+sqlite_version_info = (3, 55, 0)
 sqlite_version = ".".join(map(str, sqlite_version_info))
 
 # Threads may share connections and cursors.

@@ -2,6 +2,7 @@
 
 The server cannot call Python, but libraries register functions that most programs never call.
 
+* If the function has an equivalent in SQL, that replaces its calls (see `_rewrite`).
 * If the server has nothing of that name, SQLite refuses the statement. Only its error is replaced.
 * If the server has the name, it would silently run its own code. Each statement is then compiled
   with EXPLAIN first. The program that EXPLAIN lists includes views, triggers, defaults, indexes
@@ -15,8 +16,10 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from . import _peewee
 from ._errors import NOT_SUPPORTED, Failure
 from ._hrana import Step
+from ._rewrite import Equivalent
 from ._session import Session
 from ._sql import Kind, Statement
 
@@ -63,23 +66,30 @@ class Callbacks:
         # The numbers of arguments of each function. A negative one stands for any number.
         self._functions: dict[str, set[int]] = {}
         self._collations: set[str] = set()
+        # The SQL that replaces a function when it is called with two arguments.
+        self.equivalents: dict[str, Equivalent] = {}
         self._server_names: dict[str, set[str]] = {}
 
     @property
     def overrides_server(self) -> bool:
         return bool(self._server_names and self._overridden())
 
-    def add_function(self, name: str, count: int) -> None:
+    def add_function(self, name: str, count: int, function: object) -> None:
         if count < -1:
             raise sqlite3.ProgrammingError("the number of arguments must be -1 or more")
         if name.lower() in _INLINED:
             raise _cannot_replace(f"the function {name}()")
         self._load_names("function", column=0)
+        self.remove_function(name, count)
         self._functions.setdefault(name.lower(), set()).add(count)
+        if count == 2 and (equivalent := _peewee.equivalent(function)):
+            self.equivalents[name.lower()] = equivalent
 
     def remove_function(self, name: str, count: int) -> None:
         counts = self._functions.get(name.lower(), set())
         counts.discard(count)
+        if count == 2:
+            self.equivalents.pop(name.lower(), None)
         if not counts:
             self._functions.pop(name.lower(), None)
 

@@ -204,8 +204,21 @@ class Connection(_Base):
 
     @property
     def total_changes(self) -> int:
-        """The number of rows that the session has changed. Reading it sends a request."""
-        return int(Cursor(self).execute("SELECT total_changes()").fetchone()[0])
+        """The number of rows that the connection has changed. Any thread may read it."""
+        control = self._open()
+        total = control.session.context.total_changes
+        # An event loop may read this, so the lock is avoided if there is nothing to ask.
+        if total.is_stale:
+            with control.turn():
+                control.session.confirm_total_changes()
+        return total.value
+
+    def set_progress_handler(self, progress_handler: Callable[[], object] | None, n: int) -> None:
+        """Sets a function that interrupts the running statement by returning a true value.
+
+        It is called every 50 ms instead of every `n` instructions. None or `n` below 1 removes it.
+        """
+        self._usable().session.progress.handler = progress_handler if n > 0 else None
 
     def getlimit(self, category: int, /) -> int:
         """Returns a limit of the server's SQLite, or the lower one that was set."""
@@ -253,14 +266,14 @@ class Connection(_Base):
     ) -> None:
         """Registers the name, or removes it if `func` is None.
 
-        A statement that uses the function raises NotSupportedError.
+        A statement that uses the function raises NotSupportedError, unless it is one of peewee's.
         """
         control = self._usable()
         with control.turn():
             if func is None:
                 control.callbacks.remove_function(name, narg)
             else:
-                control.callbacks.add_function(name, narg)
+                control.callbacks.add_function(name, narg, func)
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Callable[[], Any]) -> None:
         """Registers the name. A statement that uses the aggregate raises NotSupportedError."""
@@ -285,7 +298,6 @@ class Connection(_Base):
                 control.callbacks.add_collation(name)
 
     set_authorizer = _unsupported("set_authorizer", _NO_CALLBACKS)
-    set_progress_handler = _unsupported("set_progress_handler", _NO_CALLBACKS)
     set_trace_callback = _unsupported("set_trace_callback", _NO_CALLBACKS)
     enable_load_extension = _unsupported("enable_load_extension", _NO_EXTENSIONS)
     load_extension = _unsupported("load_extension", _NO_EXTENSIONS)

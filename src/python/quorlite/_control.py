@@ -12,8 +12,10 @@ import threading
 from collections.abc import Sequence
 
 from ._callbacks import Callbacks
+from ._errors import READ_ONLY
 from ._hrana import Answer, Step
 from ._limits import Limits
+from ._rewrite import Rewrite
 from ._session import Session
 from ._sql import Kind, Statement, parse
 
@@ -42,8 +44,8 @@ class Control:
         self.isolation_level: str | None = ""
         self.autocommit = LEGACY_TRANSACTION_CONTROL
         self.is_closed = False
-        # The batch that has steps to send.
-        self.batch: Batch | None = None
+        # Set for a redirected file that is opened with `mode=ro`.
+        self.is_read_only = False
         self._timeout = timeout
         self._thread = threading.get_ident() if check_same_thread else None
         self._process = os.getpid()
@@ -72,14 +74,12 @@ class Control:
 
     def notice_fork(self) -> None:
         if self._process != os.getpid():
-            self._process, self.lock, self.batch = os.getpid(), threading.RLock(), None
+            self._process, self.lock = os.getpid(), threading.RLock()
             self.session.leave_to_parent()
 
     def turn(self) -> threading.RLock:
-        """Sends any pending batch, and returns the connection's lock for the caller to acquire."""
+        """Returns the connection's lock for the caller to acquire."""
         self.notice_fork()
-        if batch := self.batch:
-            batch.send()
         return self.lock
 
     def prepare(self, sql: str) -> Statement:
@@ -90,6 +90,20 @@ class Control:
 
     def run(self, steps: Sequence[Step], may_begin: bool) -> Answer:
         """Runs steps, and raises the first error."""
+        if self.is_read_only and any(
+            step.statement.kind is Kind.WRITE or step.statement.takes_lock for step in steps
+        ):
+            raise READ_ONLY.exception()
+        if not (equivalents := self.callbacks.equivalents):
+            return self._run(steps, may_begin)
+        rewrites = {it: Rewrite(it, equivalents) for it in {step.statement for step in steps}}
+        rewritten = [step._replace(statement=rewrites[step.statement].statement) for step in steps]
+        answer = self._run(rewritten, may_begin)
+        if answer.rows:
+            rewrites[steps[-1].statement].restore_names(answer.rows.columns)
+        return answer
+
+    def _run(self, steps: Sequence[Step], may_begin: bool) -> Answer:
         with self.turn():
             if self.is_closed:
                 raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
@@ -97,7 +111,7 @@ class Control:
             if first.kind is Kind.ROLLBACK and first.is_bare and self.is_in_transaction:
                 session.rollback()
                 self._is_begin_due = False
-                return self.run(steps[1:], may_begin) if steps[1:] else Answer(None)
+                return self._run(steps[1:], may_begin) if steps[1:] else Answer(None)
             if first.verb == "BEGIN" and session.has_commit_failed:
                 return self._begin_after_loss(steps, may_begin)
             self.callbacks.check(steps[0])
@@ -149,12 +163,12 @@ class Control:
         session.rollback()
         self._is_begin_due = False
         try:
-            answer = self.run(steps[:1], may_begin)
+            answer = self._run(steps[:1], may_begin)
         except BaseException:
             if loss and not session.is_in_transaction:
                 session.restore_loss(loss)
             raise
-        return self.run(steps[1:], may_begin) if steps[1:] else answer
+        return self._run(steps[1:], may_begin) if steps[1:] else answer
 
     def _begin_and_run(self, mode: str, steps: Sequence[Step]) -> Answer:
         """Returns the answer to the steps, without the result of BEGIN."""
@@ -188,11 +202,7 @@ class Control:
 
 
 class Batch:
-    """The steps of `executemany()` or a script that are not sent yet.
-
-    Any other use of the connection sends them first, because a generator of parameters may read
-    the rows that it has yielded.
-    """
+    """The steps of `executemany()` or a script that are not sent yet."""
 
     def __init__(self, control: Control, may_begin: bool) -> None:
         self.changed_rows = 0
@@ -200,36 +210,19 @@ class Batch:
         self._may_begin = may_begin
         self._steps: list[Step] = []
         self._bytes = 0
-        self._has_failed = False
 
     def add(self, step: Step) -> None:
-        control = self._control
-        with control.lock if control.batch is self else control.turn():
-            self.check()
-            if control.batch and control.batch is not self:
-                control.batch.send()
-            is_another = bool(self._steps) and self._steps[-1].statement is not step.statement
-            if is_another and control.callbacks.overrides_server:
-                # Only the first step of a request is checked, because it may change the schema.
-                self.send()
-            control.batch = self
-            self._steps.append(step)
-            self._bytes += len(step.statement.json) + len(step.arguments)
-            if len(self._steps) >= _BATCH_STEPS_MAX or self._bytes >= _BATCH_BYTES_MAX:
-                self.send()
+        is_another = bool(self._steps) and self._steps[-1].statement is not step.statement
+        if is_another and self._control.callbacks.overrides_server:
+            # Only the first step of a request is checked, because it may change the schema.
+            self.send()
+        self._steps.append(step)
+        self._bytes += len(step.statement.json) + len(step.arguments)
+        if len(self._steps) >= _BATCH_STEPS_MAX or self._bytes >= _BATCH_BYTES_MAX:
+            self.send()
 
     def send(self) -> None:
-        with self._control.lock:
-            if self._control.batch is not self:
-                return
-            steps, self._steps, self._bytes = self._steps, [], 0
-            self._control.batch, self._has_failed = None, True
+        steps, self._steps, self._bytes = self._steps, [], 0
+        if steps:
             results = self._control.run(steps, self._may_begin).results
-            self._has_failed = False
             self.changed_rows += sum(result["affected_row_count"] for result in results)
-
-    def check(self) -> None:
-        """Raises if steps have failed while another call was sending them."""
-        if self._has_failed:
-            message = "a statement has failed, and another call on the connection got its error"
-            raise sqlite3.DatabaseError(message)

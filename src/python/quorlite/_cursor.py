@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import sqlite3
-from collections.abc import Iterable, Sized
+from collections.abc import Iterable, Iterator, Sized
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from ._control import Batch, Control
@@ -75,14 +75,15 @@ class Cursor(Described):
         return self
 
     def executemany(self: AnyCursor, sql: str, parameters: Iterable[Any], /) -> AnyCursor:
-        """Runs a write once for each set of parameters, with many of them in a request."""
+        """Runs a write once for each set of parameters. Only a collection is sent in batches."""
         control = self._reset()
         statement = control.prepare(sql)
         if statement.kind is not Kind.WRITE:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        # An autocommitted row is sent immediately, as a generator may block for hours.
         begins = statement.is_dml and control.begins_before_changes
-        may_wait = begins or control.is_in_transaction or isinstance(parameters, Sized)
+        # A row cannot be put back into an iterator, so a program that continues with the iterator
+        # after an error would miss any rows that were read ahead.
+        may_wait = isinstance(parameters, Sized) and not isinstance(parameters, Iterator)
         batch = Batch(control, may_begin=True)
         try:
             for values in parameters:
@@ -92,7 +93,6 @@ class Cursor(Described):
         finally:
             # As in `sqlite3`, the rows before a bad one are written.
             batch.send()
-        batch.check()
         with control.turn():
             # `sqlite3` begins a transaction even if there are no parameter sets.
             if begins and not control.is_in_transaction:

@@ -16,8 +16,9 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, suppress
 
-from ._errors import UNAVAILABLE, Failure
+from ._errors import INTERRUPTED, UNAVAILABLE, Failure
 from ._http import Link
+from ._progress import INTERVAL_SECONDS, Progress
 
 # The compressed rows that may wait in memory before the file is made.
 _MEMORY_BYTES_MAX = 1 << 20
@@ -27,6 +28,9 @@ class Download:
     """A queue of blocks with one writer and one reader. Its owner must call `end`."""
 
     def __init__(self, link: Link, blocks: Iterator[bytes]) -> None:
+        # The reader calls the progress handler from now on, so that it stays in one thread.
+        self.progress = Progress()
+        link.on_wait = None
         self._link = link
         self._process = os.getpid()
         self._changed = threading.Condition()
@@ -47,14 +51,17 @@ class Download:
         """Waits for the next block. The last block contains the end marker of the result."""
         if self._process != os.getpid():
             raise cut("its rows belong to the parent process").exception()
-        with self._changed:
-            while not self._waiting:
+        while True:
+            if self.progress.says_stop():
+                self.end(INTERRUPTED)
+            with self._changed:
+                if self._waiting:
+                    offset, size = self._waiting.popleft()
+                    self._file.seek(offset)
+                    return zlib.decompress(self._file.read(size))
                 if self._failure:
                     raise self._failure.exception()
-                self._changed.wait()
-            offset, size = self._waiting.popleft()
-            self._file.seek(offset)
-            return zlib.decompress(self._file.read(size))
+                self._changed.wait(INTERVAL_SECONDS if self.progress.handler else None)
 
     def end(self, failure: Failure) -> None:
         """Discards unread rows and stops the query. Later reads raise `failure`."""

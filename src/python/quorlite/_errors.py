@@ -75,6 +75,7 @@ class Failure(NamedTuple):
 
 INTERRUPTED = Failure("SQLITE_INTERRUPT", "interrupted")
 LOCKED = Failure("SQLITE_BUSY", "database is locked")
+READ_ONLY = Failure("SQLITE_READONLY", "attempt to write a readonly database")
 TEMPORARY_LOST = Failure(
     "STREAM_EXPIRED", "the temporary tables of this connection are lost: connect again"
 )

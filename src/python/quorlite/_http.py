@@ -10,11 +10,13 @@ from __future__ import annotations
 import re
 import signal
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Callable
 
 from ._address import Node
+from ._progress import INTERVAL_SECONDS
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -43,6 +45,8 @@ class Link:
         self.is_patient = True
         # Whether the node may have received the complete last request.
         self.has_sent = False
+        # Called at intervals while a response is awaited.
+        self.on_wait: Callable[[], None] | None = None
         self._tls = tls
         self._prefix = prefix
         self._host = "localhost" if node.port is None else str(node)
@@ -133,11 +137,27 @@ class Link:
     def _receive(self) -> bytes:
         while True:
             try:
-                if received := self._socket.recv(_PIECE_BYTES):
+                if received := self._receive_within_timeout():
                     return received
                 raise ConnectionError("the node has closed the connection")
             except socket.timeout as silence:
                 self._check_alive(silence)
+
+    def _receive_within_timeout(self) -> bytes:
+        if not self.on_wait:
+            return self._socket.recv(_PIECE_BYTES)
+        deadline = time.monotonic() + SILENCE_SECONDS
+        self._socket.settimeout(INTERVAL_SECONDS)
+        try:
+            while True:
+                try:
+                    return self._socket.recv(_PIECE_BYTES)
+                except socket.timeout as silence:
+                    if time.monotonic() >= deadline or is_from_signal(silence):
+                        raise
+                self.on_wait()
+        finally:
+            self._socket.settimeout(SILENCE_SECONDS)
 
     def _check_alive(self, silence: OSError) -> None:
         if not self.is_patient or is_from_signal(silence):

@@ -48,6 +48,8 @@ class Nodes:
         self.order = list(address.nodes)
         # Identifies this connection's running work for `kill`.
         self.tag = _random_name()
+        # Called at intervals while `call` waits for a response.
+        self.on_wait: Callable[[], None] | None = None
         self._prefix = address.path()
         self._link: Link | None = None
         if not address.uses_tls and address.options.keys() & TLS_OPTIONS:
@@ -55,7 +57,7 @@ class Nodes:
         self._tls = _tls_context(address.options) if address.uses_tls else None
         self._headers = (
             "User-Agent: quorlite-python\r\nContent-Type: application/json\r\n"
-            f"X-QUORLITE-FOREIGN-KEYS: off\r\nX-QUORLITE-SENDER: {_random_name()}\r\n"
+            f"X-QUORLITE-FOREIGN-KEYS: cluster\r\nX-QUORLITE-SENDER: {_random_name()}\r\n"
         )
         if authorization := address.authorization():
             self._headers += f"Authorization: {authorization}\r\n"
@@ -66,6 +68,7 @@ class Nodes:
         try:
             if link is None:
                 link = self._link = Link(self.order[0], self._tls, self._prefix)
+            link.on_wait = self.on_wait
             headers = f"{self._headers}X-QUORLITE-TAG: {self.tag}\r\n"
             status = link.request("POST" if body else "GET", path, headers, body, may_commit)
             self.has_answered = True

@@ -3,12 +3,14 @@
 `sqlite3.connect` is replaced by a function that looks at the file name. Choosing by file, and not
 by importing module, leaves all other databases local, including those of the same library.
 
-Code that holds the original function, or that calls `sqlite3.Connection`, bypasses the replacement.
-It would silently write to a local file, so an audit hook refuses to open a redirected path.
+Other drivers and other processes bypass the replacement, and would silently write to a local file.
+The path therefore holds a placeholder: a text, which every SQLite refuses as "not a database". For
+code that holds the original `sqlite3.connect`, an audit hook gives a more helpful error.
 """
 
 from __future__ import annotations
 
+import errno
 import functools
 import os
 import sqlite3
@@ -22,8 +24,17 @@ from . import _address
 from ._connection import Location, connect
 from ._errors import cannot_open
 
-# The parameters of a `file:` URI that ask for nothing but an ordinary connection.
-_PLAIN_PARAMETERS = {("mode", "rw"), ("mode", "rwc"), ("cache", "private")}
+_READ_ONLY = ("mode", "ro")
+# The parameters that a `file:` URI may have.
+_PARAMETERS = {_READ_ONLY, ("mode", "rw"), ("mode", "rwc"), ("cache", "private")}
+
+_SQLITE_MAGIC = b"SQLite format 3\0"
+# SQLite treats a shorter file as an empty database.
+_PLACEHOLDER_BYTES_MIN = 2
+_PLACEHOLDER = (
+    b"This database is in a Quorlite cluster. To reach it, call quorlite.redirect() first, and\n"
+    b"use Python's own module sqlite3. See: quorlite help python\n"
+)
 
 # The address and the options for each path.
 _targets: dict[str, tuple[Location | None, dict[str, Any]]] = {}
@@ -33,7 +44,8 @@ def redirect(path: Location, database: Location | None = None, **options: Any) -
     """Makes `sqlite3.connect(path)` connect to a cluster, for the rest of this process.
 
     `database` and the options, such as `password_file`, are those of `connect()`. Call this before
-    importing the library that opens the file. The file itself is neither read nor changed.
+    importing the library that opens the file. The path must not hold a database, and gets a
+    short text that keeps other drivers from creating one.
     """
     # An address in place of the path would match no call, so the data would silently stay local.
     if os.fsdecode(path).startswith(("http://", "https://", "unix:")) and database is None:
@@ -46,8 +58,43 @@ def redirect(path: Location, database: Location | None = None, **options: Any) -
     if database is not None:
         # Some libraries swallow the errors of `connect()`, so a malformed address fails here.
         _address.parse(os.fsdecode(database))
+    _reserve(paths[0])
     _install()
     _targets.update(dict.fromkeys(paths, (database, options)))
+
+
+def _reserve(path: str) -> None:
+    """Makes sure that the path holds a placeholder, which may be that of `quorlite sqlite3`."""
+    start = _start_of(path)
+    # SQLite would read the pages in these files instead of the placeholder.
+    files = [name for name in (f"{path}-wal", f"{path}-journal") if _start_of(name)]
+    if files := [path, *files] if start == _SQLITE_MAGIC else files:
+        raise cannot_open(
+            f"cannot redirect {path}, because other drivers could still write to the local "
+            "database. Load it into the cluster (see: quorlite help moving), and then move away "
+            f"{' and '.join(files)}"
+        )
+    if len(start) >= _PLACEHOLDER_BYTES_MIN:
+        return
+    try:
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        # The file is not truncated, because another process may have just written the same.
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "wb") as file:
+            file.write(_PLACEHOLDER)
+    except OSError as error:
+        # No other driver of this user can write there either.
+        if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+            raise cannot_open(f"cannot redirect {path}: {error}") from None
+
+
+def _start_of(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return file.read(len(_SQLITE_MAGIC))
+    except FileNotFoundError:
+        return b""
+    except OSError as error:
+        raise cannot_open(f"cannot redirect {path}: {error}") from None
 
 
 @functools.cache
@@ -60,10 +107,14 @@ def _install() -> None:
         path = _redirected(paths)
         if path is None:
             return original(database, *arguments, **keywords)
-        for name, value in parameters - _PLAIN_PARAMETERS:
+        for name, value in parameters - _PARAMETERS:
             raise sqlite3.NotSupportedError(f"a redirected file cannot have {name}={value}")
         address, options = _targets[path]
-        return connect(address, *arguments, **keywords, **options)
+        # The library may have deleted the file, or a symlink may have changed.
+        _reserve(path)
+        connection = connect(address, *arguments, **keywords, **options)
+        connection._open().is_read_only = _READ_ONLY in parameters
+        return connection
 
     for module in (sqlite3, sqlite3.dbapi2):
         vars(module)["connect"] = choose

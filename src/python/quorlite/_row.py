@@ -2,8 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
+
+# Libraries recognise a row by this base class, for example to encode it as JSON. All of its methods
+# are replaced. It is hidden from type checkers, because our cursors have another class.
+if TYPE_CHECKING:
+    _Base: Any
+else:
+    _Base = sqlite3.Row
+
+with closing(sqlite3.Connection(":memory:")) as _local:
+    _BASE_CURSOR = _local.cursor()
 
 
 class Described:
@@ -17,7 +29,7 @@ class Described:
         return self._description
 
 
-class Row:
+class Row(_Base):  # type: ignore[misc]
     """A row that is indexed by position or by column name, ignoring ASCII case."""
 
     __module__ = "quorlite"
@@ -29,7 +41,7 @@ class Row:
     def __new__(cls, cursor: Described, values: tuple[Any, ...], /) -> Row:
         if not issubclass(type(cursor), Described) or not isinstance(values, tuple):
             raise TypeError("Row() takes a cursor and a tuple")
-        row = super().__new__(cls)
+        row: Row = _Base.__new__(cls, _BASE_CURSOR, values)
         row._description, row._values = cursor.description or (), values
         return row
 
@@ -58,11 +70,12 @@ class Row:
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Row):
-            return NotImplemented
+            # The base would compare its own description, which is empty.
+            return False if isinstance(other, _Base) else NotImplemented
         return (self._description, self._values) == (other._description, other._values)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
 
     def __hash__(self) -> int:
         return hash((self._description, self._values))
-
-
-Sequence.register(Row)

@@ -33,12 +33,10 @@ from ._download import Download, cut
 from ._errors import INTERRUPTED, LOCKED, LOST, UNAVAILABLE, UNKNOWN, Failure
 from ._hrana import Answer, Entry, Step
 from ._nodes import PAUSE_SECONDS, Attempts, Nodes, Unserved
+from ._progress import Progress
 from ._sql import Kind, Statement
 
 _REUSED = "BATON_REUSED"
-_BAD_REQUEST = "BAD_REQUEST"
-# A leader that does not support tickets rejects a request with a ticket as malformed.
-_TICKET_REFUSED = (_tickets.EXPIRED, _BAD_REQUEST)
 _SESSION_GONE = ("BATON_INVALID", _REUSED, "STREAM_EXPIRED", LOST)
 
 # A kill is repeated because it misses a request that is still in transit. The attempts are limited
@@ -46,6 +44,9 @@ _SESSION_GONE = ("BATON_INVALID", _REUSED, "STREAM_EXPIRED", LOST)
 _KILLS_MAX = 20
 
 _ROLLBACK = Step(Statement("ROLLBACK"))
+_COUNT_CHANGES = Step(Statement("SELECT total_changes()"), wants_rows=True)
+# The count of the current session is wanted, even if it has restarted.
+_COUNT_CHANGES.statement.reads_counters = set()
 _FIND_TEMPORARY = Step(
     Statement("SELECT 1 FROM temp.sqlite_schema WHERE name != 'sqlite_sequence' LIMIT 1"),
     wants_rows=True,
@@ -62,6 +63,7 @@ class Session:
     def __init__(self, nodes: Nodes, connect_seconds: float) -> None:
         self.nodes = nodes
         self.context = Context()
+        self.progress = Progress()
         self.is_in_transaction = False
         self.has_written = False
         self.loss: Failure | None = None
@@ -91,6 +93,16 @@ class Session:
         if self.context.is_temporary_in_doubt and not self.is_in_transaction:
             self._look_for_temporary()
         return answer
+
+    def confirm_total_changes(self) -> None:
+        """Asks the server for its count, which includes the rows of triggers."""
+        total = self.context.total_changes
+        if self._baton and not self.loss:
+            # An error here would make a program believe that its last write has failed.
+            with suppress(sqlite3.Error):
+                rows = self._exchange([_COUNT_CHANGES], 0).rows
+                if rows and (entry := rows.take()):
+                    total.confirm(int(entry["row"][0]["value"]))
 
     def begin_within(self, begin: Step, seconds: float) -> Answer:
         """Runs a BEGIN that takes the write lock. Raises SQLITE_BUSY after `seconds`."""
@@ -170,6 +182,7 @@ class Session:
         was_open, may_commit = self.is_in_transaction, self._may_commit(steps)
         try:
             self._running = steps
+            self.nodes.on_wait = self._check_progress if self.progress.handler else None
             answer = self._send(steps, may_commit, seconds)
             self._accept(steps, answer)
             if answer.is_rebuilt:
@@ -186,7 +199,13 @@ class Session:
             self._give_up(steps, failure, was_open, may_commit)
             raise
         finally:
-            self._running = None
+            self._running = self.nodes.on_wait = None
+
+    def _check_progress(self) -> None:
+        # The kill is repeated, because it misses a request that is still in transit.
+        if self._interrupted is self._running or self.progress.says_stop():
+            self._interrupted = self._running
+            self.nodes.kill(self.nodes.tag)
 
     def _may_commit(self, steps: Sequence[Step]) -> bool:
         is_open, has_written = self.is_in_transaction, self.has_written
@@ -226,19 +245,18 @@ class Session:
                 failure = unserved.failure
             code = failure.code
             may_have_run |= code in (UNKNOWN, _tickets.USED)
-            if ticket and code in (UNKNOWN, _tickets.USED, *_TICKET_REFUSED):
+            # A proxy may have passed on the request that it has refused.
+            is_in_doubt = failure.is_from_proxy or code in (UNKNOWN, _tickets.USED)
+            if ticket and (is_in_doubt or code == _tickets.EXPIRED):
                 if outcome := self._find_commit(ticket, failure, may_try_again):
                     return self._tickets.rebuild_answer(self._baton, steps, outcome)
                 # A new leader refuses each connection's first ticket, which is no failure.
-                if code in _TICKET_REFUSED and not was_refused and self._interrupted is not steps:
+                if code == _tickets.EXPIRED and not was_refused and self._interrupted is not steps:
                     was_refused = True
                     continue
-                if code == _BAD_REQUEST:
+                if failure.is_from_proxy:
                     raise Unserved(failure)
                 failure = failure._replace(code=UNAVAILABLE)
-            elif may_commit and not ticket and code in (UNKNOWN, _REUSED):
-                why = "the request has arrived twice, perhaps through a proxy"
-                raise _InDoubt(Failure(UNKNOWN, why) if code == _REUSED else failure)
             elif code in _SESSION_GONE and not self.is_in_transaction:
                 self._abandon()
             elif code not in (UNAVAILABLE, UNKNOWN):
@@ -264,7 +282,7 @@ class Session:
                 why = unserved.failure.message
                 if unserved.failure.code not in (UNAVAILABLE, UNKNOWN) or not may_try_again():
                     break
-        if failure.code in _TICKET_REFUSED and not failure.is_from_proxy:
+        if failure.code == _tickets.EXPIRED:
             # The request was refused. It has run only if a proxy has also sent it elsewhere.
             return None
         raise _InDoubt(Failure(UNKNOWN, f"{failure.message}, and then: {why}"))
@@ -284,6 +302,7 @@ class Session:
         body = _hrana.cursor_body(self._baton, steps[0])
         answer = self.nodes.call("v3/cursor", body, _hrana.read_cursor, False)
         if answer.rows and answer.rows.download:
+            answer.rows.download.progress = self.progress
             self.nodes.detach()
             alive = [it for it in self._downloads if it()]
             self._downloads = [*alive, weakref.ref(answer.rows.download)]
@@ -330,6 +349,7 @@ class Session:
     def _accept_failure(self, statement: Statement, failure: Failure, was_open: bool) -> None:
         # With OR FAIL, a statement keeps the rows before its error.
         self.has_written |= statement.kind is Kind.WRITE
+        self.context.note_failure(statement)
         # With OR ROLLBACK, the program itself requested the rollback.
         is_asked_for = failure.code == "SQLITE_CONSTRAINT" and statement.kind is Kind.WRITE
         if statement.kind is Kind.ROLLBACK or not (was_open or self.is_in_transaction):
@@ -344,6 +364,8 @@ class Session:
     ) -> Failure:
         """Updates the state after a request without a result, and returns the error to raise."""
         may_have_run = failure.code == UNKNOWN
+        for step in steps:
+            self.context.note_failure(step.statement)
         self.is_in_transaction = was_open
         if may_have_run and may_commit:
             failure = _errors.unknown(failure.message)

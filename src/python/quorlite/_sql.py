@@ -9,6 +9,7 @@ import sqlite3
 import sys
 from collections.abc import Iterator
 from json.encoder import encode_basestring
+from typing import NamedTuple
 
 # The server's limit. It also bounds the list that `?NNN` makes.
 PARAMETERS_MAX = 250_000
@@ -27,6 +28,7 @@ _SEMICOLON = re.compile(rf"{_COMMENT}|{_QUOTED}|(;)", re.S)
 # The verbs that change rows, with the functions whose values they set.
 _COUNTERS = {"CHANGES", "LAST_INSERT_ROWID"}
 _CHANGES = {"INSERT": _COUNTERS, "REPLACE": _COUNTERS, "UPDATE": {"CHANGES"}, "DELETE": {"CHANGES"}}
+_READ_COUNTERS = {"TOTAL_CHANGES", *_COUNTERS}
 
 # The pragmas that last as long as a session, and change nothing in the database.
 _SESSION_PRAGMAS = frozenset(
@@ -89,7 +91,7 @@ class Statement:
         self.text = sql
         self.json = encode_basestring(sql).encode()
         # The name of each parameter with its prefix, or None for a bare `?`.
-        self.parameters = _parameters(tokens)
+        self.parameters = _parameters(tokens)[0]
         self.verb = _verb_after_with(words) if words[0] == "WITH" else words[0]
         self.kind = _KINDS.get(self.verb, Kind.WRITE)
         # `sqlite3` checks only the first word to decide on an implicit BEGIN and on `rowcount`.
@@ -99,7 +101,7 @@ class Statement:
         called = {
             word for word, after in zip(words, zip(words[1:], words[2:])) if after == ("(", ")")
         }
-        self.reads_counters = set() if self.verb == "CREATE" else called & _COUNTERS
+        self.reads_counters = set() if self.verb == "CREATE" else called & _READ_COUNTERS
         self.sets_counters = _CHANGES.get(self.verb, set())
         # The name of the session pragma that the statement sets, if any.
         self.setting: str | None = None
@@ -115,6 +117,21 @@ class Statement:
                 self.kind = Kind.HARMLESS
             if value and name in _SESSION_PRAGMAS:
                 self.setting = name
+
+
+class Token(NamedTuple):
+    text: str
+    start: int
+    end: int
+    # The number of the parameter if the token is a bare `?`.
+    number: int | None
+
+
+def numbered_tokens(sql: str) -> list[Token]:
+    """Returns all tokens except for comments."""
+    matches = [found for found in _TOKEN.finditer(sql) if found[1]]
+    numbers = iter(_parameters([found[1] for found in matches])[1])
+    return [Token(it[1], *it.span(), next(numbers) if it[1] == "?" else None) for it in matches]
 
 
 def parse(sql: str) -> Statement:
@@ -164,13 +181,14 @@ def _verb_after_with(words: list[str]) -> str:
     return "SELECT"
 
 
-def _parameters(tokens: list[str]) -> list[str | None]:
-    """Numbers the parameters as SQLite does (SQLite: lang_expr.html)."""
+def _parameters(tokens: list[str]) -> tuple[list[str | None], list[int]]:
+    """Lists the parameters in SQLite's order (lang_expr.html), and numbers each bare `?`."""
     names: list[str | None] = []
-    seen = set()
+    bare_numbers, seen = [], set()
     for token in tokens:
         if token == "?":
             names.append(None)
+            bare_numbers.append(len(names))
         elif token[0] == "?":
             number = int(token[1:])
             if not 1 <= number <= PARAMETERS_MAX:
@@ -181,4 +199,4 @@ def _parameters(tokens: list[str]) -> list[str | None]:
         elif token[0] in ":@$" and len(token) > 1 and token not in seen:
             seen.add(token)
             names.append(token)
-    return names
+    return names, bare_numbers

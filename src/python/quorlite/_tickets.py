@@ -38,30 +38,26 @@ class Tickets:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._ticket: str | None = None
-        # None if there is no ticket, and the leader has not been asked for one.
-        self._received_at: float | None = None
+        self._received_at = 0.0
 
-    def keep(self, ticket: str | None) -> None:
-        """Stores a ticket. None means that the leader does not support tickets."""
+    def keep(self, ticket: str) -> None:
         self._ticket, self._received_at = ticket, time.monotonic()
 
     def discard(self) -> None:
-        self._ticket = self._received_at = None
+        self._ticket = None
 
-    def take(self) -> str | None:
-        """Returns an unused ticket, or None if the leader does not support tickets."""
-        if self._received_at is None or time.monotonic() - self._received_at > _RENEWAL_SECONDS:
-            self.keep(self._call({"requests": [], "wants_ticket": True}).get("ticket"))
-        if ticket := self._ticket:
-            self.discard()
-        return ticket
+    def take(self) -> str:
+        """Returns an unused ticket."""
+        ticket, self._ticket = self._ticket, None
+        if ticket and time.monotonic() - self._received_at <= _RENEWAL_SECONDS:
+            return ticket
+        return str(self._call({"requests": [], "wants_ticket": True}, "ticket")[0])
 
     def outcome(self, ticket: str) -> Entry:
         """Looks up a ticket once. The type is `committed`, `not_committed` or `unknown`."""
-        response = self._call({"requests": [], "outcome_of": ticket})
-        self.keep(response.get("ticket"))
-        outcome: Entry = response.get("outcome", {"type": "unknown"})
-        return outcome
+        outcome, fresh = self._call({"requests": [], "outcome_of": ticket}, "outcome", "ticket")
+        self.keep(fresh)
+        return dict(outcome)
 
     def rebuild_answer(self, baton: str | None, steps: Sequence[Step], outcome: Entry) -> Answer:
         """Returns the answer to the steps up to the request's last commit."""
@@ -81,8 +77,9 @@ class Tickets:
     def _rebuild_rows(self, step: Step, values: list[str] | None) -> Rows:
         columns: list[Entry] = []
         with suppress(Unserved, LookupError):
-            described = self._call({"requests": [{"type": "describe", "sql": step.statement.text}]})
-            columns = described["results"][0]["response"]["result"]["cols"]
+            request = {"type": "describe", "sql": step.statement.text}
+            (results,) = self._call({"requests": [request]}, "results")
+            columns = results[0]["response"]["result"]["cols"]
         if values is None or not columns or len(values) % len(columns):
             return Rows(columns, [{"type": "step_error", "error": _ROWS_LOST}])
         cells = [{"type": "integer", "value": value} for value in values]
@@ -90,10 +87,11 @@ class Tickets:
         rows = [{"type": "row", "row": cells[start : start + len(columns)]} for start in starts]
         return Rows(columns, [*rows, {"type": "step_end"}])
 
-    def _call(self, body: Entry) -> Any:
-        """Sends a request that needs no session."""
-        return self._nodes.call("v3/pipeline", json.dumps(body).encode(), _read_json, False)
+    def _call(self, body: Entry, *keys: str) -> list[Any]:
+        """Sends a request that needs no session, and returns these fields of the response."""
 
+        def read(link: Link) -> list[Any]:
+            response = json.loads(b"".join(link.body()))
+            return [response[key] for key in keys]
 
-def _read_json(link: Link) -> Any:
-    return json.loads(b"".join(link.body()))
+        return self._nodes.call("v3/pipeline", json.dumps(body).encode(), read, False)

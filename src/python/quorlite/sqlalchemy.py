@@ -5,10 +5,13 @@ sqlite+quorlite://app:PASSWORD@host1,host2,host3:4001?scheme=https
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 from weakref import WeakSet
 
+import sqlalchemy
 from sqlalchemy import exc, pool, types, util
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
@@ -28,6 +31,9 @@ _ARGUMENTS: dict[str, Any] = {
     "isolation_level": str,
     "timeout": float,
 }
+
+# With older versions, the thread of an open `aiosqlite` connection keeps the program from exiting.
+_ASYNC_VERSION_MIN = (2, 0, 46)
 
 # The connections that get `autocommit=False` back when they leave the level AUTOCOMMIT.
 _OVERRIDDEN: WeakSet[quorlite.Connection] = WeakSet()
@@ -79,6 +85,12 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
 
     @classmethod
     def get_async_dialect_cls(cls, url: URL) -> type[QuorliteDialect]:
+        version = sqlalchemy.__version__
+        if tuple(map(int, re.findall(r"\d+", version)[:3])) < _ASYNC_VERSION_MIN:
+            raise ImportError(
+                f"quorlite needs SQLAlchemy 2.0.46 or later for asyncio, not {version}. "
+                'Run: pip install --upgrade "sqlalchemy[asyncio]"'
+            )
         from ._sqlalchemy_async import AsyncDialect
 
         return AsyncDialect
@@ -93,7 +105,7 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
                 "A Quorlite URL names no file or database. "
                 "Write sqlite+quorlite://HOST:PORT or sqlite+quorlite://?socket=PATH."
             )
-        query = {name: ",".join(values) for name, values in url.normalized_query.items()}
+        query = {name: ",".join(util.to_list(values)) for name, values in url.query.items()}
         address = _take_address(url, query)
         if unused := query.keys() - _ARGUMENTS.keys() - _address.OPTIONS:
             raise exc.ArgumentError(
@@ -123,10 +135,16 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
 
     def do_savepoint(self, connection: Any, name: str) -> None:
         # Without BEGIN, the RELEASE would commit, and a failover could lose only the rest.
-        db = connection.connection.dbapi_connection
-        if db.isolation_level is not None and db.autocommit is not True and not db.in_transaction:
-            connection.exec_driver_sql(f"BEGIN {db.isolation_level}")
+        self.begin_if_implicit(connection)
         super().do_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
+    def begin_if_implicit(self, connection: Any, mode: str = "") -> bool:
+        """Begins the transaction that the next change of rows would begin, if there is one."""
+        db = connection.connection.dbapi_connection
+        if db.in_transaction or db.isolation_level is None or db.autocommit is True:
+            return False
+        connection.exec_driver_sql(f"BEGIN {db.isolation_level or mode}")
+        return True
 
     def do_commit(self, dbapi_connection: Any) -> None:
         try:
@@ -139,6 +157,13 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:
         has_expired = getattr(e, "sqlite_errorname", None) == _errors.TEMPORARY_LOST.code
         return has_expired or super().is_disconnect(e, connection, cursor)
+
+
+# Alembic may be imported only after the engine has connected, so this cannot wait for its import.
+with suppress(ImportError):
+    from . import _alembic
+
+    _alembic.install(QuorliteDialect)
 
 
 def _take_address(url: URL, query: dict[str, str]) -> str | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -20,7 +20,7 @@ from .operations import DatabaseOperations
 
 _TRANSACTION_MODES = ("DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _PLACEHOLDER = re.compile("%[s%]")
-# SQLite's default limit. Larger batches can exceed a small node's memory, or an older node's limit.
+# SQLite's default limit. Larger batches can exceed a small node's memory.
 _BATCH_PARAMETERS_MAX = 32766
 
 
@@ -49,10 +49,9 @@ class Cursor(quorlite.Cursor):
     def executemany(self, sql: str, param_list: Iterable[Any]) -> Cursor:
         rows = iter(param_list)
         first = list(itertools.islice(rows, 1))
-        # The driver sends a list in fewer requests than an iterator.
-        everything = (
-            param_list if isinstance(param_list, Sequence) else itertools.chain(first, rows)
-        )
+        # The driver sends a collection in fewer requests than an iterator.
+        is_repeatable = isinstance(param_list, Collection) and not isinstance(param_list, Iterator)
+        everything = param_list if is_repeatable else itertools.chain(first, rows)
         return super().executemany(_for_sqlite(sql, first[0] if first else ()), everything)
 
 
