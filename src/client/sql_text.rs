@@ -7,6 +7,7 @@
 //! really a database, or is compressed or encrypted, is refused with advice.
 
 use std::io::{self, Read};
+use std::iter;
 
 use crate::common::encrypt;
 use crate::common::text::Utf8;
@@ -54,8 +55,9 @@ enum LineEndState {
     Star,
     /// Inside text that this quote character ends.
     Quoted(u8),
-    /// After a carriage return, which is held back until the next byte.
-    Return,
+    /// After this many carriage returns, which are held back until another byte follows. Two of
+    /// them precede the LF if a stored CR LF was saved on Windows.
+    Returns(usize),
     EndInNewline,
     EndInReturn,
 }
@@ -74,8 +76,8 @@ impl<R: Read> SqlText<R> {
             let length = self.source.read(&mut self.chunk)?;
             self.chunk.truncate(length);
             if length == 0 {
-                if self.state == LineEndState::Return {
-                    (self.chunk, self.state) = (vec![b'\r'], LineEndState::EndInNewline);
+                if let LineEndState::Returns(count) = self.state {
+                    (self.chunk, self.state) = (vec![b'\r'; count], LineEndState::EndInNewline);
                 }
                 return Ok(());
             }
@@ -106,12 +108,16 @@ impl<R: Read> SqlText<R> {
             let before = self.state;
             self.state = before.after(byte);
             match (before, self.state) {
-                (LineEndState::Return, LineEndState::EndInNewline) => converted.push(b'\r'),
-                (LineEndState::Return, _) => converted.push(b'\n'),
+                (LineEndState::Returns(count), LineEndState::EndInNewline) => {
+                    converted.extend(iter::repeat_n(b'\r', count));
+                }
+                (LineEndState::Returns(count), LineEndState::EndInReturn) => {
+                    converted.extend(iter::repeat_n(b'\n', count));
+                }
                 _ => {}
             }
             match self.state {
-                LineEndState::Return => {}
+                LineEndState::Returns(_) => {}
                 LineEndState::EndInReturn if byte == b'\r' => converted.push(b'\n'),
                 _ => converted.push(byte),
             }
@@ -135,12 +141,13 @@ impl LineEndState {
     fn after(self, byte: u8) -> LineEndState {
         match (self, byte) {
             (LineEndState::EndInNewline | LineEndState::EndInReturn, _) => self,
-            (LineEndState::Return, b'\n') => LineEndState::EndInNewline,
-            (LineEndState::Return, _) => LineEndState::EndInReturn,
+            (LineEndState::Returns(_), b'\n') => LineEndState::EndInNewline,
+            (LineEndState::Returns(1), b'\r') => LineEndState::Returns(2),
+            (LineEndState::Returns(_), _) => LineEndState::EndInReturn,
             (LineEndState::Quoted(quote), _) if byte == quote => LineEndState::Plain,
             (LineEndState::Quoted(_), _) => self,
             (_, b'\n') => LineEndState::EndInNewline,
-            (_, b'\r') => LineEndState::Return,
+            (_, b'\r') => LineEndState::Returns(1),
             (LineEndState::Comment, _) | (LineEndState::Minus, b'-') => LineEndState::Comment,
             (LineEndState::Star, b'/') => LineEndState::Plain,
             (LineEndState::Block | LineEndState::Star, b'*') => LineEndState::Star,
@@ -191,6 +198,8 @@ mod tests {
             ("SELECT 'a\rb';", "SELECT 'a\rb';"),
             ("/* it's **/ SELECT 'a\rb';\n", "/* it's **/ SELECT 'a\rb';\n"),
             ("SELECT 'a\rb';\nSELECT 1;\r", "SELECT 'a\rb';\nSELECT 1;\r"),
+            ("SELECT\r\r\n1;\r\n", "SELECT\r\r\n1;\r\n"),
+            ("SELECT 1;\r\r-- x\r", "SELECT 1;\n\n-- x\n"),
             ("SELECT 1;\r", "SELECT 1;\r"),
             ("", ""),
         ] {

@@ -102,7 +102,8 @@ fn compare(schema: &str, statements: &[String]) {
             }
         }
     }
-    let (mut db, script) = (Database::new(), schema.clone() + &statements.concat());
+    // A bare line feed after a statement shows that a CR LF inside it is data.
+    let (mut db, script) = (Database::new(), schema.clone() + &statements.join("\n") + "\n");
     let applier = db.applier.as_mut().expect("it is open");
     let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes());
     assert_eq!(show(&[outcome.expect("no fault")]), [&*expected], "{schema} {}", statements[0]);

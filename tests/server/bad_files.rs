@@ -371,6 +371,7 @@ fn a_dump_refuses_latin_1_in_names_but_not_in_other_text() {
         let is_named = refused.text().contains(&format!("the name of {what} is not UTF-8"));
         assert!(refused.status() >= 400 && is_named, "{sql}: {}", refused.text());
         let dump = server.get("/db/backup?fmt=sql&tables=u").text();
+        assert!(dump.contains("CAST(X'636166e9' AS TEXT)"), "the default keeps its bytes: {dump}");
         assert!(dump.matches('\u{fffd}').count() == 3 && dump.ends_with("COMMIT;\n"), "{dump}");
     }
     std::fs::write(server.temp_dir().join("a.db"), server.get("/db/backup").body).unwrap();

@@ -141,7 +141,7 @@ fn lines_are_aligned_at_the_equals_sign() {
 fn inserts_reproduce_the_values() {
     let expected = "\
 INSERT INTO \"my t\" VALUES(9223372036854775807,1,'it''s \"q\", x',NULL);
-INSERT INTO \"my t\" VALUES(-1,1e+30,'two
+INSERT INTO \"my t\" VALUES(-1,1.0e30,'two
 lines\t\\',X'00FF');
 INSERT INTO \"my t\" VALUES(NULL,9.0e+999,'','AP8=');
 INSERT INTO \"my t\" VALUES(0,-0.0,' \u{4e16}\u{754c}<b>',1);

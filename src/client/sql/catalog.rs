@@ -8,10 +8,12 @@ use serde_json::value::RawValue;
 use super::level::ReadLevelOptions;
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
+use crate::client::output::{CellValue, LOSSLESS};
 use crate::client::results::{ResponseBody, StatementReply};
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
-use crate::engine::db::dump::{ShadowTables, literal};
+use crate::engine::db::dump::{ShadowTables, literal, terminated};
+use crate::engine::db::raw_bytes::definition_text;
 
 /// Lists the schema without SQLite's internal objects.
 const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schema \
@@ -60,7 +62,7 @@ impl SchemaCommand {
         for row in &rows {
             let is_requested = wanted.iter().any(|name| belongs(row, name));
             if is_requested || (wanted.is_empty() && !shadows.has(&row[2])) {
-                writeln!(session.output, "{};", row[0])?;
+                writeln!(session.output, "{}", terminated(&row[0]))?;
             }
         }
         Ok(())
@@ -90,7 +92,7 @@ pub(super) fn columns(
         .collect())
 }
 
-/// Returns the rows of a query, with all values as text.
+/// Returns the rows of a query about the schema, with all values as text.
 pub(super) fn query_as_text(
     session: &mut Session,
     sql: &str,
@@ -98,13 +100,17 @@ pub(super) fn query_as_text(
 ) -> Result<Vec<Vec<String>>, Failure> {
     let mut batch = SqlBatch::default();
     batch.push(sql, "", 1);
-    let response = batch.post(session, "db/query", &levels.parameters()?, SideEffect::None)?;
+    let mut parameters = levels.parameters()?;
+    parameters.push(LOSSLESS.to_owned());
+    let response = batch.post(session, "db/query", &parameters, SideEffect::None)?;
     let received = ResponseBody::from_response(response, SideEffect::None)?;
     let results = received.results_of(1)?;
     match results.results.first() {
         Some(StatementReply::Rows(rows)) => {
-            let text = |raw: &&RawValue| {
-                serde_json::from_str(raw.get()).unwrap_or_else(|_| raw.to_string())
+            let text = |raw: &&RawValue| match CellValue::from_json(raw) {
+                CellValue::Text(text) => text.into_owned(),
+                CellValue::Bytes(bytes) => definition_text(&bytes),
+                _ => raw.to_string(),
             };
             Ok(rows.values.iter().map(|row| row.iter().map(text).collect()).collect())
         }

@@ -45,7 +45,12 @@ fn bad_files(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("encrypted", [&[0x80], &noise(20 * 4096)[..]].concat(), no_text),
         ("utf-16", utf16("CREATE TABLE a(b);")[..5].to_vec(), "looks like UTF-16LE but"),
         ("png", [b"\x89PNG\r\n\x1a\n".as_slice(), &noise(900)].concat(), no_text),
-        ("latin-1", b"-- caf\xe9\nCREATE TABLE a(b);".to_vec(), "byte 6 is not UTF-8 text"),
+        ("latin-1", b"CREATE TABLE caf\xe9(b);".to_vec(), "byte 16 is not UTF-8 text"),
+        (
+            "latin-1-value",
+            b"SELECT 'caf\xe9';".to_vec(),
+            "byte 11 of the text is not UTF-8: convert",
+        ),
         ("nul", b"CREATE TABLE a(b);\0".to_vec(), "byte 18 is not UTF-8 text"),
         ("half.gz", packed[..packed.len() / 2].to_vec(), "its gzip stream has no end"),
         ("short.gz", packed[..packed.len() - 1].to_vec(), "its gzip stream has no end"),

@@ -152,9 +152,9 @@ fn an_older_server_changes_no_value_silently() {
         ];
         quorlite_alone(home.path(), &words).run()
     };
-    let ran = query("\"Infinity\"");
+    let ran = query("2");
     assert!(ran.stderr.contains("does not confirm exact values"), "{}", ran.stderr);
-    assert_eq!(ran.expect(), "INSERT INTO \"t\" VALUES(9.0e+999);\n");
+    assert_eq!(ran.expect(), "INSERT INTO \"t\" VALUES(2);\n");
     query("\"J\u{fffd}rg\"").fails(1, "with --in from a backup");
 }
 

@@ -94,13 +94,14 @@ impl<'a> ShownValue<'a> {
         match self {
             Self::Real(f64::INFINITY) => out.extend_from_slice(b"1e999"),
             Self::Real(f64::NEG_INFINITY) => out.extend_from_slice(b"-1e999"),
-            Self::Real(real)
-                if *real != 0.0 && real.fract() == 0.0 && WHOLE_REALS.contains(real) =>
-            {
+            Self::Real(real) if real.fract() == 0.0 && WHOLE_REALS.contains(real) => {
                 out.extend(format!("{real:.1}").as_bytes());
             }
-            // `sqlite3` would truncate this text at the NUL byte, but a dump must lose nothing.
-            Self::Text(bytes) if bytes.contains(&0) => literal::push_text(out, bytes),
+            // `sqlite3` would truncate a text at a NUL byte, and would print other bytes that only a
+            // whole dump may contain.
+            Self::Text(bytes) if bytes.contains(&0) || str::from_utf8(bytes).is_err() => {
+                literal::push_text(out, bytes);
+            }
             Self::Text(bytes) => push_on_one_line(out, bytes),
             Self::Null | Self::Integer(_) | Self::Real(_) | Self::Blob(_) => self.push_quoted(out),
         }

@@ -18,6 +18,8 @@ use crate::common::text::{self, Malformed, Utf8};
 use crate::common::util::streams;
 use crate::engine::db::files::header::{DatabaseHeader, HEADER_BYTES, MAGIC_PREFIX};
 use crate::engine::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
+use crate::engine::db::sql::decoder::{Decoder, ENCODING_ADVICE, TAIL_BYTES};
+use crate::engine::db::sql::splitter::Splitter;
 
 /// The gzip magic bytes (RFC 1952, section 2.3.1).
 pub const GZIP: [u8; 2] = [0x1f, 0x8b];
@@ -73,7 +75,7 @@ pub struct Upload<'a> {
     space: Room,
     /// The value of `bytes_read` at which the free disk space is checked next.
     space_check_at: u64,
-    text: Utf8Validator,
+    text: TextValidator,
 }
 
 impl<'a> Upload<'a> {
@@ -114,7 +116,7 @@ impl<'a> Upload<'a> {
             bytes_read: 0,
             space,
             space_check_at: 0,
-            text: Utf8Validator::default(),
+            text: TextValidator::default(),
         };
         let head = streams::read_prefix(&mut upload.source, archive::HEAD_BYTES as u64);
         let head = head.map_err(|error| upload.classify_error(error))?;
@@ -239,45 +241,74 @@ impl fmt::Debug for Upload<'_> {
     }
 }
 
-/// Checks incrementally that a stream is UTF-8 without NUL.
+/// Checks incrementally that a stream is SQL text, so that any other file is refused before it is
+/// stored. It has no NUL, and is UTF-8 except where `sql::decoder` may accept other bytes: in
+/// comments, and from the start of a dump on.
 #[derive(Default)]
-struct Utf8Validator {
+struct TextValidator {
+    splitter: Splitter,
+    decoder: Decoder,
+    /// The last bytes that the splitter has seen.
+    tail: Vec<u8>,
     /// The bytes of an incomplete character, at most 3.
     partial: Vec<u8>,
     /// The number of bytes found valid so far.
     checked: u64,
 }
 
-impl Utf8Validator {
-    fn feed(&mut self, mut bytes: &[u8]) -> Result<(), LoadError> {
-        while !self.partial.is_empty() && !bytes.is_empty() {
-            self.partial.extend(bytes.split_off_first());
-            match std::str::from_utf8(&self.partial) {
-                Ok(_) => self.checked += self.partial.drain(..).len() as u64,
-                Err(error) if error.error_len().is_some() => return self.refuse(0),
-                Err(_) => {}
-            }
-        }
+impl TextValidator {
+    fn feed(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
+        let partial = std::mem::take(&mut self.partial);
+        let joined = (!partial.is_empty()).then(|| [&partial, bytes].concat());
+        let bytes = joined.as_deref().unwrap_or(bytes);
         let nul = memchr::memchr(0, bytes);
-        let valid = match std::str::from_utf8(&bytes[..nul.unwrap_or(bytes.len())]) {
-            Ok(text) => text.len(),
-            Err(error) if error.error_len().is_some() => return self.refuse(error.valid_up_to()),
-            Err(error) => error.valid_up_to(),
-        };
-        if nul.is_some() {
-            return self.refuse(valid);
+        let mut rest = &bytes[..nul.unwrap_or(bytes.len())];
+        while !self.decoder.is_in_dump()
+            && let Err(error) = str::from_utf8(rest)
+        {
+            let (valid, invalid) = rest.split_at(error.valid_up_to());
+            self.accept(valid);
+            let Some(length) = error.error_len() else {
+                (self.partial, rest) = (invalid.to_vec(), &[]);
+                break;
+            };
+            self.check_invalid()?;
+            self.accept(&invalid[..length]);
+            rest = &invalid[length..];
         }
-        self.checked += valid as u64;
-        self.partial.extend_from_slice(&bytes[valid..]);
-        Ok(())
+        self.accept(rest);
+        if nul.is_some() { Err(LoadError::Unknown { at: self.checked }) } else { Ok(()) }
+    }
+
+    /// Follows the statements until a dump begins, so that its rows cost nothing.
+    fn accept(&mut self, mut bytes: &[u8]) {
+        self.checked += bytes.len() as u64;
+        while !bytes.is_empty() && !self.decoder.is_in_dump() {
+            let end = self.splitter.find_end(bytes);
+            let (read, rest) = bytes.split_at(end.map_or(bytes.len(), |end| end + 1));
+            self.tail.extend_from_slice(&read[read.len().saturating_sub(TAIL_BYTES)..]);
+            self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
+            if end.is_some() {
+                self.decoder.follow(&self.tail);
+            }
+            bytes = rest;
+        }
+    }
+
+    /// Fails unless the next byte may be invalid.
+    fn check_invalid(&self) -> Result<(), LoadError> {
+        let at = self.checked;
+        if self.decoder.is_in_dump() || self.splitter.is_in_comment() {
+            Ok(())
+        } else if self.splitter.is_in_quotes() {
+            Err(LoadError::Text(format!("byte {at} of the text is not UTF-8: {ENCODING_ADVICE}")))
+        } else {
+            Err(LoadError::Unknown { at })
+        }
     }
 
     fn finish(&self) -> Result<(), LoadError> {
-        if self.partial.is_empty() { Ok(()) } else { self.refuse(0) }
-    }
-
-    fn refuse(&self, at: usize) -> Result<(), LoadError> {
-        Err(LoadError::Unknown { at: self.checked + at as u64 })
+        if self.partial.is_empty() { Ok(()) } else { self.check_invalid() }
     }
 }
 
@@ -310,16 +341,33 @@ mod tests {
     fn utf8_validation_does_not_depend_on_chunking() {
         let text = "a\u{e9}\u{20ac}\u{1f600}z".as_bytes();
         for at in 0..text.len() {
-            let mut check = Utf8Validator::default();
+            let mut check = TextValidator::default();
             check.feed(&text[..at]).unwrap();
             check.feed(&text[at..]).unwrap();
             check.finish().unwrap();
         }
-        let mut broken = Utf8Validator::default();
+        let mut broken = TextValidator::default();
         broken.feed(b"ok \xe2").unwrap();
         assert!(matches!(broken.finish(), Err(LoadError::Unknown { at: 3 })));
         assert!(matches!(broken.feed(b"x"), Err(LoadError::Unknown { at: 3 })));
-        let mut with_nul = Utf8Validator::default();
+        let mut with_nul = TextValidator::default();
         assert!(matches!(with_nul.feed(b"ab\0"), Err(LoadError::Unknown { at: 2 })));
+    }
+
+    #[test]
+    fn only_comments_and_dumps_may_have_other_bytes() {
+        for (text, is_accepted) in [
+            (&b"-- J\xf6rg\nSELECT /* \xe2 */ 1; -- \xe2"[..], true),
+            (b"SELECT 1;\nPRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nSELECT '\xe2';", true),
+            (b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nSELECT '\0';", false),
+            (b"PRAGMA foreign_keys=OFF;\nSELECT '\xe2';", false),
+            (b"-- a\n\xf6", false),
+        ] {
+            for size in 1..=text.len() {
+                let mut check = TextValidator::default();
+                let fed = text.chunks(size).try_for_each(|chunk| check.feed(chunk));
+                assert_eq!(fed.and_then(|()| check.finish()).is_ok(), is_accepted, "{text:?}");
+            }
+        }
     }
 }

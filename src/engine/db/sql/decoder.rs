@@ -8,9 +8,11 @@
 //! itself, because files of both kinds get concatenated.
 //!
 //! **Bytes that are not UTF-8.** `sqlite3` dumps a text as it is stored, so inside a dump such a
-//! literal is rewritten to an expression with the same bytes. Elsewhere it is refused, because the
-//! file was probably saved in a legacy code page, and its author meant letters. In a comment, such
-//! bytes become U+FFFD.
+//! literal is rewritten (see `raw_bytes`). Elsewhere it is refused, because the file was probably
+//! saved in a legacy code page, and its author meant letters. A comment may have any bytes.
+//!
+//! **Infinity.** `sqlite3` 3.53 dumps it as `Inf`, which SQLite reads as a column. Inside a dump,
+//! that becomes a number.
 //!
 //! Text that SQLite would silently ignore is refused too. Decoding keeps the number of lines.
 
@@ -20,7 +22,8 @@ use memchr::memmem;
 
 use super::class::StatementClass;
 use super::lexer::{Kind, Tokens};
-use crate::common::util::hex;
+use super::raw_bytes::{self, Place};
+use super::row;
 
 /// Pairs of statements with which `.dump` and `.recover` of `sqlite3` begin.
 const DUMP_STARTS: [[&[u8]; 2]; 2] = [
@@ -30,16 +33,20 @@ const DUMP_STARTS: [[&[u8]; 2]; 2] = [
 
 const DUMP_END: &[u8] = b"COMMIT;";
 
+/// At least the length of each of those statements.
+pub(in crate::engine::db) const TAIL_BYTES: usize = 32;
+
+/// The remedy for a literal that is not UTF-8.
+pub(in crate::engine::db) const ENCODING_ADVICE: &str = "convert it, for example with \"iconv -f \
+    latin1 -t utf-8\". To store its bytes as they are, make it a dump: put \"PRAGMA \
+    foreign_keys=OFF; BEGIN TRANSACTION;\" before it, and \"COMMIT;\" after it";
+
 /// Why the bytes of a statement cannot be run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum Problem {
     #[error("the script is not UTF-8")]
     NotUtf8,
-    #[error(
-        "the script is not UTF-8: convert it, for example with \"iconv -f latin1 -t utf-8\". To \
-         store its bytes as they are, make it a dump: put \"PRAGMA foreign_keys=OFF; BEGIN \
-         TRANSACTION;\" before it, and \"COMMIT;\" after it"
-    )]
+    #[error("the script is not UTF-8: {ENCODING_ADVICE}")]
     RawLiteral,
     #[error("the script contains a NUL character: is it a text file?")]
     Nul,
@@ -48,6 +55,8 @@ enum Problem {
          with a line feed"
     )]
     HiddenText,
+    #[error("a comment in this definition is not closed, and would hide what follows: add \"*/\"")]
+    OpenComment,
 }
 
 /// A statement that cannot be decoded. It converts to [`io::ErrorKind::InvalidData`].
@@ -98,13 +107,21 @@ impl Decoder {
         if is_special {
             check_all_is_read(&text, next)?;
         }
-        Ok(text)
+        if next.is_none() {
+            check_last_comment(&text)?;
+        }
+        Ok(if self.is_in_dump() && text.contains("Inf") { with_infinities(text) } else { text })
     }
 
-    /// Tracks whether the file is inside a dump. Comments may precede each statement.
-    fn follow(&mut self, statement: &[u8]) {
+    pub(in crate::engine::db) fn is_in_dump(self) -> bool {
+        matches!(self, Self::InsideDump)
+    }
+
+    /// Tracks whether the file is inside a dump, which depends only on the last [`TAIL_BYTES`] of
+    /// each statement.
+    pub(in crate::engine::db) fn follow(&mut self, statement: &[u8]) {
         *self = match *self {
-            Self::InsideDump if statement.trim_ascii() == DUMP_END => Self::OutsideDump,
+            Self::InsideDump if statement.ends_with(DUMP_END) => Self::OutsideDump,
             Self::InsideDump => Self::InsideDump,
             Self::BeforeDump(second) if statement.ends_with(second) => Self::InsideDump,
             Self::BeforeDump(_) | Self::OutsideDump => DUMP_STARTS
@@ -116,38 +133,38 @@ impl Decoder {
 
     /// Rewrites the literals and comments of a statement that is not UTF-8.
     fn escape(self, bytes: &[u8]) -> Result<String, DecodeError> {
-        // SQLite treats every byte above ASCII like a letter, so this text has the same tokens.
-        let as_letter = |byte: &u8| if byte.is_ascii() { char::from(*byte) } else { 'z' };
-        let outline: String = bytes.iter().map(as_letter).collect();
-        let (mut text, mut at) = (String::with_capacity(bytes.len()), 0);
-        for token in Tokens::of(&outline) {
-            let raw = &bytes[at..at + token.text.len()];
-            match (str::from_utf8(raw), token.kind) {
-                (Ok(valid), _) => text += valid,
-                (Err(_), Kind::Blank) => text += &String::from_utf8_lossy(raw),
-                (Err(_), Kind::Text) if matches!(self, Self::InsideDump) => text += &as_cast(raw),
-                (Err(error), kind) => {
-                    let problem =
-                        if kind == Kind::Text { Problem::RawLiteral } else { Problem::NotUtf8 };
-                    return Err(DecodeError::after(&bytes[..at + error.valid_up_to()], problem));
-                }
-            }
-            at += raw.len();
+        let (text, places) = raw_bytes::rewrite(bytes);
+        for (at, place) in places {
+            let problem = match place {
+                Place::Comment => continue,
+                Place::Value | Place::Message if self.is_in_dump() => continue,
+                Place::Value | Place::Message => Problem::RawLiteral,
+                Place::Name => Problem::NotUtf8,
+            };
+            return Err(DecodeError::after(&bytes[..at], problem));
         }
         Ok(text)
     }
 }
 
-/// Returns an expression that, like the quoted `literal`, has no affinity and is allowed after
-/// DEFAULT. A UTF-16 database cannot hold the bytes, so it gets U+FFFD, as it does from `sqlite3`.
-fn as_cast(literal: &[u8]) -> String {
-    let (mut value, mut is_doubled) = (Vec::with_capacity(literal.len()), false);
-    for &byte in &literal[1..literal.len() - 1] {
-        is_doubled = byte == b'\'' && !is_doubled;
-        value.extend((!is_doubled).then_some(byte));
+/// Replaces each `Inf` among the values of a single-row INSERT with a number that overflows.
+fn with_infinities(text: String) -> String {
+    let Some((_, row)) = row::split_head(text.trim_ascii_start()) else { return text };
+    let (mut depth, mut has_ended, mut offsets) = (0, false, Vec::new());
+    let mut at = text.len() - row.len();
+    for token in Tokens::of(row) {
+        match token.text {
+            "(" => depth += 1,
+            ")" => (depth, has_ended) = (depth - 1, has_ended || depth == 1),
+            "Inf" if depth == 1 && !has_ended => offsets.push(at),
+            _ => {}
+        }
+        at += token.text.len();
     }
-    let (digits, lossy) = (hex::encode(&value), String::from_utf8_lossy(literal));
-    format!("(CASE hex('a') WHEN '61' THEN CAST(X'{digits}' AS TEXT) ELSE {lossy} END)")
+    offsets.into_iter().rev().fold(text, |mut text, at| {
+        text.replace_range(at..at + "Inf".len(), "9e999");
+        text
+    })
 }
 
 /// Whether a statement was saved with CR LF. If its own line does not end right after it, the line
@@ -188,6 +205,20 @@ fn check_all_is_read(text: &str, next: Option<u8>) -> Result<(), DecodeError> {
             return Err(DecodeError::after(&text.as_bytes()[..at], Problem::HiddenText));
         }
         at += token.text.len();
+    }
+    Ok(())
+}
+
+/// Fails if the rest of the file is inside a definition's unclosed block comment. SQLite stores such
+/// a comment, and `sqlite3` puts its semicolon and all further statements into it.
+fn check_last_comment(text: &str) -> Result<(), DecodeError> {
+    if StatementClass::from_sql(text) != StatementClass::Create {
+        return Ok(());
+    }
+    let last = Tokens::of(text).last().map_or("", |token| token.text);
+    if last.starts_with("/*") && !last.ends_with("*/") && last.trim_end().contains(";\n") {
+        let before = &text.as_bytes()[..text.len() - last.len()];
+        return Err(DecodeError::after(before, Problem::OpenComment));
     }
     Ok(())
 }

@@ -139,6 +139,10 @@ impl Splitter {
         self.lexical == LexicalState::LineComment
     }
 
+    pub(in crate::engine::db) fn is_in_comment(&self) -> bool {
+        matches!(self.lexical, LexicalState::LineComment | LexicalState::BlockComment)
+    }
+
     /// Whether more than whitespace and comments has followed the end of the last statement.
     pub(crate) fn is_in_statement(&self) -> bool {
         self.phase != ParserState::Blank || !self.word.is_empty()
@@ -225,7 +229,7 @@ impl Splitter {
             _ if byte.is_ascii_whitespace() => return false,
             _ => {}
         }
-        if !matches!(self.lexical, LexicalState::LineComment | LexicalState::BlockComment) {
+        if !self.is_in_comment() {
             self.token(b"");
         }
         false
@@ -316,6 +320,8 @@ pub struct Statements<'r> {
     pub(in crate::engine::db) names_line: bool,
     /// Passes shell commands, NULs and carriage returns on to SQLite, as release 0.1.0 did.
     pub(in crate::engine::db) is_legacy: bool,
+    /// Whether a CR LF is always data, because the text is an argument and was never saved as a file.
+    pub(crate) is_argument: bool,
     /// Bytes charged to the memory budget for the last statement.
     charged: usize,
     check_length: LengthCheck,
@@ -336,6 +342,7 @@ impl<'r> Statements<'r> {
             count: 0,
             names_line: false,
             is_legacy: false,
+            is_argument: false,
             charged: 0,
             check_length: |_| Ok(()),
         }
@@ -433,7 +440,7 @@ impl<'r> Statements<'r> {
             self.count += u64::from(!scan::is_blank(&text));
             return Ok(scan::first_word(&text).map(|_| text));
         }
-        let decoded = self.decoder.decode(piece, next);
+        let decoded = self.decoder.decode(piece, if self.is_argument { Some(b'\n') } else { next });
         let mut text =
             decoded.inspect_err(|error| self.line = self.line_next + error.lines_before)?;
         loop {

@@ -70,7 +70,7 @@ fn push_integer(out: &mut Vec<u8>, number: i64) {
 }
 
 /// Appends the shortest decimal that every SQLite version parses as `number`.
-fn push_real(out: &mut Vec<u8>, number: f64) {
+pub(crate) fn push_real(out: &mut Vec<u8>, number: f64) {
     let (start, size) = (out.len(), number.abs());
     if number.is_infinite() {
         // SQLite has no literal for infinity, so use a number that overflows.

@@ -31,7 +31,6 @@ use rusqlite::Connection;
 
 use self::plan::{DumpObject, DumpPlan, DumpVirtualTable};
 use self::rows::InsertFormat;
-use self::schema_sql::terminated;
 use super::compress;
 use super::pipe::{Pipe, PipeSink, chunk_bytes};
 use super::snapshot::Snapshot;
@@ -42,12 +41,12 @@ pub(in crate::engine::db) use loose::LoosenedTable;
 pub(crate) use module::ShadowTables;
 pub(crate) use module::{RowStorage, VirtualModule};
 pub(in crate::engine::db) use schema_sql::with_writable_schema;
-pub(crate) use schema_sql::{quote, terminator};
+pub(crate) use schema_sql::{quote, terminated, terminator};
 
 /// The version of the dump format. Increment it whenever the output changes, because the scrub (the
 /// background corruption check) compares digests of the dump only between nodes with the same
 /// version.
-pub(crate) const TEXT_VERSION: u64 = 4;
+pub(crate) const TEXT_VERSION: u64 = 5;
 
 /// Which tables a dump holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@ use super::rows::InsertFormat;
 use super::{Selection, table_error};
 use crate::engine::db::keys;
 use crate::engine::db::sql::lexer::Tokens;
+use crate::engine::db::sql::raw_bytes::definition_text;
 use crate::engine::db::sql::scan;
 
 /// The settings of FTS5 that SQLite 3.40 accepts.
@@ -184,7 +185,8 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
         "SELECT type, name, tbl_name, coalesce(sql, '') FROM main.sqlite_schema ORDER BY rowid";
     let mut statement = connection.prepare(sql)?;
     let elements = statement.query_map([], |row| {
-        let (name, table, sql) = (lossy(row, 1)?, lossy(row, 2)?, lossy(row, 3)?);
+        let (name, table) = (lossy(row, 1)?, lossy(row, 2)?);
+        let sql = definition_text(row.get_ref(3)?.as_bytes()?);
         let is_misnamed = row.get_ref(1)?.as_str().is_err();
         Ok(DumpObject {
             kind: row.get(0)?,

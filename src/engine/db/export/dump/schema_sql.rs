@@ -1,12 +1,12 @@
 //! Turns the SQL stored in `sqlite_schema` into dump statements that both the sqlite3 shell and
 //! Quorlite's load read as exactly one statement each, whatever comments or trailing text the
-//! stored SQL has.
+//! stored SQL has. Every writer of a dump or a schema uses this.
 
 use crate::engine::db::sql::lexer::{Kind, Token, Tokens};
 use crate::engine::db::sql::splitter::Splitter;
 
 /// Returns a schema object's SQL with a terminating semicolon. Only its comments may change.
-pub(super) fn terminated(sql: &str) -> String {
+pub(crate) fn terminated(sql: &str) -> String {
     // SQLite ignores anything after the first statement in a schema row, so a load must not run it.
     let first = Splitter::pieces(sql).first().copied().unwrap_or(sql);
     let tokens: Vec<Token<'_>> = Tokens::of(first).collect();
@@ -16,7 +16,7 @@ pub(super) fn terminated(sql: &str) -> String {
             text.push_str("/**/");
         }
         match token.text.strip_prefix("--").map(str::trim_end) {
-            // A load rejects a comment that continues after a carriage return.
+            // A reader could mistake a lone carriage return for the file's line ending.
             Some(inner) if inner.contains('\r') => text.push_str(&token.text.replace('\r', " ")),
             _ => text.push_str(token.text),
         }
