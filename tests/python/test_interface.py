@@ -163,6 +163,25 @@ class LikeSqlite(NodeTest):
 
         self.compare(skip_duplicates)
 
+    def test_executemany_resumes_after_rows_that_it_has_read_ahead(self) -> None:
+        def skip_duplicates(db: Any) -> None:
+            rows = ([1 if number % 450 == 0 else number] for number in range(1, 2500))
+            for _ in range(6):
+                with suppress(sqlite3.IntegrityError):
+                    db.executemany(INSERT, rows)
+            db.commit()
+
+        self.compare(skip_duplicates)
+
+    def test_a_transaction_cannot_continue_without_rows_that_were_read_ahead(self) -> None:
+        self.db.execute("CREATE TABLE t (a UNIQUE)")
+        with self.assertRaises(sqlite3.IntegrityError):
+            self.db.executemany(INSERT, ([number % 200] for number in range(300)))
+        with self.assertRaisesRegex(sqlite3.ProgrammingError, "99 further rows"):
+            self.db.commit()
+        self.db.rollback()
+        self.assertEqual(self.db.execute("SELECT count(*) FROM t").fetchall(), [(0,)])
+
     def test_counters_start_at_0(self) -> None:
         counters = "last_insert_rowid(), changes(), total_changes()"
         self.db.executescript("CREATE TABLE other (a); INSERT INTO other VALUES (1)")

@@ -10,6 +10,7 @@ import os
 import sqlite3
 import threading
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from ._callbacks import Callbacks
 from ._errors import READ_ONLY
@@ -32,6 +33,18 @@ _LOCK_SECONDS_MIN = 0.5
 _BATCH_STEPS_MAX = 1000
 _BATCH_BYTES_MAX = 256 << 10
 
+_UNWRITTEN = (
+    "executemany() has failed after it had taken {} further rows from its iterator, which are not "
+    "written: call it again with the same iterator, or roll back. To avoid this, pass a list"
+)
+
+
+class Unwritten(NamedTuple):
+    """The rows that a failed `executemany()` had read ahead, and cannot put back."""
+
+    iterator: object
+    steps: Sequence[Step]
+
 
 class Control:
     """The state that a connection shares with its cursors."""
@@ -46,6 +59,10 @@ class Control:
         self.is_closed = False
         # Set for a redirected file that is opened with `mode=ro`.
         self.is_read_only = False
+        # While this is set, the transaction cannot continue, because it would miss these rows.
+        self.unwritten: Unwritten | None = None
+        # The steps after the one that has failed in the last call of `run`.
+        self.skipped: Sequence[Step] = ()
         self._timeout = timeout
         self._thread = threading.get_ident() if check_same_thread else None
         self._process = os.getpid()
@@ -90,6 +107,10 @@ class Control:
 
     def run(self, steps: Sequence[Step], may_begin: bool) -> Answer:
         """Runs steps, and raises the first error."""
+        self.skipped = ()
+        if self.unwritten and self.is_in_transaction and steps[0].statement.verb != "ROLLBACK":
+            raise sqlite3.ProgrammingError(_UNWRITTEN.format(len(self.unwritten.steps)))
+        self.unwritten = None
         if self.is_read_only and any(
             step.statement.kind is Kind.WRITE or step.statement.takes_lock for step in steps
         ):
@@ -127,6 +148,7 @@ class Control:
             else:
                 answer = self._run_outside(steps)
             if answer.failure:
+                self.skipped = steps[len(answer.results) + 1 :]
                 raise self.callbacks.reword(answer.failure).exception()
             return answer
 
@@ -139,7 +161,14 @@ class Control:
     def rollback(self) -> None:
         with self.turn():
             self.session.rollback()
-            self._is_begin_due = self.autocommit is False
+            self._is_begin_due, self.unwritten = self.autocommit is False, None
+
+    def take_unwritten(self, iterator: object, statement: Statement) -> Sequence[Step]:
+        """Returns the rows that this iterator has already given for this statement."""
+        if self.unwritten is None or self.unwritten.iterator is not iterator:
+            return ()
+        steps, self.unwritten = self.unwritten.steps, None
+        return [step._replace(statement=statement) for step in steps]
 
     def set_autocommit(self, mode: int) -> None:
         with self.turn():

@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator, Sized
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from ._control import Batch, Control
+from ._control import Batch, Control, Unwritten
 from ._hrana import Rows, Step
 from ._row import Described, Row
 from ._sql import Kind, parse, split
@@ -20,6 +20,10 @@ AnyCursor = TypeVar("AnyCursor", bound="Cursor")
 
 # Marks the end of the rows. None cannot be used, because a row factory may return it.
 _END = object()
+
+# This many rows of an iterator are sent one by one, so that after an error it has all its remaining
+# rows, as with `sqlite3`. A longer iterator is a bulk load, for which that would be far too slow.
+_SINGLE_ROWS = 100
 
 
 class Cursor(Described):
@@ -75,24 +79,31 @@ class Cursor(Described):
         return self
 
     def executemany(self: AnyCursor, sql: str, parameters: Iterable[Any], /) -> AnyCursor:
-        """Runs a write once for each set of parameters. Only a collection is sent in batches."""
+        """Runs a write once for each set of parameters. Many of them share a request."""
         control = self._reset()
         statement = control.prepare(sql)
         if statement.kind is not Kind.WRITE:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
         begins = statement.is_dml and control.begins_before_changes
-        # A row cannot be put back into an iterator, so a program that continues with the iterator
-        # after an error would miss any rows that were read ahead.
-        may_wait = isinstance(parameters, Sized) and not isinstance(parameters, Iterator)
+        is_iterator = isinstance(parameters, Iterator) or not isinstance(parameters, Sized)
         batch = Batch(control, may_begin=True)
+        steps = (Step(statement, bind(statement.parameters, values)) for values in parameters)
+        resumed = iter(control.take_unwritten(parameters, statement))
+        control.skipped = ()
         try:
-            for values in parameters:
-                batch.add(Step(statement, bind(statement.parameters, values)))
-                if not may_wait:
-                    batch.send()
-        finally:
-            # As in `sqlite3`, the rows before a bad one are written.
-            batch.send()
+            try:
+                for count, step in enumerate(itertools.chain(resumed, steps)):
+                    batch.add(step)
+                    # An autocommitted row is sent immediately, as a generator may block for hours.
+                    if is_iterator and (count < _SINGLE_ROWS or not control.is_in_transaction):
+                        batch.send()
+            finally:
+                # As in `sqlite3`, the rows before a bad one are written.
+                batch.send()
+        except sqlite3.Error:
+            if is_iterator and not control.session.loss and (rest := [*control.skipped, *resumed]):
+                control.unwritten = Unwritten(parameters, rest)
+            raise
         with control.turn():
             # `sqlite3` begins a transaction even if there are no parameter sets.
             if begins and not control.is_in_transaction:
