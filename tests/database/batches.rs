@@ -2,7 +2,7 @@
 
 use quorlite::command::Batch;
 
-use crate::database::support::{Database, Random, batch, show, statement};
+use crate::database::support::{Database, Random, show, statement};
 
 const SCHEMA: &[&str] = &[
     "CREATE TABLE parent(id INTEGER PRIMARY KEY, n UNIQUE)",
@@ -123,8 +123,7 @@ fn batched_requests_have_the_same_results_as_single_ones() {
 fn deferred_keys_are_checked_statement_by_statement() {
     let mut db = Database::new();
     db.execute(SCHEMA);
-    assert!(db.apply(&[batch(&["PRAGMA foreign_keys=ON"])])[0].foreign_keys);
-    db.reopen();
+    db.enforce_foreign_keys();
     let failed = "error: FOREIGN KEY constraint failed";
     let insert = ["INSERT INTO child(p) VALUES(1)", "INSERT INTO parent VALUES(1, 'one')"];
     assert_eq!(db.execute(&insert), [failed, "id=1 rows=1"]);
@@ -147,7 +146,7 @@ fn a_transaction_obeys_foreign_keys_wherever_they_are_set() {
                 "INSERT INTO parent VALUES(1)",
                 "INSERT INTO child VALUES(1)",
             ]);
-            assert!(db.apply(&[batch(&["PRAGMA foreign_keys=ON"])])[0].foreign_keys);
+            db.enforce_foreign_keys();
             db.transaction(&[&delete, "DELETE FROM parent"]);
             assert_eq!(db.query("SELECT count(*) n FROM child"), ["n: 1"], "{delete}");
             db.execute(&["DELETE FROM child", "INSERT INTO child VALUES(9)"]);

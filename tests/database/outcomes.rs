@@ -122,21 +122,19 @@ fn rows_are_returned_for_returning_and_for_queries_in_a_request() {
 }
 
 #[test]
-fn an_oversized_result_reports_whether_the_change_was_made() {
+fn a_write_with_an_oversized_result_is_rolled_back() {
     let mut db = Database::new();
     db.execute(&["CREATE TABLE t(a)"]);
     let insert = "INSERT INTO t VALUES(1) RETURNING zeroblob(135000000)";
-    let undone = "error: the rows take more than 128 MiB: committing the transaction would keep the change; \
-         roll back before you try again with fewer columns or rows";
+    let undone = "error: the rows take more than 128 MiB: the statement was rolled back; \
+                  try again with fewer columns or rows";
     assert_eq!(db.transaction(&[insert]), [undone]);
-    assert_eq!(db.execute(&["BEGIN", insert, "ROLLBACK"])[1], undone);
-    assert_eq!(db.query("SELECT count(*) n FROM t"), ["n: 0"]);
-    let done = "error: the rows take more than 128 MiB: the change was made";
-    assert_eq!(db.execute(&[insert]), [done]);
+    assert_eq!(db.execute(&["BEGIN", insert, "COMMIT"])[1], undone);
+    assert_eq!(db.execute(&[insert]), [undone]);
     // The result is the same in a batch.
     let applied = db.apply(&[batch(&[insert]), batch(&["INSERT INTO t VALUES(2)"])]);
-    assert_eq!(show(&applied[0].outcomes), [done]);
-    assert_eq!(db.query("SELECT count(*) n FROM t"), ["n: 3"]);
+    assert_eq!(show(&applied[0].outcomes), [undone]);
+    assert_eq!(db.query("SELECT group_concat(a) a FROM t"), ["a: '2'"]);
 }
 
 #[test]

@@ -29,7 +29,7 @@ COMMIT;
 #[test]
 fn a_dump_is_loaded_and_foreign_keys_stay_as_they_were() {
     let mut db = Database::new();
-    db.execute(&["PRAGMA foreign_keys=1"]);
+    db.enforce_foreign_keys();
     assert_eq!(load(&mut db, DUMP.as_bytes()).unwrap(), "id=1 rows=1");
     assert_eq!(db.query("SELECT group_concat(quote(t)) t FROM child"), ["t: ''a;b''c\nd',X'00''"]);
     assert_eq!(
@@ -79,7 +79,9 @@ fn a_script_that_fails_leaves_nothing() {
         load(&mut db, b"PRAGMA writable_schema=ON; INSERT INTO sqlite_schema VALUES(1,2,3,4,5);")
             .unwrap();
     assert!(schema.contains("may not be modified (statement 2)"), "{schema}");
-    assert_eq!(load(&mut db, b"SELECT '\xff';").unwrap(), "error: the script is not UTF-8");
+    assert_eq!(load(&mut db, b"SELECT \xff;").unwrap(), "error: the script is not UTF-8");
+    let literal = load(&mut db, b"SELECT '\xff';").unwrap();
+    assert!(literal.starts_with("error: the script is not UTF-8: convert it"), "{literal}");
     assert_eq!(load(&mut db, b"").unwrap(), "id=0 rows=0");
     assert_eq!(db.contents(), before);
     assert!(db.execute(&["DELETE FROM sqlite_schema"])[0].starts_with("error"), "defensive again");

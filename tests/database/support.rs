@@ -41,6 +41,12 @@ impl Database {
         self.applier = Some(applier.expect("the database opens"));
     }
 
+    /// Turns on the cluster's setting `fk`.
+    pub(crate) fn enforce_foreign_keys(&mut self) {
+        self.foreign_keys = true;
+        self.reopen();
+    }
+
     /// Applies each batch as the next log entry. The entry's time and random seed (its `Stamp`) are
     /// derived from its index.
     pub(crate) fn apply(&mut self, batches: &[Batch]) -> Vec<Applied> {

@@ -51,7 +51,7 @@ pub(super) fn make(generator: &mut Generator, path: &Path) {
     let freed = "CREATE TABLE freed AS SELECT zeroblob(70000)";
     connection.execute_batch(&format!("PRAGMA encoding='{encoding}'; {freed}")).unwrap();
     drop(connection);
-    Plain::new(path).run(&generator.setup(), OpenFlags::default());
+    Plain::new(path, false).run(&generator.setup(), OpenFlags::default());
     open().execute_batch("DROP TABLE freed").unwrap();
     change(path, HEADER_VARIANTS[generator.below(HEADER_VARIANTS.len())]);
 }

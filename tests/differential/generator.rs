@@ -12,12 +12,6 @@ pub(super) struct Request {
     pub(super) transaction: bool,
 }
 
-impl Request {
-    pub(super) fn from_sql(sql: &str) -> Self {
-        Self { statements: vec![Statement::plain(sql)], transaction: false }
-    }
-}
-
 pub(super) struct Generator {
     random: Random,
     has_virtual_tables: bool,

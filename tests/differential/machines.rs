@@ -66,6 +66,10 @@ impl Machines {
 }
 
 impl Subject for Machines {
+    fn refuses_counters(&self) -> bool {
+        false
+    }
+
     fn restore(&mut self, file: &[u8]) {
         let space = Room { folder: self.dir.path().to_owned(), reserve: 0 };
         let (file, path) =
@@ -76,8 +80,18 @@ impl Subject for Machines {
             fs::remove_file(&path).unwrap();
         }
         if self.machines[0].standing().settings.foreign_keys {
-            self.write(vec![Request::from_sql("PRAGMA foreign_keys=OFF")]);
+            self.set_foreign_keys(false);
         }
+    }
+
+    fn set_foreign_keys(&mut self, is_on: bool) {
+        let task =
+            Task { id: EntryId::default(), stamp: Stamp::default(), batch: &Batch::default() };
+        let mut drafted = self.machines[0].draft(&[task]).unwrap();
+        drafted.applied[0].foreign_keys = is_on;
+        self.drafted.push(drafted);
+        self.apply();
+        self.machines[0].drop_draft();
     }
 
     fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)> {

@@ -3,9 +3,11 @@
 //!
 //! Where the server adds no transaction, the remaining rows must be those of plain SQLite. Where it
 //! adds a transaction, there are two references: SQLite running the text as written, and running it
-//! between BEGIN and COMMIT. No row may be lost that either reference keeps.
+//! between BEGIN and COMMIT. No row may be lost that either reference keeps. In all references, the
+//! cluster's setting does not apply to DROP and ALTER.
 
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 use serde_json::json;
 
 use crate::client::program::quorlite;
@@ -78,8 +80,17 @@ fn with_pragma(steps: &[&'static str], pragma: &'static str) -> Vec<Vec<&'static
 
 fn plain(migration: &[&str], setting: &str) -> Children {
     let connection = Connection::open_in_memory().unwrap();
-    let sql = format!("{} {setting}; {}", schema(), statements(migration).concat());
-    connection.execute_batch(&sql).unwrap();
+    connection.execute_batch(&schema()).unwrap();
+    let mut own_setting = None;
+    for sql in statements(migration) {
+        if sql.starts_with("PRAGMA") && connection.is_autocommit() {
+            own_setting = Some(sql.starts_with(ON));
+        }
+        let reshapes = sql.starts_with("DROP") || sql.starts_with("ALTER");
+        let is_on = own_setting.unwrap_or(setting == ON && !reshapes);
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on).unwrap();
+        connection.execute_batch(&sql).unwrap();
+    }
     connection.query_row(CHILDREN, [], |row| Ok([0, 1, 2].map(|at| row.get_unwrap(at)))).unwrap()
 }
 
@@ -159,11 +170,6 @@ fn compare(routes: &[Route], added: AddedTx, frames: &[&[&'static str]]) {
                     (0..3).all(|at| (fewest[at]..=most[at]).contains(&actual[at])),
                     "{route:?} {flag} {migration:?} leaves {actual:?}, not {fewest:?} to {most:?}"
                 );
-                // Only in these cases does the pragma outlast its request, so that it must be
-                // reset.
-                if added == AddedTx::None && matches!(route, Route::Array(_) | Route::Text(_)) {
-                    server.execute(&[setting]);
-                }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! The reference implementation of the differential test: plain SQLite with its default settings,
-//! and a new connection for each request.
+//! and a new connection for each request. It adds the manual's rules for a request: the cluster's
+//! foreign keys do not apply to DROP and ALTER, and an error ends the request's own transaction.
 //!
 //! It shares only the types of statements and results with Quorlite.
 
@@ -7,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use quorlite::command::{Parameters, Statement, Value};
 use quorlite::db::outcome::{Rows, StatementResult};
+use rusqlite::config::DbConfig;
+use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{self, ValueRef};
 use rusqlite::{Connection, Error, OpenFlags, Result, params_from_iter};
 
@@ -16,32 +19,62 @@ use super::grammar::SEARCHES;
 /// One result for each statement that has run.
 pub(super) type Answer = Vec<StatementResult>;
 
+const ROLLED_BACK: &str = "rolled back, because a later statement of its transaction has failed";
+const SKIPPED: &str = "not run, because an earlier statement of its transaction has failed";
+
+/// The part of an error that reports a counter which the request has not set.
+pub(super) const UNSET_COUNTER: &str = "() is unknown";
+
 pub(super) struct Plain {
     path: PathBuf,
-    /// The one setting that outlives a request.
-    foreign_keys: bool,
+    /// The cluster's setting `fk`.
+    pub(super) foreign_keys: bool,
+    /// Whether `changes()` and `last_insert_rowid()` fail in a query.
+    refuses_counters: bool,
 }
 
 impl Plain {
-    pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), foreign_keys: false }
+    pub(super) fn new(path: &Path, refuses_counters: bool) -> Self {
+        Self { path: path.to_owned(), foreign_keys: false, refuses_counters }
     }
 
     /// Runs a request on a new connection. For a query, the caller passes read-only `flags`.
-    pub(super) fn run(&mut self, request: &Request, flags: OpenFlags) -> Answer {
+    pub(super) fn run(&self, request: &Request, flags: OpenFlags) -> Answer {
         let connection = Connection::open_with_flags(&self.path, flags).unwrap();
         connection.pragma_update(None, "synchronous", "OFF").unwrap();
-        if self.foreign_keys {
-            connection.pragma_update(None, "foreign_keys", true).unwrap();
+        if self.refuses_counters && flags == OpenFlags::SQLITE_OPEN_READ_ONLY {
+            refuse_counters(&connection);
         }
         if request.transaction {
             connection.execute_batch("BEGIN").unwrap();
         }
-        let mut answer = Vec::new();
+        let (mut answer, mut uncommitted, mut is_skipping) = (Vec::new(), Vec::new(), false);
         for statement in &request.statements {
+            let begins = |words: &[&str]| words.iter().any(|word| statement.sql.starts_with(word));
+            if is_skipping {
+                is_skipping = !begins(&["COMMIT", "RELEASE"]);
+                answer.push(StatementResult::Failed(SKIPPED.to_owned()));
+                continue;
+            }
+            let is_on = self.foreign_keys && !begins(&["DROP", "ALTER"]);
+            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on).unwrap();
+            let (was_open, total) = (!connection.is_autocommit(), connection.total_changes());
             answer.push(run(&connection, statement).unwrap_or_else(failed));
             if request.transaction && has_failed(&answer) {
                 return answer;
+            }
+            if has_failed(&answer) && was_open {
+                for position in uncommitted.drain(..) {
+                    answer[position] = StatementResult::Failed(ROLLED_BACK.to_owned());
+                }
+                if !connection.is_autocommit() {
+                    connection.execute_batch("ROLLBACK").unwrap();
+                }
+                is_skipping = !begins(&["COMMIT", "RELEASE"]);
+            } else if connection.is_autocommit() {
+                uncommitted.clear();
+            } else if connection.total_changes() != total || begins(&["CREATE", "DROP", "ALTER"]) {
+                uncommitted.push(answer.len() - 1);
             }
         }
         if request.transaction
@@ -49,9 +82,17 @@ impl Plain {
         {
             *answer.last_mut().unwrap() = failed(error);
         }
-        self.foreign_keys =
-            connection.pragma_query_value(None, "foreign_keys", |row| row.get(0)).unwrap();
         answer
+    }
+}
+
+fn refuse_counters(connection: &Connection) {
+    for name in ["changes", "last_insert_rowid"] {
+        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+        let refuse = |_: &mut rusqlite::functions::Context<'_>| -> Result<i64> {
+            Err(Error::UserFunctionError(UNSET_COUNTER.into()))
+        };
+        connection.create_scalar_function(name, 0, flags, refuse).unwrap();
     }
 }
 

@@ -13,7 +13,7 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::files;
 use super::generator::{Generator, Request};
-use super::plain::{Answer, BackupKind, Plain, contents};
+use super::plain::{Answer, BackupKind, Plain, UNSET_COUNTER, contents};
 use crate::support::golden::print_stderr;
 
 const ROUNDS: usize = 30;
@@ -22,8 +22,12 @@ const READS_PER_ROUND: usize = 5;
 
 /// The system under test: Quorlite, either in-process or as a cluster.
 pub(super) trait Subject {
+    /// Whether a query fails if it calls `changes()` or `last_insert_rowid()`.
+    fn refuses_counters(&self) -> bool;
     /// Replaces the database with a file, and turns foreign keys off.
     fn restore(&mut self, file: &[u8]);
+    /// Changes the cluster's setting `fk`.
+    fn set_foreign_keys(&mut self, is_on: bool);
     /// Sends the requests concurrently. Returns each request as it was sent with its results, in
     /// the order of the log.
     fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)>;
@@ -80,7 +84,8 @@ struct SeedRun<'a> {
 pub(super) fn run_seed(seed: u64, subject: &mut dyn Subject, tally: &mut Tally) {
     let dir = tempfile::tempdir().unwrap();
     let reference = &dir.path().join("truth");
-    let (generator, plain) = (Generator::new(seed), Plain::new(reference));
+    let (generator, plain) =
+        (Generator::new(seed), Plain::new(reference, subject.refuses_counters()));
     tally.seeds += 1;
     let mut seed_run =
         SeedRun { seed, subject, tally, generator, plain, reference, history: Vec::new() };
@@ -98,7 +103,16 @@ pub(super) fn run_seed(seed: u64, subject: &mut dyn Subject, tally: &mut Tally) 
 impl SeedRun<'_> {
     fn round(&mut self) {
         let count = 1 + self.generator.below(CONCURRENT_WRITES_MAX);
-        let requests = (0..count).map(|_| self.generator.write()).collect();
+        let mut requests: Vec<_> = (0..count).map(|_| self.generator.write()).collect();
+        // The grammar writes a change of the setting `fk` as a request with only that pragma.
+        requests.retain(|request| {
+            let Some(is_on) = quorlite::db::part::foreign_keys(&request.statements[0].sql) else {
+                return true;
+            };
+            self.subject.set_foreign_keys(is_on);
+            self.plain.foreign_keys = is_on;
+            false
+        });
         for (request, answer) in self.subject.write(requests) {
             self.check_answer(&request, answer, OpenFlags::default());
         }
@@ -155,7 +169,7 @@ impl SeedRun<'_> {
         }
 
         self.subject.restore(&backups[0]);
-        self.plain = Plain::new(self.reference);
+        self.plain = Plain::new(self.reference, self.subject.refuses_counters());
         self.round();
         for backup in self.subject.backups() {
             self.compare("the restored backup", &backup, BackupKind::File);
@@ -220,6 +234,9 @@ fn normalise(
                 rows.values = opcodes.cloned().collect::<Vec<Value>>();
             }
             StatementResult::Rows(rows)
+        }
+        StatementResult::Failed(message) if message.contains(UNSET_COUNTER) => {
+            StatementResult::Failed(UNSET_COUNTER.to_owned())
         }
         // VACUUM gives its temporary database a random name.
         StatementResult::Failed(message) => StatementResult::Failed(

@@ -12,8 +12,8 @@ use crate::cluster::node::{ANSWER_MAX, Node};
 use crate::support::client::Client;
 
 /// Each write request begins with this statement, whose result is the request's position in the
-/// log.
-const TAKE_TURN: &str = "UPDATE turn SET n = n + 1 RETURNING n";
+/// log. It also sets both counters, so that later statements of the request may read them.
+const TAKE_TURN: &str = "REPLACE INTO turn(rowid, n) SELECT rowid, n + 1 FROM turn RETURNING n";
 
 pub(super) struct Servers {
     cluster: Cluster,
@@ -34,9 +34,19 @@ impl Servers {
 }
 
 impl Subject for Servers {
+    fn refuses_counters(&self) -> bool {
+        true
+    }
+
     fn restore(&mut self, file: &[u8]) {
         self.load(file);
-        send(self.cluster.node(1), "execute", &Request::from_sql("PRAGMA foreign_keys=OFF"));
+        self.set_foreign_keys(false);
+    }
+
+    fn set_foreign_keys(&mut self, is_on: bool) {
+        let body = json!({"name": "fk", "value": is_on}).to_string();
+        let reply = self.cluster.node(1).request("POST", "/settings", body.as_bytes());
+        assert_eq!(reply.status(), 200, "{}", reply.text());
     }
 
     fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)> {
@@ -85,9 +95,7 @@ fn send(node: &Node, route: &str, request: &Request) -> Answer {
     let transaction = if request.transaction { "&transaction" } else { "" };
     let target = format!("/db/{route}?exact&blob_array&timeout=2m{transaction}");
     let body: Json = request.statements.iter().map(encode).collect();
-    // The reference opens a connection for each request, and Quorlite behaves the same way for its
-    // own client. `server::connection_state` tests the counters that other clients share.
-    let headers = [("Content-Type", "application/json"), ("User-Agent", "quorlite/test")];
+    let headers = [("Content-Type", "application/json")];
     let mut client = Client::connect_within(node.http, ANSWER_MAX).unwrap();
     let reply = client.request("POST", &target, &headers, body.to_string().as_bytes()).unwrap();
     let json = reply.json();

@@ -153,14 +153,14 @@ fn temporary_tables_and_connection_state_do_not_leak() {
     let server = server();
     server.post(
         "/db/execute",
-        &json!(["CREATE TEMP TABLE secret (a)", "INSERT INTO secret VALUES(1)"]),
+        &json!(["CREATE TEMP TABLE secret (a)", "INSERT INTO secret VALUES(1)", "SELECT 1"]),
     );
     let reply = server.post("/db/execute", &json!(["INSERT INTO secret VALUES(2)"]));
     assert!(reply.is_refusal(), "a temporary table outlived its request: {}", reply.text());
     server.execute(&["INSERT INTO t VALUES('x')"]);
     let reply =
         server.post("/db/request?level=strong", &json!(["SELECT last_insert_rowid(), changes()"]));
-    assert_eq!(reply.json()["results"][0]["values"], json!([[0, 0]]), "{}", reply.text());
+    assert!(reply.text().contains("last_insert_rowid() is unknown"), "{}", reply.text());
 }
 
 #[test]

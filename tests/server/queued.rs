@@ -95,10 +95,21 @@ fn a_queued_pragma_affects_no_other_request() {
         "INSERT INTO p VALUES(1),(2)",
         "INSERT INTO c VALUES(1),(2)",
     ]);
-    queue(&server, &json!(["PRAGMA foreign_keys=ON"]));
+    queue(&server, &json!(["PRAGMA foreign_keys=ON", "DELETE FROM p WHERE id=3"]));
     queue_and_wait(&server, &json!(["DELETE FROM p WHERE id=2", "DELETE FROM p WHERE id=3"]));
     assert_eq!(server.query("SELECT id FROM p"), json!([[1]]));
     assert_eq!(server.query("SELECT p FROM c"), json!([[1], [2]]), "keys are off");
+}
+
+#[test]
+fn a_queued_request_never_reads_the_row_id_of_another() {
+    let server = Options::default().flags(&TWO_PER_BATCH).start();
+    server.execute(&["CREATE TABLE t(a)"]);
+    queue(&server, &json!(["INSERT INTO t VALUES('other')"]));
+    let child = json!(["INSERT INTO t VALUES(last_insert_rowid())"]);
+    let reply = server.post("/db/execute?queue&wait", &child).text();
+    assert!(reply.contains("is unknown"), "{reply}");
+    assert_eq!(server.query("SELECT a FROM t"), json!([["other"]]));
 }
 
 #[test]

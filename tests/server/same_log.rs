@@ -154,7 +154,8 @@ fn a_log_gives_the_same_database_anywhere() {
     let script = "INSERT INTO t(v) VALUES(random()); CREATE TABLE late (a DEFAULT (random()), b);
         INSERT INTO late(b) SELECT v FROM t ORDER BY random(); ANALYZE;";
     assert_eq!(source.request("POST", "/db/load", &[], script.as_bytes()).status(), 200);
-    source.execute(&["VACUUM", "PRAGMA user_version = 7", "PRAGMA foreign_keys = ON"]);
+    source.execute(&["VACUUM", "PRAGMA user_version = 7"]);
+    source.execute(&["PRAGMA foreign_keys = ON"]);
     write(&source, 50);
     let last = source.get("/status").json()["store"]["raft"]["applied_index"].clone();
     // A slow machine puts the requests of all writers into one entry.

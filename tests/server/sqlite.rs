@@ -57,7 +57,7 @@ fn a_new_page_size_survives_a_kill_and_keeps_the_undo_point() {
     assert!(server.post_bytes("/db/load", &file).is_success());
     let end = server.value("SELECT hex(substr(a, -9)) FROM t");
     send(&server, "PRAGMA page_size=65536");
-    send(&server, "CREATE TEMP TABLE replaces_the_connection(a)");
+    send(&server, "CREATE TEMP TABLE replaces_the_connection(a); SELECT 1");
     assert_eq!(layout(&server), [4096, 0]);
     send(&server, "VACUUM");
     send(&server, "INSERT INTO t VALUES('later')");

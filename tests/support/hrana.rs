@@ -46,7 +46,7 @@ impl Stream {
         let login = self.token.as_ref().map(|token| format!("Bearer {token}"));
         let mut headers: Vec<_> =
             login.iter().map(|value| ("Authorization", value.as_str())).collect();
-        headers.extend(self.keeps_sessions.then_some(("X-QUORLITE-FOREIGN-KEYS", "rows")));
+        headers.extend(self.keeps_sessions.then_some(("X-QUORLITE-FOREIGN-KEYS", "on")));
         let sent = Client::connect(self.address).and_then(|mut client| {
             client.request("POST", path, &headers, body.to_string().as_bytes())
         });

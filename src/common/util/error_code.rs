@@ -20,13 +20,6 @@ pub(crate) const WARNING_HEADER: &str = "X-QUORLITE-WARNING";
 /// The warning for a load of an empty file. Clients match this text, so it must not change.
 pub(crate) const NOTHING_LOADED: &str = "nothing was loaded: the file has no data or statements";
 
-/// The start of the warning about foreign keys. Clients match this text, so it must not change.
-pub(crate) const KEYS_TURNED_OFF: &str =
-    "PRAGMA foreign_keys=OFF in a request turns foreign keys off";
-
-/// Like `KEYS_TURNED_OFF`, for the opposite change.
-pub(crate) const KEYS_TURNED_ON: &str = "PRAGMA foreign_keys=ON in a request turns foreign keys on";
-
 /// The response header for a write that could not be recorded in the undo log. Its value is a
 /// sentence.
 pub(crate) const UNDO_LOST_HEADER: &str = "X-QUORLITE-PAST-LOST";

@@ -47,8 +47,9 @@ fn assert_as_on_a_plain_file(server: &Server, statements: &[&str]) {
 #[test]
 fn a_rebuild_keeps_all_children_if_each_statement_has_a_session_of_its_own() {
     let server = start();
-    let migration =
-        [&["PRAGMA foreign_keys=OFF"][..], &REBUILD, &["PRAGMA foreign_keys=ON"]].concat();
+    assert_eq!(run_and_close(&server, &["PRAGMA foreign_keys=OFF"]), ["SESSION_CLOSES"]);
+    // Some tools hide that error.
+    let migration = [&REBUILD[..], &["PRAGMA foreign_keys=ON"]].concat();
     for sql in &migration {
         assert_eq!(run_and_close(&server, &[sql]), [Value::Null], "{sql}");
     }
@@ -183,40 +184,4 @@ fn a_websocket_request_is_refused_with_the_url_that_works() {
         "{}",
         reply.text()
     );
-}
-
-#[test]
-fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
-    let server = start();
-    let is_refused = |sql| run_and_close(&server, &["BEGIN", sql, "COMMIT"])[1] == "SESSION_CLOSES";
-    let delete = "DELETE FROM posts WHERE id = 1";
-    run_and_close(&server, &["PRAGMA foreign_keys=OFF", "PRAGMA foreign_keys"]);
-    assert!(is_refused(delete) && is_refused("REPLACE INTO posts VALUES(1, 'c')"));
-    assert_eq!(run_and_close(&server, &[delete]), ["SESSION_CLOSES"]);
-    let harmless = [
-        "UPDATE posts SET title = 'c'",
-        "INSERT INTO posts VALUES(1, 'd') ON CONFLICT DO UPDATE SET title = 'd'",
-        "DELETE FROM locks",
-    ];
-    assert!(!harmless.into_iter().any(is_refused));
-    assert_as_on_a_plain_file(&server, &harmless);
-    Stream::to(server.http()).all(&["PRAGMA foreign_keys=ON"]);
-    assert!(!is_refused(delete));
-    assert_eq!(server.value("SELECT count(*) FROM items"), 2);
-}
-
-#[test]
-fn a_script_and_the_emptying_of_a_table_get_the_pragma_that_was_lost() {
-    let server = start();
-    run_and_close(&server, &["PRAGMA foreign_keys=OFF"]);
-    let sql = "DELETE FROM posts WHERE id = 1";
-    let script = json!({ "type": "execute", "stmt": { "sql": sql, "want_rows": false } });
-    Stream::to(server.http()).send(&[script, json!({"type": "close"})]).unwrap();
-    assert_as_on_a_plain_file(&server, &[sql]);
-    let orphan = json!({ "sql": "INSERT INTO items VALUES(9)", "want_rows": false });
-    let orphan = Stream::to(server.http()).send(&[json!({ "type": "execute", "stmt": orphan })]);
-    assert_eq!(orphan.unwrap()[0]["error"]["code"], "SQLITE_CONSTRAINT");
-    std::fs::remove_file(server.temp_dir().join("plain.db")).unwrap();
-    run_and_close(&server, &["DELETE FROM posts"]);
-    assert_as_on_a_plain_file(&server, &["DELETE FROM posts"]);
 }

@@ -70,7 +70,11 @@ fn a_request_without_a_session_fails_exactly_the_writes_that_the_node_rolls_back
         (&["BEGIN", ADD, "COMMIT; BEGIN", ADD, ADD], "...xx", 1),
         (&[ADD, "BEGIN", ADD, endless, ADD, "COMMIT"], "..xxxx", 1),
         (&[ADD, endless, ADD], ".x.", 2),
-        (&["BEGIN", ADD, explicit_rollback, ADD], "..x.", 1),
+        (&["BEGIN", ADD, explicit_rollback, ADD], ".xxx", 0),
+        (&[ADD, "BEGIN", ADD, "nonsense", ADD, "COMMIT", ADD], "..xxxx.", 2),
+        (&["SAVEPOINT a", ADD, "nonsense", "SAVEPOINT b", "RELEASE b", ADD], ".xxxxx", 0),
+        (&["BEGIN; nonsense; COMMIT", ADD], "x.", 1),
+        (&["nonsense; BEGIN", ADD, "COMMIT; BEGIN", ADD, "END", ADD], "xxxxx.", 1),
     ] {
         for route in ["execute", "request"] {
             server.execute(&["DELETE FROM orders"]);
@@ -80,4 +84,17 @@ fn a_request_without_a_session_fails_exactly_the_writes_that_the_node_rolls_back
             assert_eq!(orders(&server), added, "{answer}");
         }
     }
+}
+
+#[test]
+fn a_write_with_too_many_returned_rows_is_undone_and_its_transaction_continues() {
+    let (server, mut stream) = start_shop(&[]);
+    let large = "DELETE FROM orders RETURNING zeroblob(135000000)";
+    assert_eq!(stream.fail(large), "SQLITE_TOOBIG");
+    assert_eq!(orders(&server), 3);
+    stream.all(&["BEGIN", ADD]);
+    assert_eq!(stream.fail(large), "SQLITE_TOOBIG");
+    assert_eq!(stream.all(&["SELECT changes()"]), json!([[0]]));
+    stream.all(&[&format!("{ADD} RETURNING id"), "COMMIT"]);
+    assert_eq!(orders(&server), 5);
 }

@@ -224,7 +224,8 @@ fn a_read_only_transaction_refuses_writes_and_keeps_its_snapshot() {
     }
     let begin = server.get("/db/query?q=BEGIN").text();
     assert!(begin.contains("attempt to change database"), "{begin}");
-    assert_eq!(server.value("SELECT last_insert_rowid() + changes()"), 0);
+    let counters = server.post("/db/query", &json!(["SELECT last_insert_rowid()"])).text();
+    assert!(counters.contains("is unknown"), "{counters}");
 }
 
 #[test]
