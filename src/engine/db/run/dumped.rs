@@ -17,7 +17,8 @@ use crate::engine::db::sql::lexer::non_blank;
 use crate::engine::db::sql::scan;
 
 /// The tables that SQLite creates when it needs them.
-const INTERNAL_TABLES: [&str; 3] = [
+const INTERNAL_TABLES: [&str; 4] = [
+    "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)",
     "CREATE TABLE sqlite_sequence(name,seq)",
     "CREATE TABLE sqlite_stat1(tbl,idx,stat)",
     "CREATE TABLE sqlite_stat4(tbl,idx,neq,nlt,ndlt,sample)",
@@ -38,8 +39,10 @@ impl Executor<'_> {
                 self.authorizer.as_trusted(|| connection.execute_batch(&drops))?;
             }
             Ok(true)
+        } else if INTERNAL_TABLES.contains(&sql) {
+            Ok(false)
         } else if sql.starts_with("CREATE TABLE sqlite_") {
-            Ok(!INTERNAL_TABLES.contains(&sql) && sql != keys::definition(keys::HIDDEN))
+            Ok(sql != keys::definition(keys::HIDDEN))
         } else if let Some((name, columns)) = name_and_rest(sql)
             && connection.table_exists(Some("main"), &name)?
         {

@@ -113,7 +113,7 @@ impl Decoder {
         Ok(if self.is_in_dump() && text.contains("Inf") { with_infinities(text) } else { text })
     }
 
-    pub(in crate::engine::db) fn is_in_dump(self) -> bool {
+    pub(crate) fn is_in_dump(self) -> bool {
         matches!(self, Self::InsideDump)
     }
 
