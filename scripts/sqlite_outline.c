@@ -53,9 +53,18 @@ static void quorlite_report_sort(ExprList *terms) {
   QUORLITE_STEP("sort", 0, quorlite_report_list(terms));
 }
 
+static int quorlite_is_full_text(Table *table) {
+  return IsVirtual(table) && !sqlite3StrNICmp(table->u.vtab.azArg[0], "fts", 3);
+}
+
 /* A negative column is the row id. */
 static void quorlite_report_column(Table *table, int cursor, int column) {
   Column *declared = table && column >= 0 ? &table->aCol[column] : 0;
+  if (declared && quorlite_is_full_text(table) && !sqlite3StrICmp(declared->zCnName, table->zName)) {
+    /* This hidden column is compared with the words to search for. */
+    QUORLITE_STEP("column", .cursor = -1, .affinity = SQLITE_AFF_TEXT);
+    return;
+  }
   QUORLITE_STEP("column", declared ? sqlite3ColumnType(declared, "") : "", .cursor = cursor,
                 .number = column, .affinity = declared ? declared->affinity : SQLITE_AFF_INTEGER);
 }
@@ -131,7 +140,8 @@ static void quorlite_report_arm(Select *arm) {
       QUORLITE_STEP("source", .cursor = item->iCursor);
       QUORLITE_STEP("drop", 0, 1);
     } else if (item->fg.isTabFunc) {
-      QUORLITE_STEP("call", item->zName, quorlite_report_list(item->u1.pFuncArg));
+      const char *name = quorlite_is_full_text(item->pSTab) ? "match" : item->zName;
+      QUORLITE_STEP("call", name, quorlite_report_list(item->u1.pFuncArg));
       QUORLITE_STEP("drop", 0, 1);
     }
   }
@@ -194,7 +204,7 @@ static Select *quorlite_select_from(Parse *parse, SrcList *tables, const char *a
 
 /* Pushes a column that receives a value. */
 static void quorlite_report_destination(Table *table, int column) {
-  if (column >= 0 && IsVirtual(table) && !sqlite3StrNICmp(table->u.vtab.azArg[0], "fts", 3)) {
+  if (column >= 0 && quorlite_is_full_text(table)) {
     /* A full-text table stores any value as it is, and only reads its text. */
     QUORLITE_STEP("null");
     return;

@@ -64,11 +64,11 @@ const CONDITIONS: &[&str] = &[
     "json_object('a', qty) ->> 'a' > {2}",
     "qty * price < +{10.50} COLLATE NOCASE",
     "qty * price < coalesce(nullif({''}, ''), 10)",
-    "qty = {'none'}",
+    "qty = {'none'} OR id = 1",
 ];
 
 const QUERIES: &[&str] = &[
-    "SELECT {'01234'}, {'18.50'}, typeof({7}), {'1.10'} || 'x', {1.50} * 2",
+    "SELECT {'01234'}, {'18.50'}, typeof({7}), {'1.10'} || 'x', {1.50} * 3",
     "SELECT id FROM t ORDER BY id LIMIT {02} OFFSET {+1}",
     "SELECT id FROM totals WHERE total < {10.50} OR month = {'10'} AND zip = {'10'}",
     "SELECT qty FROM t GROUP BY qty HAVING sum(price) > {19.50}",
@@ -77,8 +77,8 @@ const QUERIES: &[&str] = &[
      SELECT id FROM totals, p WHERE total < most AND totals.month = p.month",
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {03} LIMIT 9) \
      SELECT i FROM n",
-    "SELECT price FROM t UNION SELECT {10.50} ORDER BY 1",
-    "SELECT {'10'} EXCEPT SELECT zip FROM t",
+    "SELECT price + 0.25 FROM t UNION SELECT {10.50} ORDER BY 1",
+    "SELECT zip FROM t EXCEPT SELECT {'10'} ORDER BY 1",
     "SELECT count(*) FILTER (WHERE qty * price < {10.50}) OVER (ORDER BY id) FROM t",
     "SELECT id FROM t ORDER BY min(price, {10.50}), id DESC",
     "SELECT json_object({'7'}, {7}), printf('%s', {'007'})",
@@ -94,12 +94,16 @@ const WRITES: &[&str] = &[
     "INSERT INTO derived VALUES({007}, {'007'})",
     "INSERT INTO totals(id, zip) VALUES({04}, {'04'})",
     "INSERT INTO docs VALUES({'007'}, {5}), ('other', 6)",
-    "DELETE FROM docs WHERE owner = {6} AND rowid NOT IN (SELECT rowid FROM docs WHERE docs MATCH {'007'})",
+    "DELETE FROM docs WHERE owner = {6}",
+    "UPDATE t SET qty = (SELECT count(*) FROM docs WHERE docs MATCH {'007'}) WHERE id = 5",
+    "UPDATE t SET qty = (SELECT count(*) FROM docs({'007'}) WHERE docs = {'007'}) WHERE id = 6",
     "INSERT INTO t AS old(id, price) VALUES({1}, {10.50}) ON CONFLICT(id) DO UPDATE \
      SET price = excluded.price, zip = {'0.10'} WHERE old.price * old.qty < {5.50}",
     "UPDATE t SET (zip, qty) = (SELECT {'020'}, {020}) WHERE id = {2} RETURNING qty + 0 < {21.00}",
-    "UPDATE t SET zip = coalesce({'030'}, t.zip) FROM totals WHERE totals.id = t.id AND total > {900.00}",
-    "WITH old AS (SELECT id FROM totals WHERE total < {10.60}) DELETE FROM t WHERE id IN old",
+    "UPDATE t SET zip = coalesce({'030'}, t.zip) FROM totals \
+     WHERE totals.id = t.id AND total > {900.00}",
+    "WITH old AS (SELECT id FROM totals WHERE total < {10.60}) \
+     DELETE FROM t WHERE id IN old",
 ];
 
 /// Statements with one value that no type suits, and a part of the message.
@@ -226,7 +230,7 @@ fn every_command_chooses_the_types_also_through_a_follower() {
     for command in [
         &["query"][..],
         &["query", "--in", "b.db"],
-        &["query", "--at", "latest"],
+        &["query", "--at", "now"],
         &["watch", "--until", "1"],
     ] {
         assert_eq!(run(&follower, &[command, &["-f", "list"]].concat(), cheap).expect(), "1\n");
@@ -234,7 +238,7 @@ fn every_command_chooses_the_types_also_through_a_follower() {
     for command in [&["execute"][..], &["execute", "--once"], &["execute", "--queue", "--wait"]] {
         run(&follower, command, "DELETE FROM t WHERE qty * price < {10.50}").expect();
         assert_eq!(leader.value("SELECT count(*) FROM t"), 2);
-        let history = quorlite(&follower, &["history", "-f", "json"]).run().expect();
+        let history = quorlite(&follower, &["history", "--json"]).run().expect();
         assert!(history.contains("10.5") && !history.contains("10.50"), "{history}");
         quorlite(&follower, &["revert", "last", "--yes"]).run().expect();
         assert_eq!(leader.value("SELECT count(*) FROM t"), 3);

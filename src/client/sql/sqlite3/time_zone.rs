@@ -180,7 +180,8 @@ fn is_server_zone_local(session: &mut Session) -> Result<bool, Failure> {
     let Some(zone) = local_zone() else { return Ok(false) };
     let sql = format!(
         "WITH RECURSIVE weeks(at) AS (VALUES(0) UNION ALL SELECT at + {WEEK_SECONDS} FROM weeks \
-         LIMIT {WEEKS}) SELECT group_concat(unixepoch(at, 'unixepoch', 'localtime') - at) FROM weeks"
+         LIMIT {WEEKS}) \
+         SELECT group_concat(unixepoch(at, 'unixepoch', 'localtime') - at) FROM weeks"
     );
     let times = (0..WEEKS).filter_map(|week| Timestamp::from_second(week * WEEK_SECONDS).ok());
     let offsets: Vec<_> = times.map(|time| zone.to_offset(time).seconds().to_string()).collect();

@@ -1,5 +1,5 @@
 //! What SQLite's functions do with their arguments, and which type they return. SQLite does not
-//! record that. Nothing is assumed about a function that is not listed, such as one of an extension.
+//! record that. Nothing is assumed about a function that is not listed, such as an extension's.
 
 use super::uses::Use::{ConvertedToNumber, ConvertedToText, Shown, Unknown};
 use super::uses::{Type, Use};

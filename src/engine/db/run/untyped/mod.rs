@@ -11,8 +11,8 @@
 //!
 //! A client sends a *plain* number, which SQLite prints with the same spelling, as a JSON number,
 //! and every other value as a string. Where the statement does not tell, as with a column that has
-//! no type, a plain number is a number, like the same literal in SQL. Any other spelling of a number
-//! is refused there, because either choice would lose something.
+//! no type, a plain number is a number, like the same literal in SQL. Any other spelling of a
+//! number is refused there, because either choice would lose something.
 //!
 //! The types of a write are chosen before it is proposed, so the log holds ordinary typed values.
 
