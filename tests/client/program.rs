@@ -38,10 +38,13 @@ pub(crate) fn command(home: &Path) -> Command {
     command
 }
 
-/// If `words` call the client's command `sqlite3`, makes the file that they name a placeholder.
+/// If `words` call the client's command `sqlite3`, makes the file that they name a placeholder,
+/// unless it is in another directory.
 pub(crate) fn declare_placeholder<'w>(command: &mut Command, words: impl Iterator<Item = &'w str>) {
     let mut arguments = words.skip_while(|word| *word != "sqlite3");
-    let Some(name) = arguments.find(|word| word.ends_with(".db")) else { return };
+    let Some(name) = arguments.find(|word| word.ends_with(".db") && !word.contains('/')) else {
+        return;
+    };
     let path = command.get_current_dir().expect("it has a directory").join(name);
     if !path.exists() {
         std::fs::write(&path, "The data is in Quorlite.\n").expect("it can be written");

@@ -31,6 +31,7 @@ fn a_large_transaction_is_buffered_on_disk() {
         fs::write(&path, dump(rows) + last).unwrap();
         let mut client = command(server.temp_dir());
         client.args(["-H", &server.http().to_string(), "--http-timeout", "10m"]).args(arguments);
+        declare_placeholder(&mut client, arguments.iter().copied());
         client.stdin(File::open(path).unwrap()).stdout(Stdio::piped());
         let client = Running(client.spawn().unwrap());
         eventually("the rows are there", Duration::from_secs(300), || {

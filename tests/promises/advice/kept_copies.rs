@@ -101,7 +101,10 @@ fn script_backup() {
 
 #[test]
 fn sqlite3_backup() {
-    check_advice("quorlite sqlite3 ../live.db '.backup app.db'");
+    check_advice(
+        "echo text >~/live.db; QUORLITE_PLACEHOLDER=~/live.db \
+         quorlite sqlite3 ~/live.db '.backup app.db'",
+    );
 }
 
 fn with_three_writes_since_a_restore() -> Server {

@@ -208,7 +208,10 @@ fn script_backup() {
 
 #[test]
 fn sqlite3_backup() {
-    check_rollback("quorlite sqlite3 ../live.db '.backup app.db'");
+    check_rollback(
+        "echo text >~/live.db; QUORLITE_PLACEHOLDER=~/live.db \
+         quorlite sqlite3 ~/live.db '.backup app.db'",
+    );
 }
 
 #[test]
