@@ -5,7 +5,8 @@ source "$(dirname "$0")/lib.sh"
 start_node 1
 sql 'CREATE TABLE t(id INTEGER PRIMARY KEY, v)'
 json '.rows_affected == 1 and .last_insert_id == 1' quorlite execute -f json 'INSERT INTO t(v) VALUES (?)' 3
-quorlite execute 'INSERT INTO t(v) VALUES (?), (?)' 01234 -1.5
+exits 1 quorlite execute 'INSERT INTO t(v) VALUES (?)' 01234
+quorlite execute 'INSERT INTO t(v) VALUES (CAST(? AS TEXT)), (?)' 01234 -1.5
 quorlite execute --text-params 'INSERT INTO t(v) VALUES (?)' 3
 quorlite execute --json-params 'INSERT INTO t(v) VALUES (?), (?)' null '[0, 255]'
 quorlite execute --named 'INSERT INTO t(v) VALUES (:v)' v=ann
