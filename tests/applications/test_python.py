@@ -261,8 +261,8 @@ def migrate(engine: sqlalchemy.Engine) -> list[list[tuple[object, ...]]]:
 
 
 class SqlAlchemy(unittest.TestCase):
-    def open(self) -> None:
-        url = cluster.follower.replace("http", "sqlite+libsql")
+    def open(self, path: str = "") -> None:
+        url = cluster.follower.replace("http", "sqlite+libsql") + path
         self.engine = sqlalchemy.create_engine(
             url, connect_args={"auth_token": TOKEN}, poolclass=sqlalchemy.QueuePool
         )
@@ -286,7 +286,7 @@ class SqlAlchemy(unittest.TestCase):
 
     @on_empty_cluster
     def test_alembic_changes_a_column_and_the_children_stay(self) -> None:
-        self.open()
+        self.open("/foreign-keys-off/")
         with tempfile.TemporaryDirectory() as folder:
             plain = sqlalchemy.create_engine(f"sqlite:///{folder}/app.db")
             Base.metadata.create_all(plain)
