@@ -39,12 +39,18 @@ pub(crate) fn is_locked(file: &File, byte: i32) -> bool {
 
 /// Runs an `fcntl` lock command on a byte range, and returns the lock type that the kernel reports.
 #[expect(unsafe_code, reason = "rustix locks only whole files")]
-fn lock_range(file: &File, command: i32, kind: i32, range: Range<i32>) -> io::Result<i32> {
+pub(super) fn lock_range(
+    file: &File,
+    command: i32,
+    kind: i32,
+    range: Range<impl Into<libc::off_t>>,
+) -> io::Result<i32> {
+    let (start, end): (libc::off_t, libc::off_t) = (range.start.into(), range.end.into());
     // SAFETY: the structure contains only integers, and it outlives the call.
     let (code, lock) = unsafe {
         let mut lock: libc::flock = std::mem::zeroed();
         lock.l_type = kind.try_into().expect("it is small");
-        (lock.l_start, lock.l_len) = (range.start.into(), (range.end - range.start).into());
+        (lock.l_start, lock.l_len) = (start, end - start);
         (libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(file), command, &raw mut lock), lock)
     };
     if code == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }

@@ -10,6 +10,7 @@ mod disk_space;
 mod files;
 pub(crate) mod fs;
 mod guest;
+pub(crate) mod in_use;
 mod machine;
 mod memory;
 mod mounts;
