@@ -31,6 +31,9 @@ pub(super) struct Arguments {
     /// Without a command: run standard input in one session, with an exit status and no prompts
     #[arg(long)]
     pub(super) batch: bool,
+    /// Without a command: continue a pipe or a file after an error
+    #[arg(long)]
+    pub(super) keep_going: bool,
     /// Print the version
     #[arg(short, long, action = clap::ArgAction::Version)]
     version: Option<bool>,
@@ -141,7 +144,11 @@ pub(super) enum Command {
     Bench(bench::BenchCommand),
     /// Start the interactive shell (the default on a terminal)
     #[command(after_help = "Example: quorlite shell -H db1 -u admin")]
-    Shell,
+    Shell {
+        /// Continue a pipe or a file after an error; the exit status still reports it
+        #[arg(long)]
+        keep_going: bool,
+    },
     /// Print a shell completion script
     #[command(after_help = "Example: source <(quorlite completions bash)")]
     Completions(Completions),

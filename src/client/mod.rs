@@ -20,7 +20,7 @@
 //! | `failure`         | exit statuses and the error type                            |
 //! | `connection`      | connection settings and the HTTP client                     |
 //! | `sender`          | sends the SQL of all commands and of the shell              |
-//! | `interpreter`     | reads and runs statements and dot-commands                  |
+//! | `runner`          | runs SQL text for `execute`, `script` and the shell         |
 //! | `results`         | parses SQL responses                                        |
 //! | `output`          | prints rows in eight formats                                |
 //! | `sql_text`        | normalises the encoding and line endings of SQL files       |
@@ -84,7 +84,6 @@ mod help;
 mod history;
 mod input;
 mod inspect;
-mod interpreter;
 mod interrupt;
 mod live_cluster;
 mod local;
@@ -101,6 +100,7 @@ mod read_ahead;
 mod restore;
 mod results;
 mod revert;
+mod runner;
 mod screen;
 mod secrets;
 mod sender;
@@ -251,6 +251,9 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
         output.write_all(&text)?;
         return Ok(output.flush()?);
     }
+    if arguments.keep_going && arguments.command.is_some() {
+        return Err(Failure::usage("put --keep-going after `execute`, `script` or `shell`"));
+    }
     if arguments.batch && arguments.command.is_some() {
         return Err(Failure::usage("--batch applies only to the shell: commands never prompt"));
     }
@@ -260,7 +263,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     let (identities, downloads) = (OnceCell::new(), OnceCell::new());
     let session = &mut Session { client, terminal, output, identities, downloads };
     let outcome = match arguments.command {
-        None => shell::run_default(arguments.batch, session),
+        None => shell::run_default(arguments.batch, arguments.keep_going, session),
         Some(command) => dispatch(command, session),
     };
     if let Err(mut failure) = outcome {
@@ -328,7 +331,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Takeover(options) => options.run(session),
         Command::Rejoin(options) => options.run(session),
         Command::Bench(options) => options.run(session),
-        Command::Shell => shell::run(session),
+        Command::Shell { keep_going } => shell::run(keep_going, session),
         // `offline_output` has already handled these commands.
         Command::Completions(_) | Command::Man | Command::HashPassword(_) | Command::Keygen(_) => {
             Ok(())

@@ -67,7 +67,7 @@ fn an_error_after_some_rows_reports_incomplete_output() {
     quorlite(&server, &["backup", "copy.db"]).run().expect();
     let sql = numbered_rows(ROWS, &format!("iif(n < {ROWS}, '{}', json('x'))", text()));
     let shell = quorlite(&server, &[]).input(format!("{sql};\n")).run();
-    assert_eq!(shell.status, Some(1), "even the lenient shell");
+    assert_eq!(shell.status, Some(1));
     let two = format!("SELECT 0; {sql}; SELECT 'last'");
     for source in [&[][..], &["--in", "copy.db"]] {
         let ran = quorlite(&server, &[&["query", "-f", "json", &sql], source].concat()).run();

@@ -155,7 +155,7 @@ fn a_script_runs_once_for_its_key() {
 }
 
 #[test]
-fn the_client_retries_with_one_key_and_refuses_an_old_server() {
+fn the_client_retries_with_one_key() {
     let home = tempfile::tempdir().unwrap();
     let run = |fake: &Fake| {
         let words = ["-H", &fake.address.to_string(), "execute", "--once", "--once-for", "3s", PAY];
@@ -169,11 +169,6 @@ fn the_client_retries_with_one_key_and_refuses_an_old_server() {
     let (dir, host) = (tempfile::tempdir().unwrap(), lost.address.to_string());
     let words = ["-H", &host, "execute", "--once=my $file", "--once-for=0s", PAY];
     quorlite_alone(dir.path(), &words).run().fails(6, "--once='my $file'");
-    let old = Fake::start(|head| match head.starts_with("POST /db/execute") {
-        true => reply("200 OK", &[], br#"{"results":[{}]}"#),
-        false => reply("404 Not Found", &[], b""),
-    });
-    run(&old).fails(1, "nothing was done");
 }
 
 #[test]

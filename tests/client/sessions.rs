@@ -5,8 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::client::fake::{Fake, reply};
-use crate::client::program::{RunOutput, command, declare_placeholder, quorlite, quorlite_alone};
+use crate::client::program::{command, declare_placeholder, quorlite};
 use crate::support::server::{Options, Server};
 use crate::support::skipping::skip_if_missing;
 use crate::support::{database, eventually};
@@ -80,35 +79,6 @@ fn a_file_gives_the_same_database_as_sqlite3() {
         }
         assert_eq!(server.value("PRAGMA foreign_keys"), 0, "the cluster keeps its setting");
     }
-}
-
-#[test]
-fn an_input_with_nothing_but_foreign_keys_sets_the_cluster() {
-    let server = Server::fresh();
-    for arguments in [&["script", "-"][..], &["--batch"], &["shell"]] {
-        for (input, expected) in [
-            ("PRAGMA foreign_keys=ON;\n", 1),
-            ("PRAGMA foreign_keys=OFF; CREATE TABLE IF NOT EXISTS t(a);", 1),
-            ("-- off\nPRAGMA foreign_keys=OFF;\nPRAGMA foreign_keys;\n-- end\n", 0),
-            ("PRAGMA foreign_keys=OFF; DELETE FROM t; PRAGMA foreign_keys=ON;", 0),
-        ] {
-            quorlite(&server, arguments).input(input).run().expect();
-            assert_eq!(server.value("PRAGMA foreign_keys"), expected, "{arguments:?} {input}");
-        }
-    }
-    for arguments in [&["script", "-"][..], &["--batch"]] {
-        let run = |input| quorlite(&server, arguments).input(input).run();
-        run("PRAGMA foreign_keys=OFF;\n-- nothing yet\nPRAGMA foreign_keys=ON;").expect();
-        let refused = run("PRAGMA foreign_keys=ON\nDELETE FROM t;");
-        assert!(refused.stderr.contains("syntax error"), "{refused:?}");
-        assert_eq!(server.value("PRAGMA foreign_keys"), 0, "{arguments:?}");
-    }
-    quorlite(&server, &["--batch"]).input("PRAGMA foreign_keys=ON;\n.dump d.sql\n").run().expect();
-    std::fs::write(server.temp_dir().join("on.sql"), "PRAGMA foreign_keys=ON;").unwrap();
-    quorlite(&server, &["--batch"]).input(".read on.sql\nDELETE FROM t;").run().expect();
-    assert_eq!(server.value("PRAGMA foreign_keys"), 0);
-    quorlite(&server, &[]).input(".read on.sql\n").run().expect();
-    assert_eq!(server.value("PRAGMA foreign_keys"), 1);
 }
 
 #[test]
@@ -192,7 +162,7 @@ fn the_shell_shows_its_transaction_and_rolls_it_back() {
     );
     assert!(shown.ends_with(&end), "{shown}");
     let ran = quorlite(&server, &[]).input("BEGIN;\nDELETE FROM orders;\n").run();
-    assert!(ran.stderr.contains("it was rolled back"), "{}", ran.stderr);
+    assert!(ran.status == Some(1) && ran.stderr.contains("it was rolled back"), "{ran:?}");
     assert_eq!(orders(&server), 2);
 
     let file = server.temp_dir().join("delete.sql");
@@ -204,7 +174,7 @@ fn the_shell_shows_its_transaction_and_rolls_it_back() {
 
     let input = "INSERT INTO orders VALUES(3);\nPRAGMA foreign_keys=ON;\nPRAGMA foreign_keys;\n";
     assert!(quorlite(&server, &[]).input(input).run().expect().contains("| 1  "));
-    assert_eq!(server.value("PRAGMA foreign_keys"), 1, "the prompt sets the cluster");
+    assert_eq!(server.value("PRAGMA foreign_keys"), 0, "the pragma ends with the shell");
 }
 
 #[test]
@@ -263,10 +233,11 @@ fn assert_lost(arguments: &[&str], filler: &str, status: i32) {
 #[test]
 fn a_change_of_leader_leaves_nothing_of_a_transaction() {
     assert_lost(&["--batch"], "", 1);
-    assert_lost(&[], "", 0);
+    assert_lost(&[], "", 1);
     assert_lost(&["sqlite3", "app.db"], ".print | 17 |\n", 1);
     let first = "CREATE TEMP TABLE orders(a);\nSELECT 17;\n";
-    let (_, output) = across_a_change_of_leader(&[], first, &"DELETE FROM orders;\n".repeat(2));
+    let (_, output) =
+        across_a_change_of_leader(&["--keep-going"], first, &"DELETE FROM orders;\n".repeat(2));
     assert!(output.contains("temporary tables are lost"), "{output}");
 }
 
@@ -275,50 +246,6 @@ fn a_change_of_leader_leaves_nothing_of_a_transaction() {
 fn a_change_of_leader_leaves_nothing_of_a_script_transaction() {
     let filler = format!("SELECT 1 WHERE 0 /*{}*/;\n", " ".repeat(13 << 20)).repeat(5);
     assert_lost(&["script", "-"], &filler, 1);
-}
-
-/// Runs the client against a server that refuses sessions with this status line and body. Also
-/// returns how many statements or transactions the client sent through the sessionless `/db/`
-/// routes.
-fn without_sessions(
-    refusal: (&'static str, &'static str),
-    more: &[&str],
-    input: &str,
-) -> (RunOutput, usize) {
-    let fake = Fake::start(move |head| match head.contains("/v3/") {
-        true => reply(refusal.0, &[], refusal.1.as_bytes()),
-        false => reply("200 OK", &[], br#"{"results":[{},{},{}]}"#),
-    });
-    let (home, node) = (tempfile::tempdir().unwrap(), fake.address.to_string());
-    let ran = quorlite_alone(home.path(), &[&["-H", &node], more].concat()).input(input).run();
-    (ran, fake.heads().iter().filter(|head| head.contains("/db/")).count())
-}
-
-#[test]
-fn a_server_without_sessions_gets_only_what_needs_none() {
-    let legacy = r#"{"error":"a session cannot write until all nodes of the cluster are upgraded from release 0.1.0"}"#;
-    for refusal in [("404 Not Found", ""), ("501 Not Implemented", ""), ("503 Unavailable", legacy)]
-    {
-        let run = |more: &[&str], input: &str| without_sessions(refusal, more, input);
-        for needy in ["CREATE TEMP TABLE a(b);", "INSERT INTO a VALUES(last_insert_rowid());"] {
-            let input = format!("DROP TABLE t;\n{needy}\n");
-            for arguments in [&["script", "-"][..], &["--batch"]] {
-                let (ran, sent) = run(arguments, &input);
-                ran.fails(1, "needs a session, and this server has none");
-                assert_eq!(sent, 0);
-            }
-            let (ran, sent) = run(&["script", "-", "--transaction"], &input);
-            assert_eq!((ran.status, sent), (Some(0), 1), "the way out: {}", ran.stderr);
-        }
-        for arguments in [&["script", "-"][..], &["--batch"]] {
-            let (ran, sent) = run(arguments, "DROP TABLE a;\nDROP TABLE b;\n");
-            assert_eq!((ran.status, sent), (Some(0), 2), "{}", ran.stderr);
-        }
-        for arguments in [&["script", "-"][..], &["--batch"], &[]] {
-            assert_eq!(run(arguments, THREE_LINES).1, 0, "{arguments:?}");
-        }
-        assert_eq!(run(&[], &format!("{THREE_LINES}DROP TABLE a;\n")).1, 1, "the shell goes on");
-    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The shell runs SQL and dot commands from a pipe. Only `--batch` reports an error in its status.
+# The shell runs SQL and dot commands from a pipe. An error stops it, unless it has `--keep-going`.
 source "$(dirname "$0")/lib.sh"
 
 start_node 1
@@ -20,5 +20,8 @@ for command in .restore .boot; do
     rows '1 2' 'SELECT v FROM t'
 done
 
-printf '%s\n' 'SELECT * FROM missing;' 'INSERT INTO t VALUES (3);' 'BEGIN;' 'DELETE FROM t;' .quit | quorlite
+printf '%s\n' 'SELECT * FROM missing;' 'INSERT INTO t VALUES (3);' 'BEGIN;' 'DELETE FROM t;' .quit >bad.sql
+exits 1 quorlite <bad.sql
+rows '1 2' 'SELECT v FROM t'
+exits 1 quorlite --keep-going <bad.sql
 rows '1 2 3' 'SELECT v FROM t'

@@ -78,7 +78,7 @@ fn patch(session: &mut Session, source: &CheckedInput) -> Result<SentUpload, Del
         };
         drop(waiting);
         let delta = source.with_content(spooled).map_err(DeltaUploadError::Failed)?;
-        let sent = transfer(session, "db/patch", &delta, b"").map_err(DeltaUploadError::Failed)?;
+        let sent = transfer(session, "db/patch", &delta).map_err(DeltaUploadError::Failed)?;
         if sent.response.lacks_route() {
             return Err(DeltaUploadError::SendWholeFile(NO_DELTAS.to_owned()));
         }

@@ -37,7 +37,7 @@ pub(in crate::client) fn send(
     route: &str,
     source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
-    check_accepted(transfer(session, route, source, b"")?, source)
+    check_accepted(transfer(session, route, source)?, source)
 }
 
 /// Fails if the server refused the upload of `source`.
@@ -53,22 +53,19 @@ pub(super) fn check_accepted(
     Ok(SentUpload { response, ..sent })
 }
 
-/// Uploads `source` followed by `tail`. The caller must check the response status.
+/// Uploads `source`. The caller must check the response status.
 pub(in crate::client) fn transfer(
     session: &mut Session,
     route: &str,
     source: &CheckedInput,
-    tail: &[u8],
 ) -> Result<SentUpload, Failure> {
     let Session { client, terminal, .. } = session;
     let tally = Rc::<RefCell<UploadReadState>>::default();
     let mut open = || {
-        let (reader, length) = source.open()?;
-        let length = length.map(|length| length + tail.len() as u64);
-        let body = Box::new(reader.chain(io::Cursor::new(tail.to_vec())));
+        let body = source.open()?;
         // Reset the counts, because a retry opens the body again.
         tally.take();
-        Ok(with_progress((body, length), Rc::clone(&tally), *terminal))
+        Ok(with_progress(body, Rc::clone(&tally), *terminal))
     };
     // The lineage: the earlier database states that the backup descends from.
     let origin = &source.origin;

@@ -7,7 +7,7 @@ use crate::client::connection::{ServerResponse, SideEffect, with_query};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 
-/// The query parameter that requests error codes. An older server ignores it.
+/// The query parameter that requests error codes.
 pub(in crate::client) const CODES: &str = "codes";
 
 /// Builds a request body such as `[["SELECT 1"],["SELECT ?",2]]`.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use sha2::{Digest as _, Sha256};
 
-use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::parts::ResponseParts;
@@ -31,9 +31,6 @@ const ATTEMPT_MIN: Duration = Duration::from_secs(5);
 
 /// The HTTP status for a key that belongs to a different request, so that this one can never run.
 const KEY_TAKEN: u16 = 422;
-
-const NO_KEYS: &str = "--once needs Quorlite 0.4.0 or later, on the node and on its leader; \
-                       nothing was done";
 
 const KEY_APART: &str = "the word after --once is not taken as its key: write --once=KEY, or put \
                          --once just before the SQL";
@@ -92,14 +89,12 @@ impl OnceOptions {
         failure
     }
 
-    /// Sends a write for `db/execute` or `db/request`, with retries. `on_ok` is called with the
-    /// successful response before its body is read.
+    /// Sends a write for `db/execute` or `db/request`, with retries.
     pub(super) fn send(
         &self,
         session: &mut Session,
         target: &str,
         body: &Spool,
-        on_ok: &dyn Fn(&Session, &ServerResponse),
     ) -> Result<ResponseParts, Failure> {
         let key = self.once.clone().flatten().unwrap_or_else(os::random_name);
         let advice = format!("to settle it, repeat the command with --once={}", shell_word(&key));
@@ -115,14 +110,11 @@ impl OnceOptions {
             let timeout_policy =
                 if is_hurried { TimeoutPolicy::Within(left) } else { TimeoutPolicy::Configured };
             let call = ClientCall::post(&target, CallBody::SpooledJson(body), SideEffect::Some);
-            let (failure, is_settled) = match attempt(
-                session,
-                call.with_headers(&headers).with_timeout(timeout_policy),
-                on_ok,
-            ) {
-                Ok(parts) => return Ok(parts),
-                Err(failed) => failed,
-            };
+            let (failure, is_settled) =
+                match attempt(session, call.with_headers(&headers).with_timeout(timeout_policy)) {
+                    Ok(parts) => return Ok(parts),
+                    Err(failed) => failed,
+                };
             is_unknown = !is_settled && (is_unknown || failure.status == Status::Unknown);
             let left = self.once_for.saturating_sub(began.elapsed());
             if !is_unknown && (left.is_zero() || !failure.is_retryable()) {
@@ -145,20 +137,12 @@ impl OnceOptions {
 
 /// Sends the write once, and returns the whole response. On failure, the `bool` is true if the
 /// failure proves that the earlier attempts were not applied either.
-fn attempt(
-    session: &mut Session,
-    call: ClientCall<'_>,
-    on_ok: &dyn Fn(&Session, &ServerResponse),
-) -> Result<ResponseParts, (Failure, bool)> {
+fn attempt(session: &mut Session, call: ClientCall<'_>) -> Result<ResponseParts, (Failure, bool)> {
     let effect = call.effect;
     let response = session.client.send(call).map_err(|failure| (failure, false))?;
-    if response.lacks_route() {
-        return Err((Failure::refused(NO_KEYS), false));
-    }
     let is_settled = response.status == KEY_TAKEN;
     let is_repeat = response.header("idempotent-replayed").is_some();
     let whole = response.successful().and_then(|response| {
-        on_ok(session, &response);
         let bytes = response.bytes()?;
         ResponseBody::from_part(bytes.clone(), effect, PartPosition::default()).results()?;
         Ok(bytes)

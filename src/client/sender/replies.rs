@@ -1,23 +1,28 @@
 //! The results of a request to run SQL, in one form whether it went to a session (over Hrana) or to
 //! rqlite's stateless routes.
 
-use super::rules::ErrorRule;
-use super::stream::HranaOutcome;
 use crate::client::failure::Failure;
 use crate::client::parts::ResponseParts;
-use crate::client::results::{Results, StatementReply};
+use crate::client::results::{ResponseBody, Results, StatementError, StatementReply, WriteCounts};
+
+/// The outcome of one request.
+pub(in crate::client) struct SentRequest {
+    /// How many of the pending statements this request has consumed.
+    pub(in crate::client) count: usize,
+    pub(in crate::client) replies: Result<SqlReplies, SendError>,
+}
+
+impl SentRequest {
+    /// The outcome of statements of which only the last, at `index`, has a result.
+    pub(super) fn ending_with(index: usize, outcome: StepOutcome) -> Self {
+        Self { count: index + 1, replies: Ok(SqlReplies::from_steps(vec![(index, outcome)])) }
+    }
+}
 
 /// The reason why a request as a whole has no results.
 pub(in crate::client) enum SendError {
-    /// The server does not support sessions. Nothing has run.
-    NoSessions,
-    /// The request exceeds a limit of the server, and cannot be divided. Nothing has run.
+    /// The request to the session exceeds a limit of the server. Nothing has run.
     TooLarge(Failure),
-    /// The request contains INSERTs that were folded into one statement on disk (`StoredRows`), and
-    /// cannot be sent in that form. The caller must `unfold` them. Nothing has run.
-    Folded,
-    /// The statement on this line cannot be sent in any request. Nothing was sent.
-    Unsendable(u64, Failure),
     /// A request to the session has failed, and the session may be gone.
     SessionFailed(Failure),
     /// A request outside the session has failed.
@@ -26,32 +31,32 @@ pub(in crate::client) enum SendError {
 
 impl From<SendError> for Failure {
     fn from(error: SendError) -> Failure {
-        match error {
-            SendError::NoSessions => Failure::refused(
-                "this needs a session, and this server has none: upgrade all nodes",
-            ),
-            SendError::Folded => unreachable!("whoever stores rows also unfolds them"),
-            SendError::TooLarge(failure)
-            | SendError::Unsendable(_, failure)
-            | SendError::SessionFailed(failure)
-            | SendError::RequestFailed(failure) => failure,
-        }
+        let (SendError::TooLarge(failure)
+        | SendError::SessionFailed(failure)
+        | SendError::RequestFailed(failure)) = error;
+        failure
     }
 }
 
-pub(in crate::client) struct SqlReplies {
-    source: ReplySource,
-    errors: ErrorRule,
-    /// For each result, the index of the caller's statement, or `None` for a statement that the
-    /// sender has added. Empty if the statements were sent as given.
-    positions: Vec<Option<usize>>,
+/// The result of a statement that has run in the session.
+pub(super) enum StepOutcome {
+    /// Rows, converted to the form of a `/db/query` response with one result.
+    Rows(ResponseBody),
+    Done(WriteCounts),
+    Failed(StatementError),
 }
 
+pub(in crate::client) struct SqlReplies(ReplySource);
+
 enum ReplySource {
-    /// The results from a session, one for each statement that has run.
-    Steps(Vec<HranaOutcome>),
+    /// Results with the indexes of their statements. INSERTs that share a step have one result, for
+    /// the last one that has run.
+    Steps(Vec<(usize, StepOutcome)>),
     /// A streamed response, and the number of results that are expected.
     Parts(ResponseParts, usize),
+    /// The response to a request that is one transaction. For each result, the list has the index
+    /// of the caller's statement, or `None` for a statement that the sender has added.
+    Transaction(ResponseParts, Vec<Option<usize>>),
 }
 
 /// Receives the index of a statement, and its result or one part of that result.
@@ -61,26 +66,16 @@ type ReplyReader<'r> = dyn FnMut(usize, &StatementReply<'_>) -> Result<(), Failu
 type PartCheck<'c> = dyn FnMut(&Results<'_>) -> Result<(), Failure> + 'c;
 
 impl SqlReplies {
-    pub(super) fn from_steps(steps: Vec<HranaOutcome>, errors: ErrorRule) -> Self {
-        Self { source: ReplySource::Steps(steps), errors, positions: Vec::new() }
+    pub(super) fn from_steps(steps: Vec<(usize, StepOutcome)>) -> Self {
+        Self(ReplySource::Steps(steps))
     }
 
-    pub(in crate::client) fn from_parts(
-        parts: ResponseParts,
-        count: usize,
-        errors: ErrorRule,
-    ) -> Self {
-        Self { source: ReplySource::Parts(parts, count), errors, positions: Vec::new() }
+    pub(in crate::client) fn from_parts(parts: ResponseParts, count: usize) -> Self {
+        Self(ReplySource::Parts(parts, count))
     }
 
-    pub(super) fn with_positions(self, positions: Vec<Option<usize>>) -> Self {
-        Self { positions, ..self }
-    }
-
-    /// Whether the statements have run in the session, and the last one has failed.
-    pub(in crate::client) fn has_failed_in_session(&self) -> bool {
-        let ReplySource::Steps(steps) = &self.source else { return false };
-        matches!(steps.last(), Some(HranaOutcome::Failed(_)))
+    pub(super) fn from_transaction(parts: ResponseParts, positions: Vec<Option<usize>>) -> Self {
+        Self(ReplySource::Transaction(parts, positions))
     }
 
     /// Calls `each` with the results. The outer error comes from `each`, and the inner one from
@@ -97,12 +92,10 @@ impl SqlReplies {
         check: &mut PartCheck<'_>,
         each: &mut ReplyReader<'_>,
     ) -> Result<Result<(), Failure>, Failure> {
-        let is_transaction = self.errors.is_transaction();
-        let shows_only_last =
-            self.errors == ErrorRule::EndLine || (is_transaction && self.has_failed_in_session());
-        let (parts, count) = match self.source {
-            ReplySource::Steps(steps) => return read_steps(steps, shows_only_last, each).map(Ok),
-            ReplySource::Parts(parts, count) => (parts, count),
+        let (parts, count, positions) = match self.0 {
+            ReplySource::Steps(steps) => return read_steps(steps, each).map(Ok),
+            ReplySource::Parts(parts, count) => (parts, count, None),
+            ReplySource::Transaction(parts, positions) => (parts, positions.len(), Some(positions)),
         };
         for part in parts {
             let part = match part {
@@ -114,10 +107,10 @@ impl SqlReplies {
                 Err(failure) => return Ok(Err(failure)),
             };
             check(&results)?;
-            let is_undone = is_transaction && results.error().is_some();
+            let is_undone = positions.is_some() && results.error().is_some();
             for (index, reply) in results.numbered() {
                 let index = index.min(count.saturating_sub(1));
-                match (self.positions.get(index).copied().unwrap_or(Some(index)), reply) {
+                match (positions.as_ref().map_or(Some(index), |all| all[index]), reply) {
                     (position, StatementReply::Failed(_)) if is_undone => {
                         return each(position.unwrap_or(0), reply).map(Ok);
                     }
@@ -130,20 +123,12 @@ impl SqlReplies {
     }
 }
 
-fn read_steps(
-    steps: Vec<HranaOutcome>,
-    shows_only_last: bool,
-    each: &mut ReplyReader<'_>,
-) -> Result<(), Failure> {
-    let hidden = if shows_only_last { steps.len().saturating_sub(1) } else { 0 };
-    for (position, step) in steps.into_iter().enumerate().skip(hidden) {
-        match step {
-            HranaOutcome::Rows(body) => {
-                body.results()?.results.iter().try_for_each(|reply| each(position, reply))?;
-            }
-            HranaOutcome::Done(done) => each(position, &StatementReply::WriteCounts(done))?,
-            HranaOutcome::Failed(error) => each(position, &StatementReply::Failed(error))?,
+fn read_steps(steps: Vec<(usize, StepOutcome)>, each: &mut ReplyReader<'_>) -> Result<(), Failure> {
+    steps.into_iter().try_for_each(|(index, step)| match step {
+        StepOutcome::Rows(body) => {
+            body.results()?.results.iter().try_for_each(|reply| each(index, reply))
         }
-    }
-    Ok(())
+        StepOutcome::Done(done) => each(index, &StatementReply::WriteCounts(done)),
+        StepOutcome::Failed(error) => each(index, &StatementReply::Failed(error)),
+    })
 }

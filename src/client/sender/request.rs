@@ -1,85 +1,118 @@
 //! Sends statements outside a session, to rqlite's routes `/db/request`, `/db/query` and
-//! `/db/execute`.
-//!
-//! On these routes, `PRAGMA foreign_keys` can change the setting for all clients of the cluster.
-//! Much of this module therefore confines the pragma to the input that contains it, or warns the
-//! user when it has reached the cluster.
+//! `/db/execute`. Each such request acts as a new connection.
 
-use super::StatementSender;
+use std::io::{self, Write as _};
+
 use super::batch::{CODES, SqlBatch};
-use super::replies::{SendError, SqlReplies};
-use super::rules::{ErrorRule, PragmaRule, SendOptions, SqlRoute};
-use super::statement::{ForeignKeysScope, InputStatement};
-use crate::client::connection::{
-    CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy, with_query,
-};
+use super::once::OnceOptions;
+use super::pending::{PendingStatement, PendingStatements};
+use super::replies::{SendError, SentRequest, SqlReplies};
+use super::statement::StatementKind;
+use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::Failure;
 use crate::client::parts::ResponseParts;
-use crate::client::results::StatementReply;
 use crate::client::session::Session;
-use crate::client::spool::Spool;
-use crate::client::terminal;
-use crate::common::util::advice::advice;
-use crate::common::util::error_code::{
-    FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, KEYS_TURNED_ON, WARNING_HEADER,
-};
+use crate::client::spool::{Spool, spool_failure};
 use crate::engine::db::class::StatementClass;
 
 const UNAUTHORISED: u16 = 401;
 
-impl StatementSender {
-    /// Sends `batch`, which holds `statements`, as one request outside the session.
-    pub(in crate::client) fn send_batch(
+/// The route for statements that are sent outside a session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::client) enum SqlRoute {
+    /// For both reads and writes. The reads of a user who may not write fall back to `Query`.
+    #[default]
+    Request,
+    Query,
+    Execute,
+}
+
+#[derive(Clone, Default)]
+pub(in crate::client) struct SendOptions {
+    pub(in crate::client) route: SqlRoute,
+    /// The parameters of a plain request. A session honours those that control the format of rows.
+    pub(in crate::client) url_parameters: Vec<String>,
+    /// Whether the statements of a request run after one of them has failed.
+    pub(in crate::client) continues: bool,
+}
+
+#[derive(Default)]
+pub(in crate::client) struct PlainSender {
+    /// The options of `--once`, which sends a write with an idempotency key.
+    pub(in crate::client) once: OnceOptions,
+    /// Overrides how the message for an HTTP error is built from its status line and its text.
+    pub(in crate::client) format_error: Option<fn(&str, &str) -> String>,
+    /// Whether the server has accepted this user's reads only at `/db/query`, and not at
+    /// `/db/request`.
+    is_reader: bool,
+}
+
+impl PlainSender {
+    /// Sends a batch to `/db/query`.
+    pub(in crate::client) fn query(
         &mut self,
         session: &mut Session,
         batch: SqlBatch,
-        statements: &[InputStatement],
-        options: SendOptions<'_>,
+        url_parameters: &[String],
     ) -> Result<SqlReplies, Failure> {
-        let count = batch.len();
-        self.send_body(session, (&Spool::from_bytes(batch.into_body()), count), statements, options)
+        let (count, body) = (batch.len(), Spool::from_bytes(batch.into_body()));
+        let parts = self.post(session, SqlRoute::Query, url_parameters.to_vec(), &body, &[])?;
+        Ok(SqlReplies::from_parts(parts, count))
     }
 
-    /// Sends the body of a batch with `count` statements. For [`SqlRoute::Execute`], `statements`
-    /// need only contain the batch's pragmas and one of its other statements.
-    pub(in crate::client) fn send_body(
+    /// Sends the first `count` pending statements as one request. With `transaction`, they are one
+    /// transaction of the server, which replaces their BEGIN and COMMIT, and begins with the given
+    /// statement unless that is empty.
+    pub(in crate::client) fn send(
         &mut self,
         session: &mut Session,
-        (body, count): (&Spool, usize),
-        statements: &[InputStatement],
-        SendOptions { errors, route, url_parameters, .. }: SendOptions<'_>,
-    ) -> Result<SqlReplies, Failure> {
-        let mut inner = statements.iter().filter(|stmt| !stmt.is_begin_or_end());
+        pending: &PendingStatements,
+        count: usize,
+        options: &SendOptions,
+        transaction: Option<&str>,
+    ) -> SentRequest {
+        let (statements, mut parameters) =
+            (&pending.list()[..count], options.url_parameters.clone());
+        let stops = count > 1 && !options.continues && transaction.is_none();
+        // The queue runs each statement regardless of the others, but a text stops at an error.
+        let is_one_text = stops && parameters.iter().any(|parameter| parameter == "queue");
+        parameters.extend(transaction.map(|_| "transaction".to_owned()));
+        parameters.extend((stops && !is_one_text).then(|| "stop_on_error".to_owned()));
+        // At `/db/execute`, a lone `PRAGMA foreign_keys=ON` would change the cluster's setting.
+        let sets_cluster =
+            statements.iter().any(|next| next.class == StatementClass::ForeignKeys(true))
+                && statements.iter().all(|next| next.class.is_pragma() || next.is_begin_or_end());
+        let route = if sets_cluster { SqlRoute::Request } else { options.route };
+        let body = body(pending, statements, if is_one_text { count } else { 1 }, transaction);
+        let replies = body.map_err(spool_failure).and_then(|(body, positions)| {
+            let parts = self.post(session, route, parameters, &body, statements)?;
+            Ok(match transaction {
+                Some(_) => SqlReplies::from_transaction(parts, positions),
+                None => SqlReplies::from_parts(parts, if is_one_text { 1 } else { count }),
+            })
+        });
+        SentRequest { count, replies: replies.map_err(SendError::RequestFailed) }
+    }
+
+    fn post(
+        &mut self,
+        session: &mut Session,
+        route: SqlRoute,
+        mut parameters: Vec<String>,
+        body: &Spool,
+        statements: &[PendingStatement],
+    ) -> Result<ResponseParts, Failure> {
+        let mut inner = statements.iter().filter(|next| !next.is_begin_or_end());
         let is_read = match route {
             SqlRoute::Query => true,
-            SqlRoute::Request => inner.clone().all(|stmt| stmt.class.is_read()),
+            SqlRoute::Request => inner.clone().all(|next| next.class.is_read()),
             SqlRoute::Execute => false,
         };
         let fits_query = route == SqlRoute::Request
-            && inner.all(|stmt| stmt.class.is_read() || stmt.shows_setting());
-        let may_turn_keys_off = !is_read
-            && !errors.is_transaction()
-            && statements.iter().any(|stmt| stmt.class == StatementClass::ForeignKeys(false));
-        let keeps_keys = may_turn_keys_off
-            && self.pragmas != PragmaRule::Typed
-            && ForeignKeysScope::for_input(statements) == ForeignKeysScope::ForInput;
-        let mut parameters = url_parameters.to_vec();
-        parameters.extend(errors.is_transaction().then(|| "transaction".to_owned()));
-        parameters.extend(keeps_keys.then(|| "keep_foreign_keys".to_owned()));
+            && inner.all(|next| next.class.is_read() || next.kind == StatementKind::ShowsSetting);
         parameters.push(CODES.to_owned());
-        let warn = |session: &Session, response: &ServerResponse| {
-            print_warnings(session, response, may_turn_keys_off);
-            if keeps_keys && response.header(FOREIGN_KEYS_HEADER) == Some("on") {
-                session.terminal.remark(
-                    "foreign keys are on again, because the PRAGMA foreign_keys=OFF of a dump ends \
-                     with it. To leave them off for later calls, send that pragma by itself",
-                );
-            }
-        };
         if self.once.is_on() && !is_read {
-            let target = with_query(route.path(), &parameters);
-            let parts = self.once.send(session, &target, body, &warn)?;
-            return Ok(SqlReplies::from_parts(parts, count, errors));
+            return self.once.send(session, &with_query(route.path(), &parameters), body);
         }
         let effect = if is_read { SideEffect::None } else { SideEffect::Some };
         let mut post = |route: SqlRoute| {
@@ -95,132 +128,46 @@ impl StatementSender {
             response = post(SqlRoute::Query)?;
             self.is_reader = response.status != UNAUTHORISED;
         }
-        let response = self.stream.successful(response)?;
-        warn(session, &response);
-        Ok(SqlReplies::from_parts(ResponseParts::from_success(response, effect), count, errors))
-    }
-
-    /// Sends a line of the shell after [`SendError::NoSessions`].
-    pub(in crate::client) fn send_without_session(
-        &mut self,
-        session: &mut Session,
-        line: &[InputStatement],
-        options: SendOptions<'_>,
-    ) -> Result<SqlReplies, SendError> {
-        // The pragma was held back for a session, before it was known that the server has none.
-        if let Some(is_on) = self.stream.foreign_keys {
-            set_cluster_keys(session, is_on).map_err(SendError::RequestFailed)?;
-            self.stream.foreign_keys = None;
-        }
-        self.send_as_text(session, line, options)
-    }
-
-    pub(super) fn send_as_text(
-        &mut self,
-        session: &mut Session,
-        line: &[InputStatement],
-        options: SendOptions<'_>,
-    ) -> Result<SqlReplies, SendError> {
-        let mut batch = SqlBatch::default();
-        match line {
-            [only] => batch.push(&only.sql, "", 1),
-            _ => batch.push(&line.iter().map(|stmt| stmt.sql.as_str()).collect::<String>(), "", 1),
-        }
-        self.send_batch(session, batch, line, options).map_err(SendError::RequestFailed)
-    }
-
-    /// Sends one request that has the same effect as running the statements in a session. A
-    /// transaction must be complete.
-    pub(super) fn send_as_request(
-        &mut self,
-        session: &mut Session,
-        statements: &[InputStatement],
-        mut options: SendOptions<'_>,
-    ) -> Result<SqlReplies, SendError> {
-        let nothing = SqlReplies::from_steps(Vec::new(), options.errors);
-        match statements.last().map(|last| last.class) {
-            Some(StatementClass::Rollback) => return Ok(nothing),
-            // Only remember the pragma, because sending it alone would affect all clients.
-            Some(StatementClass::ForeignKeys(is_on)) if !options.errors.is_transaction() => {
-                self.stream.foreign_keys = Some(is_on);
-                return Ok(nothing);
-            }
-            _ => {}
-        }
-        let (mut batch, mut positions) = (SqlBatch::default(), Vec::new());
-        if let Some(is_on) = self.stream.foreign_keys
-            && statements.iter().any(needs_foreign_keys)
-        {
-            // The server confines the pragma to this request if the request is a transaction.
-            options.errors = ErrorRule::ALL_OR_NOTHING;
-            batch.push(&keys_pragma(is_on).sql, "", 1);
-            positions.push(None);
-        }
-        for (position, stmt) in
-            statements.iter().enumerate().filter(|(_, stmt)| !stmt.is_begin_or_end())
-        {
-            batch.push(&stmt.sql, "", stmt.line);
-            positions.push(Some(position));
-        }
-        if batch.is_empty() {
-            return Ok(nothing);
-        }
-        let replies = self.send_batch(session, batch, statements, options);
-        replies.map(|replies| replies.with_positions(positions)).map_err(SendError::RequestFailed)
+        let response = match self.format_error {
+            Some(format) => response.successful_with(format),
+            None => response.successful(),
+        };
+        Ok(ResponseParts::from_success(response?, effect))
     }
 }
 
-/// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.
-pub(super) fn set_cluster_keys(session: &mut Session, is_on: bool) -> Result<(), Failure> {
-    let options = SendOptions::new(ErrorRule::Stop, SqlRoute::Request, &[]);
-    let mut sender = StatementSender::new(PragmaRule::Typed);
-    let replies = sender.send_as_text(session, &[keys_pragma(is_on)], options)?;
-    replies.read(&mut |_, reply| match reply {
-        StatementReply::Failed(error) => Err(error.failure()),
-        StatementReply::Rows(_) | StatementReply::WriteCounts(_) => Ok(()),
-    })?
-}
-
-fn keys_pragma(is_on: bool) -> InputStatement {
-    InputStatement::new(format!("PRAGMA foreign_keys={};", if is_on { "ON" } else { "OFF" }), 1)
-}
-
-/// Whether foreign keys matter to a statement, and it can run in the transaction that sets them.
-fn needs_foreign_keys(statement: &InputStatement) -> bool {
-    let class = statement.class;
-    !(class.is_read()
-        || class.is_pragma()
-        || statement.is_begin_or_end()
-        || matches!(class, StatementClass::Attach | StatementClass::Vacuum))
-}
-
-/// Prints the server's warnings. For foreign keys, it also prints how to undo the change.
-fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_off: bool) {
-    let mut has_turned_keys_off = false;
-    for warning in response.header_values(WARNING_HEADER) {
-        if warning.starts_with(KEYS_TURNED_OFF) {
-            has_turned_keys_off = true;
-        } else if warning.starts_with(KEYS_TURNED_ON) {
-            let command = advice!("quorlite execute 'PRAGMA foreign_keys=OFF'");
-            terminal::print_error(format_args!(
-                "PRAGMA foreign_keys=ON has turned foreign keys on for all clients of the \
-                 cluster. To turn them off again, run: {}",
-                session.client.settings().with_connection_options(command)
-            ));
-        } else {
-            terminal::print_error(warning);
+impl SqlRoute {
+    fn path(self) -> &'static str {
+        match self {
+            Self::Request => "db/request",
+            Self::Query => "db/query",
+            Self::Execute => "db/execute",
         }
     }
-    let has = match response.header(FOREIGN_KEYS_HEADER) {
-        Some("off") if has_turned_keys_off => "has",
-        // An older server and the write queue do not report the effect of the pragma.
-        None if may_turn_keys_off => "may have",
-        Some(_) | None => return,
-    };
-    let command = advice!("quorlite execute 'PRAGMA foreign_keys=ON'");
-    terminal::print_error(format_args!(
-        "PRAGMA foreign_keys=OFF {has} turned foreign keys off for all clients of the cluster. To \
-         turn them on, run: {}",
-        session.client.settings().with_connection_options(command)
-    ));
+}
+
+/// Builds a body with `per_text` statements in each element. For a transaction, also returns the
+/// index in `statements` that each element has.
+fn body(
+    pending: &PendingStatements,
+    statements: &[PendingStatement],
+    per_text: usize,
+    transaction: Option<&str>,
+) -> io::Result<(Spool, Vec<Option<usize>>)> {
+    let (mut body, mut reader, mut positions) = (Spool::new(), pending.reader(), Vec::new());
+    if let Some(first) = transaction.filter(|first| !first.is_empty()) {
+        SqlBatch::write(&mut body, 0, first, "")?;
+        positions.push(None);
+    }
+    for (index, group) in statements.chunks(per_text).enumerate() {
+        let (sql, values) = (reader.read(group)?, pending.arguments(index).unwrap_or_default());
+        if transaction.is_none() {
+            SqlBatch::write(&mut body, index, &sql, values)?;
+        } else if !group[0].is_begin_or_end() {
+            SqlBatch::write(&mut body, positions.len(), &sql, values)?;
+            positions.push(Some(index));
+        }
+    }
+    body.write_all(b"]")?;
+    Ok((body, positions))
 }

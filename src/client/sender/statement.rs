@@ -1,13 +1,8 @@
-//! Classifies the statements of a script or the shell, so that the sender can decide how to send
-//! them.
+//! Classifies the user's statements, so that the sender can decide how to send them.
 //!
 //! The main question is whether a statement needs a *session*: the server-side equivalent of a
 //! SQLite connection, which keeps counters, temporary objects and pragmas between requests.
 
-use std::borrow::Cow;
-use std::io;
-
-use super::stored::StoredRows;
 use crate::engine::db::class::{self, StatementClass, statement as tokens};
 use crate::engine::db::lexer::{Token, non_blank};
 use crate::engine::db::pragmas::{self, Pragma};
@@ -16,82 +11,58 @@ use crate::engine::db::scan::contains;
 /// The SQL functions whose value depends on earlier statements.
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
 
-/// One statement of a script or of the shell.
+/// One statement of the user's input.
 #[derive(Clone)]
 pub(in crate::client) struct InputStatement {
     pub(in crate::client) sql: String,
-    /// The line number in the input.
+    /// The number by which messages refer to the statement, normally its line.
     pub(in crate::client) line: u64,
     pub(in crate::client) class: StatementClass,
-    /// Why the statement needs a session, if it does.
-    pub(in crate::client) need: Option<SessionNeed>,
-    /// Whether the statement begins on the line where the previous one ends.
+    /// Whether the statement shares a line with the previous one, and is skipped if that one fails.
     pub(in crate::client) is_joined: bool,
-    /// The values of its parameters in the JSON format of Hrana (the session protocol), separated
-    /// by commas.
+    /// Whether its result is not printed.
+    pub(in crate::client) is_silent: bool,
+    /// The values of its parameters, in the JSON of the way by which it is sent.
     pub(in crate::client) arguments: Option<String>,
-    /// Whether this is an INSERT of which only success or failure matters, so that it can be
-    /// combined with others into one step of a session request.
-    pub(in crate::client) may_share_step: bool,
-    /// Whether the statement changes `sqlite_schema` after `PRAGMA writable_schema`.
-    pub(in crate::client) writes_schema: bool,
-    /// If set, this statement represents a run of INSERTs that are stored on disk, and `sql` is
-    /// empty.
-    pub(in crate::client) stored: Option<Box<StoredRows>>,
+    /// Whether `PRAGMA writable_schema` is on at this point of the input.
+    pub(in crate::client) is_schema_writable: bool,
+}
+
+/// What a statement means for the way by which it is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::client) enum StatementKind {
+    /// A query that depends on nothing but the tables.
+    Read,
+    /// It may read a setting of the session: a pragma without a value, or `pragma_foreign_keys`.
+    ShowsSetting,
+    /// An INSERT without parameters or rows, which can share a step of a session with others.
+    PlainInsert,
+    /// It creates state for later statements, such as a temporary table or a pragma setting.
+    CreatesState,
+    /// It changes `sqlite_schema`, which only a load may do.
+    SchemaWrite,
+    Other,
 }
 
 /// The reason why a statement would behave wrongly without a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client) enum SessionNeed {
+enum SessionNeed {
     /// It reads a counter, such as `changes()`, that an earlier statement has set.
     Counter,
-    /// It creates state for later statements, such as a temporary table or a pragma setting.
     State,
-}
-
-/// What the `PRAGMA foreign_keys` in an input is meant to apply to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum ForeignKeysScope {
-    #[default]
-    Unset,
-    /// The whole cluster, with this value. The input contains nothing else, so the pragma would
-    /// have no effect if it were confined to the input.
-    ForCluster(bool),
-    /// Only the statements of this input.
-    ForInput,
 }
 
 impl InputStatement {
     pub(in crate::client) fn new(sql: String, line: u64) -> InputStatement {
-        let class = StatementClass::from_sql(&sql);
-        let is_row = class == StatementClass::Insert && !may_have_empty_call(&sql);
-        let need = if is_row { None } else { need(&sql) };
         InputStatement {
+            class: StatementClass::from_sql(&sql),
             sql,
             line,
-            class,
-            need,
             is_joined: false,
+            is_silent: false,
             arguments: None,
-            may_share_step: false,
-            writes_schema: false,
-            stored: None,
+            is_schema_writable: false,
         }
-    }
-
-    /// Returns the statement's SQL, or that of the stored INSERTs that it represents.
-    pub(super) fn text(&self) -> io::Result<Cow<'_, str>> {
-        self.stored.as_ref().map_or(Ok(Cow::from(&self.sql)), |rows| rows.sql().map(Cow::from))
-    }
-
-    /// Returns how many statements this one represents.
-    pub(in crate::client) fn count(&self) -> usize {
-        self.stored.as_ref().map_or(1, |rows| rows.count)
-    }
-
-    /// Returns the line of the last statement that this one represents.
-    pub(in crate::client) fn last_line(&self) -> u64 {
-        self.stored.as_ref().map_or(self.line, |rows| rows.last_line)
     }
 
     /// Returns the new value if the statement sets `PRAGMA writable_schema`.
@@ -104,80 +75,59 @@ impl InputStatement {
         }
     }
 
-    /// Whether this is an INSERT that returns no rows. That matters because all rows that one
-    /// request returns share a size limit.
-    pub(in crate::client) fn is_plain_insert(&self) -> bool {
-        self.class == StatementClass::Insert && !self.may_have_rows()
+    /// Whether this is a pragma that tunes a local database file. Such pragmas are skipped.
+    pub(in crate::client) fn tunes_file(&self) -> bool {
+        self.class == StatementClass::Pragma
+            && Pragma::parse(&self.sql).is_some_and(Pragma::tunes_file)
     }
 
-    pub(in crate::client) fn may_have_rows(&self) -> bool {
+    pub(super) fn may_have_rows(&self) -> bool {
         self.class.may_read()
             || (contains(&self.sql, "returning")
                 && tokens(&self.sql).any(|token| token.is_word("RETURNING")))
     }
 
-    /// Whether this is a pragma that tunes a local database file. Such pragmas are skipped in SQL
-    /// files.
-    pub(super) fn tunes_file(&self) -> bool {
-        self.class == StatementClass::Pragma
-            && Pragma::parse(&self.sql).is_some_and(Pragma::tunes_file)
-    }
-
-    /// Whether this is BEGIN, COMMIT or ROLLBACK.
-    pub(in crate::client) fn is_begin_or_end(&self) -> bool {
-        self.class.is_begin() || self.class.is_end()
-    }
-
-    /// Whether the statement may read a setting of the session: a pragma without `=`, or a query of
-    /// `pragma_foreign_keys`.
-    pub(in crate::client) fn shows_setting(&self) -> bool {
-        match self.class {
-            StatementClass::Pragma => !self.sql.contains('='),
+    /// Returns the statement's kind, and whether a load can run it: it must print nothing, and
+    /// behave the same there as in a session.
+    pub(super) fn classify(&self) -> (StatementKind, bool) {
+        let Self { sql, class, arguments, .. } = self;
+        let is_row = *class == StatementClass::Insert && !may_have_empty_call(sql);
+        let (need, may_have_rows) = (if is_row { None } else { need(sql) }, self.may_have_rows());
+        let shows_setting = match class {
+            StatementClass::Pragma => !sql.contains('='),
             StatementClass::Query => {
-                tokens(&self.sql).any(|token| is_one_of(token, &["pragma_foreign_keys"]))
+                tokens(sql).any(|token| is_one_of(token, &["pragma_foreign_keys"]))
             }
             _ => false,
-        }
-    }
-
-    /// Whether this is a pragma that makes rqlite's routes refuse the whole request.
-    pub(in crate::client) fn is_forbidden(&self) -> bool {
-        self.class == StatementClass::Pragma
-            && crate::engine::db::scan::disallowed_pragma(&self.sql)
-    }
-}
-
-impl ForeignKeysScope {
-    pub(super) fn for_input(input: &[InputStatement]) -> Self {
-        let mut scope = Self::default();
-        input.iter().for_each(|statement| scope.update(statement));
-        scope
-    }
-
-    pub(super) fn update(&mut self, statement: &InputStatement) {
-        let shows = || Pragma::parse(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
-        *self = match (*self, statement.class) {
-            (ForeignKeysScope::ForInput, _) => ForeignKeysScope::ForInput,
-            // Turning them off and on again is the usual frame around a migration.
-            (ForeignKeysScope::ForCluster(was_on), StatementClass::ForeignKeys(is_on))
-                if was_on != is_on =>
-            {
-                ForeignKeysScope::ForInput
-            }
-            (_, StatementClass::ForeignKeys(is_on)) => ForeignKeysScope::ForCluster(is_on),
-            (same, StatementClass::Pragma) if shows() => same,
-            _ => ForeignKeysScope::ForInput,
         };
+        let writes_schema = self.is_schema_writable && class.changes_rows() && names_schema(sql);
+        let kind = match class {
+            _ if writes_schema => StatementKind::SchemaWrite,
+            _ if need == Some(SessionNeed::State) => StatementKind::CreatesState,
+            _ if arguments.is_some() => StatementKind::Other,
+            StatementClass::Insert if !may_have_rows && sql.ends_with(';') => {
+                StatementKind::PlainInsert
+            }
+            _ if need.is_some() => StatementKind::Other,
+            _ if shows_setting => StatementKind::ShowsSetting,
+            _ if class.is_read() => StatementKind::Read,
+            _ => StatementKind::Other,
+        };
+        let is_plain = match class {
+            StatementClass::Pragma => !shows_setting,
+            StatementClass::Create => !class::creates_temporary(sql),
+            _ => !class.is_control() && !may_have_rows && need.is_none(),
+        };
+        (kind, is_plain && arguments.is_none())
     }
 }
 
-impl SessionNeed {
-    pub(in crate::client) fn description(self) -> &'static str {
-        match self {
-            SessionNeed::Counter => "last_insert_rowid(), changes() or total_changes()",
-            SessionNeed::State => "a temporary object or a lasting pragma",
-        }
-    }
+/// Whether the table that an INSERT, UPDATE or DELETE changes is the schema table.
+fn names_schema(sql: &str) -> bool {
+    let ends = ["SELECT", "SET", "VALUES", "WHERE"];
+    tokens(sql)
+        .take_while(|token| !token.is_sign("(") && !ends.iter().any(|end| token.is_word(end)))
+        .any(|token| is_one_of(token, &["sqlite_schema", "sqlite_master"]))
 }
 
 /// Whether a token is one of `names`, with or without quotes.
@@ -236,7 +186,7 @@ mod tests {
             ("CREATE VIEW v AS SELECT changes()", state),
             ("CREATE TRIGGER r INSERT ON t BEGIN SELECT changes(); END", None),
         ] {
-            assert_eq!(InputStatement::new(sql.to_owned(), 1).need, expected, "{sql}");
+            assert_eq!(need(sql), expected, "{sql}");
         }
     }
 }

@@ -4,8 +4,7 @@
 //! Sessions use Hrana, libSQL's HTTP protocol, which calls them streams. Each response contains a
 //! *baton*, the token that continues the session in the next request. A request is a batch of
 //! *steps*. A step is normally one statement, but as an extension many consecutive INSERTs can
-//! share one step. If an older server refuses that, the client falls back to one step per
-//! statement.
+//! share one step.
 
 use std::io::{self, Write as _};
 
@@ -13,27 +12,23 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::copy::TransactionCopy;
-use super::replies::SendError;
-use super::rules::ErrorRule;
-use super::statement::{InputStatement, SessionNeed};
+use super::pending::{PendingStatement, PendingStatements};
+use super::replies::{SendError, StepOutcome};
+use super::statement::StatementKind;
 use crate::api::HranaResult;
 use crate::client::cancel;
 use crate::client::connection::{
     self, CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::results::{PartPosition, ResponseBody, StatementError, WriteCounts};
 use crate::client::spool::{Spool, spool_failure};
 use crate::common::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STEP};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::db::class::StatementClass;
 
-/// A shorter run of INSERTs gets one step each, which avoids a refused request on an older server.
-const SHARED_STATEMENTS_MIN: usize = 16;
-
 /// The most SQL in a step that INSERTs share. It is limited because both sides copy the text.
-pub(super) const SHARED_BYTES_MAX: usize = 64 << 10;
+const SHARED_BYTES_MAX: u32 = 64 << 10;
 
 /// The client's view of a session. The server opens the session with the first request.
 #[derive(Default)]
@@ -43,37 +38,32 @@ pub(in crate::client) struct HranaStream {
     pub(in crate::client) is_open: bool,
     /// Whether the last request found its transaction lost, or was killed.
     pub(in crate::client) has_lost_transaction: bool,
-    /// Whether sessions cannot be used, normally because the server has reported that it has none.
-    pub(in crate::client) is_unsupported: bool,
-    /// Whether the server has refused a step with several INSERTs.
-    needs_single_steps: bool,
     /// The error code, if any, with which the server refused the last request as a whole.
     pub(in crate::client) last_error: Option<ErrorCode>,
     /// Whether the session may have temporary objects or pragmas, which a query outside it would
     /// miss.
-    has_state: bool,
+    pub(in crate::client) has_state: bool,
     /// The value of the last `PRAGMA foreign_keys = ...` outside a transaction.
-    pub(super) foreign_keys: Option<bool>,
-    /// Whether the user has asked for one transaction around all statements, including any
-    /// `PRAGMA foreign_keys`.
-    pub(in crate::client) is_wrapped: bool,
+    foreign_keys: Option<bool>,
+    /// Whether `PRAGMA foreign_keys=ON` leaves out `DROP TABLE`, as it does with `--transaction`.
+    pub(in crate::client) never_cascades_drops: bool,
+    /// Whether `last_insert_rowid()` and `changes()` fail until the session has set them, instead
+    /// of starting at 0.
+    pub(in crate::client) is_short_lived: bool,
     /// Overrides how the message for an HTTP error is built from its status line and its text.
     pub(in crate::client) format_error: Option<fn(&str, &str) -> String>,
     last_insert_id: Option<i64>,
-    /// If a run of INSERTs from disk (`StoredRows`) failed in the last request, how many of them
-    /// succeeded before the error.
-    pub(in crate::client) stored_rows_done: usize,
-    /// The SQL of the open transaction, for as long as `/db/load` could run it instead. See
-    /// `sender::dump`.
-    pub(super) copy: Option<TransactionCopy>,
 }
 
-/// The result of a statement that has run.
-pub(super) enum HranaOutcome {
-    /// Rows, converted to the form of a `/db/query` response with one result.
-    Rows(ResponseBody),
-    Done(WriteCounts),
-    Failed(StatementError),
+/// How the statements of a request become steps.
+#[derive(Clone, Copy, Default)]
+pub(super) struct StepRules<'r> {
+    /// Whether a step runs after an earlier one has failed.
+    pub(super) continues: bool,
+    /// Whether consecutive INSERTs may share a step.
+    pub(super) may_share: bool,
+    /// The parameters of `/db/query` that control the format of results.
+    pub(super) url_parameters: &'r [String],
 }
 
 #[derive(Deserialize)]
@@ -116,200 +106,132 @@ struct StepErrorReply {
 }
 
 impl HranaStream {
-    /// Turns an error response into a failure.
-    pub(super) fn successful(&self, response: ServerResponse) -> Result<ServerResponse, Failure> {
-        match self.format_error {
-            Some(format) => response.successful_with(format),
-            None => response.successful(),
-        }
-    }
-
     /// Whether a statement gives the same result outside the session. That is preferable, because
     /// there it has a read consistency level and its rows are streamed.
-    pub(in crate::client) fn can_run_outside(&self, statement: &InputStatement) -> bool {
-        let is_free = !self.is_open && !self.has_state && statement.need.is_none();
-        match statement {
-            stmt if stmt.arguments.is_some() => false,
-            stmt if stmt.is_forbidden() => !self.is_open,
-            stmt if stmt.shows_setting() => is_free && !self.has_begun(),
-            stmt => is_free && stmt.class.is_read(),
-        }
+    pub(in crate::client) fn can_run_outside(&self, kind: StatementKind) -> bool {
+        let has_begun = self.baton.is_some() || self.foreign_keys.is_some();
+        let is_free =
+            kind == StatementKind::Read || (kind == StatementKind::ShowsSetting && !has_begun);
+        is_free && !self.is_open && !self.has_state
     }
 
-    pub(super) fn has_begun(&self) -> bool {
-        self.baton.is_some() || (self.foreign_keys.is_some() && !self.is_unsupported)
+    /// Returns the statement that gives another connection the session's setting of foreign keys,
+    /// unless that is still the cluster's setting.
+    pub(in crate::client) fn keys_pragma(&self) -> Option<&'static str> {
+        let pragma =
+            |is_on| if is_on { "PRAGMA foreign_keys=ON;" } else { "PRAGMA foreign_keys=OFF;" };
+        self.foreign_keys.map(pragma)
     }
 
-    /// Runs statements in one request, and returns an outcome for each statement that has run.
-    /// `url_parameters` are the parameters of `/db/query` that control the format of results.
+    /// Runs the first `count` pending statements in one request. Returns the result of each step
+    /// that has run, with the index of its last statement.
     pub(super) fn run(
         &mut self,
         client: &mut Client,
-        statements: &[InputStatement],
-        errors: ErrorRule,
-        url_parameters: &[String],
-    ) -> Result<Vec<HranaOutcome>, SendError> {
-        let may_begin = !self.is_open && !self.has_state && self.foreign_keys != Some(true);
-        let result = self.exchange(client, statements, errors, url_parameters);
-        let has_succeeded = match &result {
-            Ok(steps) => !steps.iter().any(|step| matches!(step, HranaOutcome::Failed(_))),
-            Err(SendError::TooLarge(_) | SendError::Folded) => return result,
-            Err(_) => false,
+        pending: &PendingStatements,
+        count: usize,
+        rules: StepRules<'_>,
+    ) -> Result<Vec<(usize, StepOutcome)>, SendError> {
+        let statements = &pending.list()[..count];
+        let keys = match statements {
+            [PendingStatement { class: StatementClass::ForeignKeys(is_on), .. }] => Some(*is_on),
+            _ => None,
         };
-        let (copy, inner) = match statements[0].class {
-            StatementClass::Begin | StatementClass::BeginToWrite if may_begin => {
-                (Some(TransactionCopy::new()), &statements[1..])
-            }
-            _ => (self.copy.take(), statements),
-        };
-        if let Some(mut copy) = copy
-            && has_succeeded
-            && self.is_open
-            && inner.iter().all(TransactionCopy::accepts)
-        {
-            copy.extend(inner);
-            self.copy = Some(copy);
-        }
-        result
-    }
-
-    /// Does the work of `run`, except for recording the transaction's SQL in `copy`.
-    fn exchange(
-        &mut self,
-        client: &mut Client,
-        statements: &[InputStatement],
-        errors: ErrorRule,
-        url_parameters: &[String],
-    ) -> Result<Vec<HranaOutcome>, SendError> {
         // Only remember the pragma before the session has begun, so that a script that then only
         // reads needs no leader.
-        if let ([InputStatement { class: StatementClass::ForeignKeys(is_on), .. }], None) =
-            (statements, &self.baton)
-        {
-            self.foreign_keys = Some(*is_on);
-            return Ok(vec![HranaOutcome::Done(WriteCounts::default())]);
+        if keys.is_some() && self.baton.is_none() {
+            self.foreign_keys = keys;
+            return Ok(vec![(0, StepOutcome::Done(WriteCounts::default()))]);
         }
         self.last_error = None;
-        let is_read = !self.is_open && statements.iter().all(|stmt| stmt.class.is_read());
+        let is_read = !self.is_open && statements.iter().all(|next| next.class.is_read());
         let effect = if is_read { SideEffect::None } else { SideEffect::Some };
-        let may_share = errors != ErrorRule::Continue
-            && !self.needs_single_steps
-            && !url_parameters.iter().any(|param| param == "timings");
-        let has_stored = statements.iter().any(|stmt| stmt.count() > 1);
-        if has_stored && !may_share {
-            return Err(SendError::Folded);
-        }
-        let groups = group_into_steps(statements, may_share);
-        let body = self.body(&groups, errors).map_err(spool_failure);
-        let response = body.and_then(|body| post(client, &body, effect, self.keys_setting()));
-        let response = response.map_err(SendError::SessionFailed)?;
-        let may_be_older =
-            response.status == 400 && (has_stored || groups.len() < statements.len());
-        let bytes = match self.accept(response) {
-            // An older server cannot parse steps with several INSERTs, so nothing has run.
-            Err(SendError::SessionFailed(error))
-                if may_be_older && error.status == Status::Refused =>
-            {
-                self.needs_single_steps = true;
-                return self.exchange(client, statements, errors, url_parameters);
-            }
-            accepted => accepted?,
-        };
+        let groups = group_into_steps(statements, rules.may_share);
+        // The header alone turns the keys on, but only the pragma lets DROP TABLE cascade.
+        let runs_pragma =
+            self.baton.is_none() && self.foreign_keys == Some(true) && !self.never_cascades_drops;
+        let first = self.keys_pragma().filter(|_| runs_pragma);
+        let body = self.body(first, pending, &groups, rules.continues).map_err(spool_failure);
+        let response = body.and_then(|body| self.post(client, &body, effect));
+        let bytes = self.accept(response.map_err(SendError::SessionFailed)?)?;
         let malformed = || {
             let failure = Failure::not_of_this_api();
-            SendError::SessionFailed(if is_read {
-                failure
-            } else {
-                connection::unknown(&failure.text)
-            })
+            let failure = if is_read { failure } else { connection::unknown(&failure.text) };
+            SendError::SessionFailed(failure)
         };
         let reply: PipelineReply<'_> = serde_json::from_slice(&bytes).map_err(|_| malformed())?;
         let (PipelineItem { response: batch }, PipelineItem { response: autocommit }) =
             reply.results;
         // A null baton would make the next statement silently begin a new session.
         self.baton = Some(reply.baton.ok_or_else(malformed)?);
-        if !self.is_open
-            && autocommit.is_autocommit
-            && let [.., InputStatement { class: StatementClass::ForeignKeys(is_on), .. }] =
-                statements
-        {
-            self.foreign_keys = Some(*is_on);
-        }
+        self.foreign_keys = keys.filter(|_| !self.is_open).or(self.foreign_keys);
         self.is_open = !autocommit.is_autocommit;
         cancel::set_transaction_open(self.is_open);
-        self.has_state |= statements.iter().any(|stmt| stmt.need == Some(SessionNeed::State));
-        let steps = self.steps(batch.result, &groups, url_parameters).ok_or_else(malformed)?;
-        let is_stopped =
-            errors != ErrorRule::Continue && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
-        if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(malformed()) }
+        self.has_state |= statements.iter().any(|next| next.kind == StatementKind::CreatesState);
+        let BatchSteps { step_results, step_errors } = batch.result;
+        let pairs = step_results.into_iter().zip(step_errors).skip(usize::from(runs_pragma));
+        let steps = self.steps(pairs, &groups, rules.url_parameters).ok_or_else(malformed)?;
+        match steps.last() {
+            Some((_, StepOutcome::Failed(_))) if !rules.continues => Ok(steps),
+            Some((index, _)) if index + 1 == count => Ok(steps),
+            _ => Err(malformed()),
+        }
     }
 
-    /// Ends the session, which rolls its transaction back. The next request begins a new one.
-    pub(in crate::client) fn close(&mut self, client: &mut Client) {
-        let HranaStream {
-            baton,
-            is_open,
-            has_state,
-            is_unsupported,
-            format_error,
-            foreign_keys,
-            ..
-        } = std::mem::take(self);
-        // Keep `foreign_keys`, because the rest of a migration would cascade without its OFF.
-        (self.is_unsupported, self.format_error, self.foreign_keys) =
-            (is_unsupported, format_error, foreign_keys);
+    pub(super) fn close(&mut self, client: &mut Client) {
         if cancel::is_pressed() {
             cancel::kill_transaction();
-        } else if baton.is_some() && (is_open || has_state) {
-            let body = json!({"baton": baton, "requests": [{"type": "close"}]});
+        } else if self.baton.is_some() && (self.is_open || self.has_state) {
+            let body = json!({"baton": self.baton, "requests": [{"type": "close"}]});
+            let body = Spool::from_bytes(body.to_string().into_bytes());
             // If this fails, the server ends the session when it has been idle for too long.
-            post(
-                client,
-                &Spool::from_bytes(body.to_string().into_bytes()),
-                SideEffect::None,
-                self.keys_setting(),
-            )
-            .ok();
+            self.post(client, &body, SideEffect::None).ok();
         }
+        // Keep `foreign_keys`, because the rest of a migration would cascade without its OFF.
+        let HranaStream { format_error, foreign_keys, .. } = *self;
+        *self = HranaStream { format_error, foreign_keys, ..HranaStream::default() };
     }
 
-    /// Returns the value of [`FOREIGN_KEYS_HEADER`]. Without that header, a new session would
-    /// enforce foreign keys.
-    fn keys_setting(&self) -> &'static str {
-        match self.foreign_keys {
-            None => "cluster",
-            Some(false) => "off",
-            Some(true) if self.is_wrapped => "rows",
-            Some(true) => "on",
-        }
+    fn post(
+        &self,
+        client: &mut Client,
+        body: &Spool,
+        effect: SideEffect,
+    ) -> Result<ServerResponse, Failure> {
+        let setting = self.foreign_keys.map_or("cluster", |is_on| if is_on { "on" } else { "off" });
+        let call = ClientCall::post("v3/pipeline", CallBody::SpooledJson(body), effect)
+            .with_timeout(TimeoutPolicy::Idle);
+        client.send(call.with_headers(&[(FOREIGN_KEYS_HEADER, setting.to_owned())]))
     }
 
-    fn body(&self, groups: &[&[InputStatement]], errors: ErrorRule) -> io::Result<Spool> {
+    /// Builds a request with a step for `first`, if any, and one for each group.
+    fn body(
+        &self,
+        first: Option<&str>,
+        pending: &PendingStatements,
+        groups: &[&[PendingStatement]],
+        continues: bool,
+    ) -> io::Result<Spool> {
+        let (mut body, mut reader, mut index) = (Spool::new(), pending.reader(), 0);
         let head = r#""requests":[{"type":"batch","batch":{"steps":["#;
-        let mut body =
-            Spool::from_bytes(format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes());
-        for (index, group) in groups.iter().enumerate() {
+        let lifetime = if self.is_short_lived { r#""short_lived":true,"# } else { "" };
+        write!(body, r#"{{"baton":{},{lifetime}{head}"#, json!(self.baton))?;
+        if let Some(sql) = first {
+            write!(body, r#"{{"stmt":{{"sql":"{sql}"}}}},"#)?;
+        }
+        for (step, group) in (usize::from(first.is_some())..).zip(groups) {
             body.write_all(if index == 0 { b"{" } else { b",{" })?;
-            if errors != ErrorRule::Continue
-                && let Some(last) = index.checked_sub(1)
-            {
-                write!(body, r#""condition":{{"type":"ok","step":{last}}},"#)?;
+            if !continues && index > 0 {
+                write!(body, r#""condition":{{"type":"ok","step":{}}},"#, step - 1)?;
             }
-            if let [statement] = group
-                && statement.count() == 1
-            {
-                body.write_all(br#""stmt":{"sql":"#)?;
-                serde_json::to_writer(&mut body, &*statement.text()?)?;
-                if let Some(arguments) = &statement.arguments {
-                    write!(body, r#","args":[{arguments}]"#)?;
-                }
-                body.write_all(b"}}")?;
-            } else {
-                let text: io::Result<String> = group.iter().map(InputStatement::text).collect();
-                body.write_all(br#""inserts":"#)?;
-                serde_json::to_writer(&mut body, text?.as_str())?;
-                body.write_all(b"}")?;
+            let is_shared = group.len() > 1;
+            body.write_all(if is_shared { br#""inserts":"# } else { br#""stmt":{"sql":"# })?;
+            serde_json::to_writer(&mut body, &reader.read(group)?)?;
+            if let Some(arguments) = pending.arguments(index) {
+                write!(body, r#","args":[{arguments}]"#)?;
             }
+            body.write_all(if is_shared { b"}" } else { b"}}" })?;
+            index += group.len();
         }
         body.write_all(br#"]}},{"type":"get_autocommit"}]}"#)?;
         Ok(body)
@@ -317,75 +239,61 @@ impl HranaStream {
 
     /// Returns the body of a successful response, or classifies the error.
     fn accept(&mut self, response: ServerResponse) -> Result<Vec<u8>, SendError> {
-        let (status, lacks_route) = (response.status, response.lacks_route());
-        let error_code = response.error_code();
-        let failure = match self.successful(response) {
+        let (status, error_code) = (response.status, response.error_code());
+        let checked = match self.format_error {
+            Some(format) => response.successful_with(format),
+            None => response.successful(),
+        };
+        let failure = match checked {
             Ok(response) => return response.bytes().map_err(SendError::SessionFailed),
             Err(failure) => failure,
         };
         self.last_error = failure.code(error_code);
-        let is_unsupported =
-            lacks_route || (status == 503 && self.last_error == Some(ErrorCode::NotUpgraded));
-        Err(match status {
-            _ if failure.status == Status::Unknown => SendError::SessionFailed(failure),
-            _ if is_unsupported && !self.is_open && !self.has_state => {
-                (self.is_unsupported, self.baton) = (true, None);
-                SendError::NoSessions
-            }
-            413 => SendError::TooLarge(failure),
-            _ => SendError::SessionFailed(failure),
+        Err(if status == 413 {
+            SendError::TooLarge(failure)
+        } else {
+            SendError::SessionFailed(failure)
         })
     }
 
-    /// Converts the results of the steps into one outcome per statement. Returns `None` if the
-    /// response is malformed.
-    fn steps(
+    /// Converts the results of the steps. Returns `None` if the response is malformed.
+    fn steps<'r>(
         &mut self,
-        all: BatchSteps<'_>,
-        groups: &[&[InputStatement]],
+        pairs: impl Iterator<Item = (Option<&'r RawValue>, Option<StepErrorReply>)>,
+        groups: &[&[PendingStatement]],
         url_parameters: &[String],
-    ) -> Option<Vec<HranaOutcome>> {
-        let query = url_parameters.join("&");
-        let mut steps = Vec::with_capacity(all.step_results.len());
-        for (pair, group) in all.step_results.into_iter().zip(all.step_errors).zip(groups) {
-            // The number of statements in this step that succeeded without a result of their own.
-            let implied = match &pair {
-                (_, Some(error)) if group[0].stored.is_some() => {
-                    self.stored_rows_done = error.inserts_done;
-                    (error.inserts_done < group[0].count()).then_some(0)?
-                }
-                (_, Some(error)) => Some(error.inserts_done).filter(|done| *done < group.len())?,
-                (Some(_), None) => group.len() - 1,
-                (None, None) => 0,
-            };
-            steps.resize_with(steps.len() + implied, || HranaOutcome::Done(WriteCounts::default()));
+    ) -> Option<Vec<(usize, StepOutcome)>> {
+        let (query, mut steps, mut start) = (url_parameters.join("&"), Vec::new(), 0);
+        for (pair, group) in pairs.zip(groups) {
             steps.push(match pair {
-                (_, Some(StepErrorReply { message, code, .. })) => {
+                (_, Some(StepErrorReply { message, code, inserts_done })) => {
                     self.has_lost_transaction |=
                         code.starts_with("TRANSACTION_") || code == KILLED_STEP;
                     if code == KILLED_STEP {
                         cancel::renew_tag();
                     }
                     let cause = SqlCause::classify(Some(&code), &message);
-                    HranaOutcome::Failed(StatementError { message, cause })
+                    let index = (inserts_done < group.len()).then_some(start + inserts_done)?;
+                    (index, StepOutcome::Failed(StatementError { message, cause }))
                 }
-                (Some(result), None) => self.step(result, &query)?,
+                (Some(result), None) => (start + group.len() - 1, self.step(result, &query)?),
                 (None, None) => break,
             });
+            start += group.len();
         }
         Some(steps)
     }
 
     /// Converts the result of one step. Rows get the form of `/db/query`, so that a statement
     /// prints the same inside and outside a session.
-    fn step(&mut self, result: &RawValue, query: &str) -> Option<HranaOutcome> {
+    fn step(&mut self, result: &RawValue, query: &str) -> Option<StepOutcome> {
         let parsed: HranaResult = serde_json::from_str(result.get()).ok()?;
         if let Some(id) = &parsed.last_insert_rowid {
             self.last_insert_id = Some(id.parse().ok()?);
         }
         if parsed.has_columns() {
             let body = parsed.into_response(query)?;
-            return Some(HranaOutcome::Rows(ResponseBody::from_part(
+            return Some(StepOutcome::Rows(ResponseBody::from_part(
                 body,
                 SideEffect::None,
                 PartPosition::default(),
@@ -394,7 +302,7 @@ impl HranaStream {
         let wants_timings = query.split('&').any(|param| param == "timings");
         let seconds = if wants_timings { parsed.seconds() } else { None };
         let rows_affected = Some(parsed.affected_row_count);
-        Some(HranaOutcome::Done(WriteCounts {
+        Some(StepOutcome::Done(WriteCounts {
             last_insert_id: self.last_insert_id,
             rows_affected,
             seconds,
@@ -404,29 +312,17 @@ impl HranaStream {
 
 /// Groups the statements into steps. INSERTs are combined because the overhead of a step and its
 /// result exceeds the cost of the INSERT itself.
-fn group_into_steps(mut rest: &[InputStatement], may_share: bool) -> Vec<&[InputStatement]> {
+fn group_into_steps(mut rest: &[PendingStatement], may_share: bool) -> Vec<&[PendingStatement]> {
     let mut groups = Vec::new();
     while !rest.is_empty() {
         let mut bytes = 0;
-        let shares = |stmt: &&InputStatement| {
-            bytes += stmt.sql.len();
-            may_share && stmt.may_share_step && bytes <= SHARED_BYTES_MAX
+        let shares = |next: &&PendingStatement| {
+            bytes += next.bytes;
+            may_share && next.kind == StatementKind::PlainInsert && bytes <= SHARED_BYTES_MAX
         };
-        let count = rest.iter().take_while(shares).count();
-        let (group, tail) = rest.split_at(if count < SHARED_STATEMENTS_MIN { 1 } else { count });
+        let (group, tail) = rest.split_at(rest.iter().take_while(shares).count().max(1));
         groups.push(group);
         rest = tail;
     }
     groups
-}
-
-fn post(
-    client: &mut Client,
-    body: &Spool,
-    effect: SideEffect,
-    setting: &str,
-) -> Result<ServerResponse, Failure> {
-    let call = ClientCall::post("v3/pipeline", CallBody::SpooledJson(body), effect)
-        .with_timeout(TimeoutPolicy::Idle);
-    client.send(call.with_headers(&[(FOREIGN_KEYS_HEADER, setting.to_owned())]))
 }

@@ -71,7 +71,7 @@ fn help(shell: &mut Shell<'_>, _: &str) -> ShellResult {
 }
 
 fn leave(shell: &mut Shell<'_>, _: &str) -> ShellResult {
-    shell.is_over = true;
+    shell.front.is_over = true;
     Ok(())
 }
 

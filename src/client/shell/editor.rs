@@ -5,20 +5,21 @@
 //! discards it. Ctrl-C on an empty first line exits, like Ctrl-D.
 
 use std::cell::{Cell, RefCell};
-use std::io::{Cursor, Write as _};
+use std::io::Write as _;
 
 use rustyline::config::Configurer as _;
 use rustyline::error::ReadlineError;
 use rustyline::history::MemHistory;
 use rustyline::{CompletionType, Config, Editor};
 
+use super::Shell;
 use super::completion::CompletionHelper;
 use super::line_history::LineHistory;
 use super::schema_cache::SchemaNameCache;
-use super::{Shell, script};
 use crate::client::connection;
 use crate::client::failure::Failure;
-use crate::client::{cancel, interpreter, interrupt};
+use crate::client::runner::{may_be_command, outermost};
+use crate::client::{cancel, interrupt};
 use crate::engine::db::incomplete::is_incomplete;
 use crate::engine::db::lexer::{Token, non_blank};
 use crate::engine::db::splitter::Splitter;
@@ -33,10 +34,10 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
     interrupt::restore_terminal_at_end();
     let history = LineHistory::from_environment();
     let mut lines = open(shell, &history).map_err(|error| terminal_failure(&error))?;
-    while !shell.is_over {
+    while !shell.front.is_over {
         shell.session.output.flush()?;
         if let Some(helper) = lines.helper_mut() {
-            let is_stale = std::mem::take(&mut shell.is_schema_changed);
+            let is_stale = std::mem::take(&mut shell.front.is_schema_changed);
             helper.names.get_mut().set_node(shell.session.client.node(), is_stale);
         }
         let Some(text) = read(&mut lines, &shell.prompt())? else { break };
@@ -48,18 +49,7 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
         // Saving history is best effort.
         history.add(text).ok();
         connection::begin_command();
-        let result = cancel::run_shell_line(|| {
-            if text.contains('\n') {
-                let input =
-                    script::by_semicolon("the input", Box::new(Cursor::new(text.to_owned())));
-                interpreter::run(shell, input).map_err(Into::into)
-            } else {
-                shell.run_line(text)
-            }
-        });
-        if let Err(shell_error) = result {
-            shell.report_error(shell_error)?;
-        }
+        cancel::run_shell_line(|| shell.run_typed(text))?;
     }
     Ok(())
 }
@@ -119,13 +109,13 @@ fn read(lines: &mut LineEditor, prompt: &str) -> Result<Option<String>, Failure>
 }
 
 fn is_whole(text: &str) -> bool {
-    script::may_be_command(text) || !(is_incomplete(text) || may_get_where(text))
+    may_be_command(text.as_bytes()) || !(is_incomplete(text) || may_get_where(text))
 }
 
 /// Whether the last statement changes all rows of a table and has no semicolon yet.
 fn may_get_where(text: &str) -> bool {
     let Some(last) = Splitter::pieces(text).pop() else { return false };
-    let mut tokens = script::outermost(last);
+    let mut tokens = outermost(last);
     let ends = non_blank(last).last().is_some_and(|token| token.is_sign(";"));
     let changes_rows =
         tokens.find(is_verb).is_some_and(|verb| verb.is_word("DELETE") || verb.is_word("UPDATE"));

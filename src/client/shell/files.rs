@@ -4,21 +4,18 @@
 use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
-use super::{Shell, ShellError, ShellResult, script, usage};
+use super::{Shell, ShellError, ShellResult, usage};
 use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
-use crate::client::input::{self, CheckedInput, CompanionCheck, RawInput, SQLITE_MAGIC};
-use crate::client::interpreter;
+use crate::client::input::{self, CheckedInput, CompanionCheck, RawInput};
 use crate::client::restore::dump::{is_name_clash, replace_advice};
 use crate::client::restore::upload::{transfer, warn_of_empty};
 use crate::client::results::{self, ResponseBody};
+use crate::client::runner::{Input, Syntax};
 use crate::client::session::Session;
 use crate::client::terminal::print_error;
 use crate::common::os::fs::File;
-use crate::engine::db::upload;
 
 pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an output file for the backup")?;
@@ -39,7 +36,7 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to restore from")?;
     let restored = load(shell, &path);
-    shell.is_schema_changed = true;
+    shell.front.is_schema_changed = true;
     restored
 }
 
@@ -48,8 +45,8 @@ pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an input file to boot with")?;
     let source = source(&path, shell.session)?;
     source.check_is_database()?;
-    let sent = transfer(shell.session, "boot", &source, b"");
-    shell.is_schema_changed = true;
+    let sent = transfer(shell.session, "boot", &source);
+    shell.front.is_schema_changed = true;
     let response = sent?.response.successful_with(|line, text| match text {
         "" => format!("boot failed, status code: {line}"),
         text => format!("boot failed, status code: {line}, {text}"),
@@ -62,11 +59,11 @@ pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an input file to read from")?;
     let unreadable = |error: &io::Error| Failure::local(path.display(), error);
     let by_line = is_by_line(&path).map_err(|error| unreadable(&error))?;
-    let split = if by_line { script::by_line } else { script::by_semicolon };
+    let syntax = if by_line { Syntax::Lines } else { Syntax::Shell };
     let file = File::open(&path).map_err(|error| unreadable(&error))?;
     input::warn_of_changed_dump(&path, shell.session.terminal);
-    let input = split(&path.display().to_string(), Box::new(file)).inside(&shell.input)?;
-    if shell.is_at_prompt() { shell.run_input(input) } else { Ok(interpreter::run(shell, input)?) }
+    let input = Input::new(&path.display().to_string(), Box::new(file), syntax, || false);
+    shell.run_file(input.inside(&shell.input)?)
 }
 
 /// Whether the file has no semicolon, as is usual for rqlite's shell. Always false for a pipe,
@@ -104,11 +101,7 @@ fn source(path: &Path, session: &Session) -> Result<CheckedInput, Failure> {
 
 fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     let source = source(path, shell.session)?;
-    let start =
-        source.start(SQLITE_MAGIC.len() as u64).map_err(|error| source.unreadable(&error))?;
-    let is_text = !start.is_empty() && !upload::may_be_file(&start);
-    let tail = if is_text { foreign_keys(shell)? } else { Vec::new() };
-    let sent = transfer(shell.session, "db/load", &source, &tail)?;
+    let sent = transfer(shell.session, "db/load", &source)?;
     let response = sent.response.successful_with(|line, text| match text {
         "" => format!("server responded with: {line}"),
         text => format!("server responded with: {line}: {text}"),
@@ -140,16 +133,4 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
         }
     }
     shell.print_line("Database restored successfully.")
-}
-
-/// Returns SQL that restores the server's `foreign_keys` setting, which dumps turn off. It starts
-/// with a semicolon, because the file's last statement may not have one.
-fn foreign_keys(shell: &mut Shell<'_>) -> Result<Vec<u8>, Failure> {
-    let bytes = shell.get("status?key=store")?.bytes()?;
-    let store: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let pointers = ["/sqlite3/fk_constraints", "/db_conf/fk_constraints"];
-    let setting = pointers.iter().find_map(|pointer| store.pointer(pointer));
-    let is_on = setting.is_some_and(|flag| flag == true || flag == "enabled");
-    let value = if is_on { "ON" } else { "OFF" };
-    Ok(format!("\n;\nPRAGMA foreign_keys={value};\n").into_bytes())
 }

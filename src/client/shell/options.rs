@@ -85,7 +85,7 @@ fn toggle(
     argument: &str,
     field: fn(&mut ShellOptions) -> &mut bool,
 ) -> ShellResult {
-    let option = field(&mut shell.options);
+    let option = field(&mut shell.front.options);
     match argument {
         "" => writeln!(shell.session.output, "{}", on_off(*option))?,
         "on" | "off" => *option = argument == "on",
@@ -114,9 +114,9 @@ pub(super) fn timer(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 
 pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
-        return shell.print_line(&name_of(&shell.options.consistency));
+        return shell.print_line(&name_of(&shell.front.options.consistency));
     }
-    shell.options.consistency = LevelOption::from_str(argument, false).map_err(|_| {
+    shell.front.options.consistency = LevelOption::from_str(argument, false).map_err(|_| {
         usage(format!(
             "invalid consistency '{argument}'. Use 'none', 'weak', 'linearizable', or 'strong'"
         ))
@@ -126,9 +126,9 @@ pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> ShellResult 
 
 pub(super) fn mode(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
-        return shell.print_line(shell.options.mode_name());
+        return shell.print_line(shell.front.options.mode_name());
     }
-    (_, shell.options.mode) =
+    (_, shell.front.options.mode) =
         *MODES.iter().find(|(name, _)| *name == argument).ok_or_else(|| {
             usage(format!("invalid mode '{argument}'. Use 'column', 'csv', 'json', or 'line'"))
         })?;
@@ -137,17 +137,17 @@ pub(super) fn mode(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 
 pub(super) fn output(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() || argument == "stdout" {
-        shell.options.output = None;
+        shell.front.options.output = None;
         return Ok(());
     }
     let path = PathBuf::from(argument);
     let file = File::create(&path).map_err(|error| Failure::local(path.display(), &error))?;
-    shell.options.output = Some((path, BufWriter::new(file)));
+    shell.front.options.output = Some((path, BufWriter::new(file)));
     Ok(())
 }
 
 pub(super) fn show(shell: &mut Shell<'_>, _: &str) -> ShellResult {
-    let options = &shell.options;
+    let options = &shell.front.options;
     let output = options.output.as_ref().map(|(path, _)| path.to_string_lossy());
     for (name, value) in [
         ("blobarray", on_off(options.blobarray)),

@@ -1,29 +1,23 @@
 //! The `execute` command, which runs SQL that writes and prints what each statement changed.
 //!
-//! The SQL normally goes to the server as one request. Standard input that one request cannot
-//! handle (more than `SQL_BYTES_MAX` bytes, too many statements, or a dump that writes to
-//! `sqlite_schema`) is run by the `script` command's code instead, unless an option such as
-//! `--queue` or `--once` requires a single request.
+//! The runner (`client::runner`) sends the SQL as one request, which is one log entry. It uses a
+//! session only for an input that is too large for that, or that writes `sqlite_schema`.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::Write as _;
 use std::time::Duration;
 
 use super::parameters::ParameterOptions;
 use super::printing::{self, PrintOptions};
-use super::{query, script, source};
+use super::{query, source};
 use crate::client::failure::Failure;
-use crate::client::interpreter::{Input, Syntax};
-use crate::client::output::{RowFormat, RowStyle};
-use crate::client::results::{Results, WriteCounts};
-use crate::client::sender::{
-    ErrorRule, InputStatement, OnceOptions, PragmaRule, SendOptions, SqlBatch, SqlRoute,
-    StatementSender, TRANSACTION_STATEMENTS_MAX,
-};
+use crate::client::output::{Printer, RowFormat, RowStyle};
+use crate::client::results::{Rows, WriteCounts};
+use crate::client::runner::{Delivery, ErrorPlace, Frontend, RunError, RunResult, Runner};
+use crate::client::sender::{OnceOptions, PendingStatement, SqlRoute};
 use crate::client::session::Session;
-use crate::client::spool::{Spool, SpoolReader, spool_failure};
 use crate::client::values::read_duration;
-use crate::engine::db::class::{StatementClass, statement as tokens};
-use crate::engine::db::scan::contains;
+use crate::engine::db::class::StatementClass;
+use crate::engine::db::splitter::Splitter;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -31,10 +25,10 @@ Prints what each statement changed, and any RETURNING rows. With json or jsonl, 
 object such as {\"last_insert_id\":4,\"rows_affected\":1}. With csv, tsv, list and insert, it goes
 to standard error.
 
-Statements run in order, and continue after an error unless you specify --transaction.
-PRAGMA foreign_keys applies to the whole cluster, except with --transaction or at the start of a
-piped dump. Standard input larger than 64 MiB, or a dump that writes sqlite_schema, runs as with
-`script`.
+Statements run in order. The first error stops them, and rolls back an open transaction. Earlier
+statements stay committed unless you specify --transaction.
+Pragmas, temporary tables and last_insert_rowid() end with the command. To enforce foreign keys for
+all clients, run `quorlite settings set fk true`.
 
   quorlite execute 'INSERT INTO users(name, zip) VALUES(?, ?)' Ann 01234
   quorlite execute --transaction 'DELETE FROM a; DELETE FROM b'
@@ -51,6 +45,9 @@ pub(in crate::client) struct ExecuteCommand {
     /// Run all statements in one transaction
     #[arg(long)]
     transaction: bool,
+    /// After an error, skip only its statement or transaction; the exit status is still 1
+    #[arg(long, conflicts_with = "transaction")]
+    keep_going: bool,
     #[command(flatten)]
     once: OnceOptions,
     /// Queue the write and return before it is applied; SQL errors are reported only with --wait
@@ -69,165 +66,126 @@ pub(in crate::client) struct ExecuteCommand {
     printing: PrintOptions,
 }
 
-/// The body of one request, and the facts about its statements that are needed to send it and to
-/// print its results.
-struct ExecuteRequest {
-    body: Spool,
-    /// The kind of each statement, in order.
-    classes: Vec<StatementClass>,
-    /// All pragmas, and the first statement that is not a pragma.
-    outline: Vec<InputStatement>,
-    /// Whether a statement fills a table from a query.
-    copies_rows: bool,
-}
-
-impl ExecuteRequest {
-    /// Whether the SQL looks like a dump. Every dump begins with
-    /// `PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;`, and inserts literal rows instead of copying
-    /// them with a query.
-    fn may_be_dump(&self) -> bool {
-        matches!(self.classes[..], [StatementClass::ForeignKeys(false), StatementClass::Begin, ..])
-            && tokens(&self.outline[1].sql).any(|token| token.is_word("TRANSACTION"))
-            && !self.copies_rows
-    }
-
-    /// Whether the SQL is a dump that the server does not accept as one request, because it has too
-    /// many statements or writes to `sqlite_schema` in a transaction.
-    fn needs_script(&self) -> bool {
-        let writes_schema =
-            self.outline.iter().any(|statement| statement.writable_schema() == Some(true));
-        self.classes.len() > TRANSACTION_STATEMENTS_MAX
-            || (writes_schema && self.classes.iter().any(|class| class.is_begin()))
-    }
+/// The frontend of `execute`, which refers to statements by their number.
+struct Summaries {
+    style: RowStyle,
+    is_wrapped: bool,
+    /// The number of statements that have been read.
+    count: usize,
 }
 
 impl ExecuteCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         self.once.check(self.sql.as_deref(), !self.parameters.is_empty())?;
-        self.read_and_send(session).map_err(|failure| self.once.advise(failure))
+        let style = self.printing.style(session)?;
+        let front = Summaries { style, is_wrapped: self.transaction, count: 0 };
+        let mut runner = Runner::new(session, front);
+        self.configure(&mut runner);
+        let ran = self.run_input(&mut runner);
+        runner.finish(ran).map_err(|failure| self.once.advise(failure))?;
+        let Some(number) = runner.sequence_number else { return Ok(()) };
+        let (format, object) =
+            (runner.front.style.format, format!("{{\"sequence_number\":{number}}}"));
+        print_summary(runner.session, format, &format!("sequence number {number}"), &object)
     }
 
-    fn read_and_send(&self, session: &mut Session) -> Result<(), Failure> {
-        let (style, values) = (self.printing.style(session)?, self.parameters.json()?);
-        let (mut rest, mut text) = (source::open_sql(self.sql.as_deref())?, Spool::new());
-        io::copy(&mut rest.by_ref().take(source::SQL_BYTES_MAX + 1), &mut text)
-            .map_err(|error| source::bad_sql(&error))?;
-        let is_one_request = self.queue
-            || self.use_reserve
-            || self.once.is_on()
-            || !self.parameters.is_empty()
-            || self.pragmas() == PragmaRule::Typed;
-        if is_one_request || text.bytes() <= source::SQL_BYTES_MAX {
-            let request = self.request(&text, &values)?;
-            if is_one_request
-                || !request.needs_script()
-                || !StatementSender::new(self.pragmas()).can_have_session(session)
-            {
-                return self.send(session, &style, &request);
-            }
+    fn configure(&self, runner: &mut Runner<'_, Summaries>) {
+        let features = [
+            (self.queue, "--queue"),
+            (self.use_reserve, "--use-reserve"),
+            (!self.parameters.is_empty(), "a parameter"),
+        ];
+        let feature = features.iter().find(|(is_on, _)| *is_on);
+        runner.delivery =
+            feature.map_or(Delivery::RequestIfItFits, |(_, name)| Delivery::Request(name));
+        runner.use_key(&self.once);
+        if self.transaction {
+            runner.wrap_in_transaction();
         }
-        session.terminal.remark("this does not fit one request, so it runs as with `script`");
-        let whole = Box::new(SpoolReader::new(text).chain(rest));
-        let input = Input::new("stdin", whole, Syntax::Script, || false);
-        script::run_for_execute(session, input, self.errors(), &self.printing)
-    }
-
-    fn pragmas(&self) -> PragmaRule {
-        source::pragma_rule(self.sql.as_deref())
-    }
-
-    fn errors(&self) -> ErrorRule {
-        if self.transaction { ErrorRule::ALL_OR_NOTHING } else { ErrorRule::Continue }
-    }
-
-    /// Splits `text` into statements and builds the request body. `values` holds the parameters as
-    /// JSON.
-    fn request(&self, text: &Spool, values: &str) -> Result<ExecuteRequest, Failure> {
-        let (mut body, mut classes, mut outline) = (Spool::new(), Vec::new(), Vec::new());
-        let (mut parameter_check, mut has_other, mut copies_rows) = (Ok(()), false, false);
-        source::split(&mut SpoolReader::new(text), self.pragmas(), &mut |statement| {
-            query::check_single(classes.len() + 1, &self.parameters)?;
-            if parameter_check.is_ok() {
-                parameter_check = self.parameters.check(&statement.sql);
-            }
-            SqlBatch::write(&mut body, classes.len(), &statement.sql, values)
-                .map_err(spool_failure)?;
-            classes.push(statement.class);
-            copies_rows = copies_rows || fills_table_from_query(&statement);
-            if statement.class.is_pragma() || !std::mem::replace(&mut has_other, true) {
-                outline.push(statement);
-            }
-            Ok(())
-        })?;
-        body.write_all(b"]").map_err(spool_failure)?;
-        parameter_check.map(|()| ExecuteRequest { body, classes, outline, copies_rows })
-    }
-
-    fn send(
-        &self,
-        session: &mut Session,
-        style: &RowStyle,
-        request: &ExecuteRequest,
-    ) -> Result<(), Failure> {
-        let ExecuteRequest { body, classes, outline, .. } = request;
-        let mut url_parameters = Vec::from_iter(self.parameters.url_parameter());
-        self.printing.add_to(style, &mut url_parameters);
+        (runner.keeps_going, runner.sender.stream.is_short_lived) = (self.keep_going, true);
+        runner.send_options.route = SqlRoute::Execute;
+        let url_parameters = &mut runner.send_options.url_parameters;
+        url_parameters.extend(self.parameters.url_parameter());
+        self.printing.add_to(&runner.front.style, url_parameters);
         let flags = [(self.queue, "queue"), (self.wait, "wait"), (self.use_reserve, "use_reserve")];
         url_parameters
             .extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));
-        if let Some(timeout) = self.timeout {
-            url_parameters.push(format!("timeout={}ns", timeout.as_nanos()));
-        }
-        let options = SendOptions::new(self.errors(), SqlRoute::Execute, &url_parameters);
-        // Only in a dump does `PRAGMA foreign_keys=OFF` end with the input. Otherwise it changes
-        // the cluster's setting, because a migration may turn foreign keys off in one invocation
-        // and drop a parent table in the next.
-        let pragmas = if request.may_be_dump() { self.pragmas() } else { PragmaRule::Typed };
-        let mut sender = StatementSender::new(pragmas).with_key(&self.once);
-        let count = classes.len();
-        let replies = (sender.send_body(session, (body, count), outline, options)?, count);
-        let mut sequence_number = None;
-        let check = |results: &Results<'_>| {
-            sequence_number = results.sequence_number;
-            if self.transaction
-                && let Some((index, error)) = results.failure()
-            {
-                let text = format!("statement {}: {error} (nothing was done)", index + 1);
-                return Err(Failure::refused(text));
+        url_parameters.extend(self.timeout.map(|time| format!("timeout={}ns", time.as_nanos())));
+    }
+
+    fn run_input(&self, runner: &mut Runner<'_, Summaries>) -> RunResult {
+        let (sql, values) = (self.sql.as_deref(), self.parameters.json()?);
+        // A pragma that the runner would skip gets the server's refusal if it was typed alone.
+        let is_verbatim = !self.transaction
+            && source::typed(sql).is_some_and(|sql| Splitter::pieces(sql).len() == 1);
+        let mut mismatch = None;
+        source::split(sql, &mut |mut statement| {
+            runner.front.count += 1;
+            query::check_single(runner.front.count, &self.parameters)?;
+            mismatch = mismatch.take().or_else(|| self.parameters.check(&statement.sql).err());
+            statement.arguments = Some(values.clone()).filter(|values| !values.is_empty());
+            let was_one_request = runner.delivery != Delivery::Session;
+            match mismatch {
+                Some(_) => {}
+                None if is_verbatim => runner.push(statement)?,
+                None => runner.add(statement)?,
             }
-            Ok(())
-        };
-        printing::print_all(session, style, replies, check, |session, index, counts| {
-            let class = classes[index];
-            print_summary(
-                session,
-                style.format,
-                &summary_text(class, counts),
-                &summary_json(class, counts),
-            )?;
-            if class == StatementClass::Query {
-                session.terminal.remark("its rows are printed by \"quorlite query\"");
+            if was_one_request && runner.delivery == Delivery::Session {
+                let text = "this does not fit one request, so it runs as with `script`";
+                runner.session.terminal.remark(text);
             }
-            printing::print_seconds(session, counts.seconds);
             Ok(())
         })?;
-        let Some(number) = sequence_number else { return Ok(()) };
-        let object = format!("{{\"sequence_number\":{number}}}");
-        print_summary(session, style.format, &format!("sequence number {number}"), &object)
+        mismatch.map_or_else(|| runner.end_input(), |failure| Err(failure.into()))
     }
 }
 
-/// Whether the statement is an `INSERT ... SELECT` or a `CREATE TABLE ... AS SELECT`. Inserts into
-/// `sqlite_sequence` are ignored, because `diff --sql` sets the AUTOINCREMENT counters with a
-/// query.
-fn fills_table_from_query(statement: &InputStatement) -> bool {
-    let words = || tokens(&statement.sql);
-    let may_fill = match statement.class {
-        StatementClass::Insert => !words().take(3).any(|token| token.is_word("sqlite_sequence")),
-        StatementClass::Create => words().take(3).any(|token| token.is_word("TABLE")),
-        _ => false,
-    };
-    may_fill && contains(&statement.sql, "select") && words().any(|token| token.is_word("SELECT"))
+impl Frontend for Summaries {
+    fn print_rows(
+        runner: &mut Runner<'_, Self>,
+        printer: &mut Printer,
+        _: PendingStatement,
+        rows: &Rows<'_>,
+    ) -> Result<(), Failure> {
+        printing::print_rows(runner.session, printer, &runner.front.style, rows)
+    }
+
+    fn print_counts(
+        runner: &mut Runner<'_, Self>,
+        statement: PendingStatement,
+        counts: WriteCounts,
+    ) -> Result<(), Failure> {
+        // In a session, INSERTs share their results.
+        if runner.delivery != Delivery::Session {
+            let (class, format) = (statement.class, runner.front.style.format);
+            let (sentence, object) = (summary_text(class, counts), summary_json(class, counts));
+            print_summary(runner.session, format, &sentence, &object)?;
+            if class == StatementClass::Query {
+                runner.session.terminal.remark("its rows are printed by \"quorlite query\"");
+            }
+        }
+        printing::print_seconds(runner.session, counts.seconds);
+        Ok(())
+    }
+
+    fn locate(runner: &Runner<'_, Self>, error: &mut RunError, place: ErrorPlace) {
+        let (Summaries { is_wrapped, count, .. }, ErrorPlace { line, last_line, .. }) =
+            (&runner.front, place);
+        let prefix = match error {
+            RunError::Sql(_) if *count > 1 || *is_wrapped => format!("statement {line}: "),
+            RunError::Other(_) if runner.delivery == Delivery::Session => {
+                format!("statements {line} to {last_line}: ")
+            }
+            RunError::Sql(_) | RunError::Other(_) => String::new(),
+        };
+        let note = match (place.is_undone, is_wrapped) {
+            (true, true) => " (nothing was done)",
+            (true, false) => " (nothing of the transaction was done)",
+            (false, _) => "",
+        };
+        let failure = error.failure();
+        failure.text = format!("{prefix}{}{note}", failure.text);
+    }
 }
 
 /// Prints the change summary, on stderr if it would corrupt the output format.

@@ -3,12 +3,11 @@
 
 use std::io::Write as _;
 
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::output::{Printer, RowFormat, RowStyle};
-use crate::client::results::{Results, Rows, StatementError, StatementReply, WriteCounts};
-use crate::client::sender::SqlReplies;
+use crate::client::results::{Rows, StatementError};
 use crate::client::session::Session;
-use crate::client::terminal::{self, print_error};
+use crate::client::terminal;
 use crate::common::util::sql_cause::SqlCause;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -121,34 +120,6 @@ pub(super) fn print_seconds(session: &Session, seconds: Option<f64>) {
     if let Some(seconds) = seconds {
         session.terminal.remark(format_args!("Run Time: {seconds:.6} seconds"));
     }
-}
-
-/// Prints the results of `count` statements, and each error with its statement number. If there is
-/// only one statement, its error is returned instead.
-///
-/// `check` is called with each part of the response before that part is printed. `print_counts`
-/// prints the outcome of a write, given the statement's index.
-pub(super) fn print_all(
-    session: &mut Session,
-    style: &RowStyle,
-    (replies, count): (SqlReplies, usize),
-    mut check: impl FnMut(&Results<'_>) -> Result<(), Failure>,
-    mut print_counts: impl FnMut(&mut Session, usize, WriteCounts) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let mut has_failed = false;
-    let mut printer = Printer::default();
-    replies.read_checked(&mut check, &mut |index, reply| match reply {
-        StatementReply::Rows(rows) => print_rows(session, &mut printer, style, rows),
-        StatementReply::WriteCounts(counts) => print_counts(session, index, *counts),
-        StatementReply::Failed(error) if count == 1 => Err(Failure::refused(hinted(error))),
-        StatementReply::Failed(error) => {
-            session.output.flush()?;
-            print_error(format_args!("statement {}: {}", index + 1, hinted(error)));
-            has_failed = true;
-            Ok(())
-        }
-    })??;
-    if has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
 }
 
 /// Adds a hint to a known server error.

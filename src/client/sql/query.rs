@@ -6,7 +6,7 @@
 //! the backups). A local query produces the same response format as the server, so all cases share
 //! the printing code.
 
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::panic::resume_unwind;
 use std::path::PathBuf;
 
@@ -16,17 +16,16 @@ use super::printing::{self, PrintOptions};
 use super::source;
 use crate::api::query_file;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::input::CompanionCheck;
 use crate::client::local::LocalDatabase;
-use crate::client::output::{ExportLoss, RowStyle};
+use crate::client::output::{ExportLoss, Printer, RowStyle};
 use crate::client::parts::ResponseParts;
 use crate::client::point_in_time::{FoundState, NodeState, PointInTimeOptions};
-use crate::client::results::Results;
-use crate::client::sender::{
-    CODES, ErrorRule, InputStatement, SendOptions, SqlBatch, SqlReplies, SqlRoute, StatementSender,
-};
+use crate::client::results::{Results, StatementReply};
+use crate::client::sender::{CODES, PlainSender, SqlBatch, SqlReplies};
 use crate::client::session::Session;
+use crate::client::terminal::print_error;
 use crate::common::os;
 
 /// The stack size of the thread that queries a local file. It equals that of a main thread, because
@@ -72,9 +71,9 @@ impl QueryCommand {
         let mut url_parameters = self.levels.parameters()?;
         self.printing.add_to(&style, &mut url_parameters);
         url_parameters.extend(self.parameters.url_parameter());
-        let (batch, statements) = batch(self.sql.as_deref(), &self.parameters)?;
-        let (count, errors) = (batch.len(), ErrorRule::Continue);
-        let to_replies = |parts| SqlReplies::from_parts(parts, count, errors);
+        let batch = batch(self.sql.as_deref(), &self.parameters)?;
+        let count = batch.len();
+        let to_replies = |parts| SqlReplies::from_parts(parts, count);
         // `false`: the cluster may be asked, because `query` has no `--offline`.
         let local = match (&self.file, self.past.locate(false, session)?) {
             (_, Some(FoundState::Node(state))) => {
@@ -98,9 +97,7 @@ impl QueryCommand {
         let replies = if let Some(file) = &local {
             to_replies(query_local_file(batch, file, &url_parameters)?)
         } else {
-            let mut sender = StatementSender::new(source::pragma_rule(self.sql.as_deref()));
-            let options = SendOptions::new(errors, SqlRoute::Query, &url_parameters);
-            sender.send_batch(session, batch, &statements, options)?
+            PlainSender::default().query(session, batch, &url_parameters)?
         };
         print(session, &style, (replies, count))
     }
@@ -145,16 +142,30 @@ fn query_local_file(
     Ok(ResponseParts::new(Box::new(source), SideEffect::None))
 }
 
+/// Prints the results of `count` statements, and each error with its statement number. If there is
+/// only one statement, its error is returned instead.
 fn print(
     session: &mut Session,
     style: &RowStyle,
-    replies: (SqlReplies, usize),
+    (replies, count): (SqlReplies, usize),
 ) -> Result<(), Failure> {
-    let check = |results: &Results<'_>| check_exact(style, results);
-    printing::print_all(session, style, replies, check, |session, _, counts| {
-        printing::print_seconds(session, counts.seconds);
+    let (mut printer, mut has_failed) = (Printer::default(), false);
+    replies.read_checked(&mut |results| check_exact(style, results), &mut |index, reply| {
+        match reply {
+            StatementReply::Rows(rows) => printing::print_rows(session, &mut printer, style, rows)?,
+            StatementReply::WriteCounts(counts) => printing::print_seconds(session, counts.seconds),
+            StatementReply::Failed(error) if count == 1 => {
+                return Err(Failure::refused(printing::hinted(error)));
+            }
+            StatementReply::Failed(error) => {
+                session.output.flush()?;
+                print_error(format_args!("statement {}: {}", index + 1, printing::hinted(error)));
+                has_failed = true;
+            }
+        }
         Ok(())
-    })
+    })??;
+    if has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
 }
 
 /// Fails if the output style promises exact values, but the server did not return the stored bytes
@@ -167,11 +178,8 @@ pub(super) fn check_exact(style: &RowStyle, results: &Results<'_>) -> Result<(),
     Err(results.position.explain(Failure::refused(loss.to_string())))
 }
 
-/// Returns the batch for the given SQL and parameters, and the individual statements.
-pub(super) fn batch(
-    sql: Option<&str>,
-    parameters: &ParameterOptions,
-) -> Result<(SqlBatch, Vec<InputStatement>), Failure> {
+/// Returns the batch for the given SQL and parameters.
+pub(super) fn batch(sql: Option<&str>, parameters: &ParameterOptions) -> Result<SqlBatch, Failure> {
     let values = parameters.json()?;
     let statements = source::statements(sql)?;
     check_single(statements.len(), parameters)?;
@@ -180,7 +188,7 @@ pub(super) fn batch(
         parameters.check(&statement.sql)?;
         batch.push(&statement.sql, &values, 1);
     }
-    Ok((batch, statements))
+    Ok(batch)
 }
 
 /// Fails if parameters are given and there is more than one statement.

@@ -12,83 +12,73 @@ use std::rc::Rc;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::client::failure::{Failure, Status};
-pub(super) use crate::client::interpreter::unreadable;
-use crate::client::interpreter::{Input, Syntax};
-use crate::client::sender::{InputStatement, PragmaRule};
+pub(super) use crate::client::runner::unreadable;
+use crate::client::runner::{Input, Syntax};
+use crate::client::sender::{InputStatement, REQUEST_BYTES_MAX};
 use crate::client::sql_text::SqlText;
 use crate::client::statement_limit;
 use crate::client::terminal::{ProgressMeter, Terminal};
 use crate::common::os::fs::{self, File};
-use crate::common::util::streams;
-use crate::engine::db::splitter::{Statements, invalid};
-
-/// Size limit of the SQL of one request. `script` has no such limit.
-pub(super) const SQL_BYTES_MAX: u64 = 64 << 20;
+use crate::engine::db::splitter::Statements;
 
 /// Replaces a skipped statement, so that the others keep their numbers. SQLite ignores unknown
 /// pragmas (pragma.html).
 const NO_OP: &str = "PRAGMA skipped";
 
-/// Returns how to treat the pragmas in the SQL argument `sql`: standard input counts as a file, and
-/// an argument as typed SQL.
-pub(super) fn pragma_rule(sql: Option<&str>) -> PragmaRule {
-    if matches!(sql, None | Some("-")) { PragmaRule::FromFile } else { PragmaRule::Typed }
+/// Returns the SQL argument, unless it is missing or stands for standard input.
+pub(super) fn typed(sql: Option<&str>) -> Option<&str> {
+    sql.filter(|sql| *sql != "-")
 }
 
-/// Opens the given SQL, or standard input.
-pub(super) fn open_sql(sql: Option<&str>) -> Result<Box<dyn Read>, Failure> {
-    match sql {
-        Some(sql) if sql != "-" => Ok(Box::new(io::Cursor::new(sql.to_owned()))),
-        None if io::stdin().is_terminal() => {
-            Err(Failure::usage("there is no SQL: give it as an argument, or on standard input"))
-        }
-        Some(_) | None => Ok(Box::new(SqlText::new(io::stdin()))),
-    }
-}
-
-/// Splits the given SQL into at least one statement.
+/// Splits the given SQL into the statements of one request.
 pub(super) fn statements(sql: Option<&str>) -> Result<Vec<InputStatement>, Failure> {
-    let mut statements = Vec::new();
-    split(&mut open_sql(sql)?, pragma_rule(sql), &mut |statement| {
-        statements.push(statement);
+    let (mut statements, mut bytes) = (Vec::new(), 0);
+    split(sql, &mut |statement| {
+        bytes += statement.sql.len();
+        if bytes > REQUEST_BYTES_MAX {
+            let limit = REQUEST_BYTES_MAX >> 20;
+            return Err(Failure::usage(format!(
+                "the SQL is longer than {limit} MiB: use `script`"
+            )));
+        }
+        let is_skipped = typed(sql).is_none() && statement.tunes_file();
+        statements.push(if is_skipped {
+            InputStatement::new(NO_OP.to_owned(), 1)
+        } else {
+            statement
+        });
         Ok(())
     })?;
     Ok(statements)
 }
 
-/// Splits the SQL of one request into statements, and calls `each` for every one. Fails if there is
-/// no statement, or if the SQL exceeds `SQL_BYTES_MAX`.
+/// Calls `each` for every statement of the given SQL, or of standard input. The statements are
+/// numbered from 1. Fails if there is none.
 pub(super) fn split(
-    source: &mut dyn Read,
-    pragmas: PragmaRule,
+    sql: Option<&str>,
     each: &mut dyn FnMut(InputStatement) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (mut total, mut is_empty) = (0, true);
-    let mut limited = streams::from_fn(|buffer: &mut [u8]| {
-        let count = source.read(buffer)?;
-        total += count as u64;
-        if total > SQL_BYTES_MAX {
-            return Err(invalid(&format!(
-                "the SQL is longer than {} MiB: use `script`",
-                SQL_BYTES_MAX >> 20
-            )));
+    let mut source: Box<dyn Read> = match typed(sql) {
+        Some(sql) => Box::new(sql.as_bytes()),
+        None if sql.is_none() && io::stdin().is_terminal() => {
+            let text = "there is no SQL: give it as an argument, or on standard input";
+            return Err(Failure::usage(text));
         }
-        Ok(count)
-    });
-    let mut statements = Statements::new(&mut limited).with_limit(statement_limit::check_length);
+        None => Box::new(SqlText::new(io::stdin())),
+    };
+    let mut statements = Statements::new(&mut source).with_limit(statement_limit::check_length);
+    statements.is_argument = typed(sql).is_some();
+    let mut count = 0;
     while let Some(text) = statements.next().transpose() {
+        count += 1;
         let text = text.and_then(statement_limit::finish).map_err(|error| bad_sql(&error))?;
-        is_empty = false;
-        each(match InputStatement::new(text, 1) {
-            statement if pragmas.skips(&statement) => InputStatement::new(NO_OP.to_owned(), 1),
-            statement => statement,
-        })?;
+        each(InputStatement::new(text, count))?;
     }
-    if is_empty { Err(Failure::usage("there is no statement in the SQL")) } else { Ok(()) }
+    if count == 0 { Err(Failure::usage("there is no statement in the SQL")) } else { Ok(()) }
 }
 
 /// Reports invalid SQL text on standard input as a usage error, like an invalid argument.
-pub(super) fn bad_sql(error: &io::Error) -> Failure {
+fn bad_sql(error: &io::Error) -> Failure {
     let failure = unreadable("stdin", error);
     match failure.status {
         Status::BadFile => Failure::usage(failure.text),

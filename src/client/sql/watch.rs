@@ -135,7 +135,7 @@ impl WatchCommand {
         self.printing.add_to(style, &mut url_parameters);
         url_parameters.extend(self.parameters.url_parameter());
         let mut batch = match &self.sql {
-            Some(sql) => query::batch(Some(sql), &self.parameters)?.0,
+            Some(sql) => query::batch(Some(sql), &self.parameters)?,
             None => SqlBatch::default(),
         };
         if let Some(until) = &self.until {

@@ -124,7 +124,8 @@ fn the_printed_command_replaces_the_database_with_its_dump() {
 #[test]
 fn a_dry_run_of_valid_sql_succeeds_and_warns_if_the_run_would_fail() {
     let server = server();
-    server.execute(&["CREATE UNIQUE INDEX one ON t(a)", "PRAGMA foreign_keys=ON"]);
+    server.execute(&["CREATE UNIQUE INDEX one ON t(a)"]);
+    quorlite(&server, &["settings", "set", "fk", "true"]).run().expect();
     for (sql, status) in [
         ("CREATE TABLE other(a);", 0),
         ("CREATE TABLE new(a); CREATE TABLE T(a);", 1),
@@ -169,8 +170,8 @@ fn a_stray_quote_in_a_dump_is_refused_with_its_line() {
             let ran = run_shell(&server, &format!("ulimit -c 0; ulimit -v 150000; quorlite {way}"));
             let is_refused = matches!(ran.status, Some(1 | 2 | 7)) && ran.stderr.len() < 1000;
             assert!(is_refused, "{way}: {:?}", ran.status);
-            let is_reported =
-                ran.stderr.contains("unclosed quote") && ran.stderr.contains("(line 3)");
+            let line = if way.starts_with('<') { "standard input:3: " } else { "(line 3)" };
+            let is_reported = ran.stderr.contains("unclosed quote") && ran.stderr.contains(line);
             assert!(is_reported, "{way}: {}", ran.stderr);
             server.execute(&["DROP TABLE IF EXISTS u"]);
         }

@@ -78,6 +78,17 @@ fn a_multi_line_statement_runs_as_one() {
 }
 
 #[test]
+fn the_first_error_ends_the_shell() {
+    let server = Server::fresh();
+    let ran = quorlite(&server, &[]).input("BEGIN;\nnonsense;\nCREATE TABLE t(a)\nCOMMIT\n").run();
+    let end =
+        format!("(transaction) {}> Error: near \"nonsense\": syntax error\nbye~\n", server.http());
+    assert!(ran.status == Some(1) && ran.stdout.ends_with(&end), "{ran:?}");
+    assert!(ran.stderr.contains("--keep-going") && ran.stderr.contains("rolled back"), "{ran:?}");
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0);
+}
+
+#[test]
 fn each_line_is_answered_before_more_input_arrives() {
     let server = Server::fresh();
     let mut shell = command(server.temp_dir());
@@ -168,20 +179,20 @@ fn backup_and_dump_replace_files_atomically() {
     });
     let (host, port) = ("127.0.0.1", cut.address.port().to_string());
     let call = quorlite_alone(server.temp_dir(), &["-H", host, "-p", &port]);
-    let shown = call.input(".backup old.db\n").run().expect();
-    assert!(shown.contains("> ERR! "), "{shown}");
+    let ran = call.input(".backup old.db\n").run();
+    assert!(ran.status == Some(3) && ran.stdout.contains("> ERR! "), "{ran:?}");
     assert_eq!(fs::read(&old).unwrap(), copy);
     let names = fs::read_dir(server.temp_dir()).unwrap().map(|entry| entry.unwrap().file_name());
     assert!(names.map(|name| name.into_string().unwrap()).all(|name| !name.ends_with(".part")));
 }
 
 #[test]
-fn an_unreachable_server_is_reported_once_with_status_0() {
+fn an_unreachable_server_is_reported_once_with_status_3() {
     let home = tempfile::tempdir().unwrap();
     let port = free_port().to_string();
     let ran = quorlite_alone(home.path(), &["-p", &port]).input("SELECT 1\nSELECT 2\n").run();
     assert_eq!(ran.stdout, "ERR! no host available to perform the request\n");
-    assert_eq!(ran.status, Some(0));
+    assert_eq!(ran.status, Some(3));
     assert!(ran.stderr.contains(&format!("127.0.0.1:{port}")), "{}", ran.stderr);
 }
 
@@ -205,12 +216,9 @@ fn the_shell_fails_over_and_the_prompt_shows_the_new_node() {
     });
     let (port, next) = (dying.address.port().to_string(), server.http().to_string());
     let call = quorlite_alone(server.temp_dir(), &["-p", &port, "-a", &next]);
-    let shown = call.input("SELECT 1\nINSERT INTO t VALUES(1)\n").run().expect();
+    let shown = call.input("SELECT 1\nINSERT INTO t VALUES(1)\n").run().stdout;
     assert!(shown.contains(&format!("127.0.0.1:{port}> +---+")), "{shown}");
-    assert!(
-        shown.ends_with(&format!("{next}> Error: no such table: t\n{next}> bye~\n")),
-        "{shown}"
-    );
+    assert!(shown.ends_with(&format!("{next}> Error: no such table: t\nbye~\n")), "{shown}");
 }
 
 #[test]
@@ -223,8 +231,9 @@ fn every_command_reports_a_401_response() {
     let input = "SELECT 1\n.tables\n.status\n.nodes\n.ready\n.backup b.db\n.snapshot\n";
     let node = fake.address;
     let port = node.port().to_string();
-    let shown = quorlite_alone(home.path(), &["-p", &port]).input(input).run().expect();
-    let refusals: Vec<&str> = shown.split(&format!("{node}> ")).skip(1).collect();
+    let ran = quorlite_alone(home.path(), &["-p", &port, "--keep-going"]).input(input).run();
+    assert_eq!(ran.status, Some(5));
+    let refusals: Vec<&str> = ran.stdout.split(&format!("{node}> ")).skip(1).collect();
     let refused = "ERR! server responded with 401 Unauthorized: \n";
     let unauthorised = "ERR! unauthorized\n";
     let wanted = [
@@ -243,8 +252,8 @@ fn every_command_reports_a_401_response() {
 #[test]
 fn consistency_and_blobarray_are_sent_with_selects() {
     let fake = Fake::start(|_| {
-        let headers = [("X-RQLITE-VERSION", "10"), ("Content-Length", "14")];
-        reply("200 OK", &headers, b"{\"results\":[]}")
+        let headers = [("X-RQLITE-VERSION", "10"), ("Content-Length", "16")];
+        reply("200 OK", &headers, b"{\"results\":[{}]}")
     });
     let home = tempfile::tempdir().unwrap();
     let input = "SELECT 1\n.consistency strong\n.blobarray on\n.timer on\nSELECT 2\n.tables\n\

@@ -104,6 +104,28 @@ fn a_write_without_where_waits_for_its_semicolon() {
 }
 
 #[test]
+fn an_error_ends_a_file_but_not_the_shell_or_a_typed_transaction() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a PRIMARY KEY)", "INSERT INTO t VALUES(1)"]);
+    let file = server.temp_dir().join("f.sql");
+    let mut session = Session::start(&server);
+    fs::write(&file, "BEGIN;\nINSERT INTO t VALUES(2);\nINSERT INTO t VALUES(1);\nCOMMIT;")
+        .unwrap();
+    session.answers(".read f.sql", "UNIQUE constraint failed");
+    session.answers("BEGIN; INSERT INTO t VALUES(3);", "1 row affected");
+    session.answers("INSERT INTO t VALUES(1);", "UNIQUE constraint failed");
+    session.answers("COMMIT;", "0 row affected");
+    fs::write(&file, "INSERT INTO t VALUES(4);\nINSERT INTO t VALUES(1);").unwrap();
+    session.answers("BEGIN;", "0 row affected");
+    session.answers(".read f.sql", "UNIQUE constraint failed");
+    session.answers("DELETE FROM t;", "not run, because the transaction has failed");
+    session.answers("COMMIT;", "nothing was committed");
+    session.answers("INSERT INTO t VALUES(5);", "1 row affected");
+    session.end();
+    assert_eq!(server.value("SELECT group_concat(a) FROM t"), "1,3,5");
+}
+
+#[test]
 fn control_characters_in_results_are_escaped() {
     let server = Server::fresh();
     let mut session = Session::start(&server);

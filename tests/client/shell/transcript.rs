@@ -1,4 +1,5 @@
-//! Runs golden files of piped shell sessions and compares the output byte for byte.
+//! Runs golden files of piped shell sessions with `--keep-going`, and compares the output byte for
+//! byte.
 //!
 //! Leading `#` lines describe the test, and the shell's banner follows them. A line that starts
 //! with `> ` is input, and the lines up to the next input are its output. `> ^D` ends the input.
@@ -35,8 +36,10 @@ pub(crate) fn check(path: &Path, files: &[(&str, &str)]) -> Option<String> {
         fs::write(server.temp_dir().join(name), content).expect("a file can be written");
     }
     let lines = inputs.iter().filter(|line| **line != END).map(|line| format!("{line}\n"));
-    let ran = quorlite(&server, &[]).input(lines.collect::<String>()).run();
-    let output = normalise(&ran.expect(), &server);
+    let ran = quorlite(&server, &["--keep-going"]).input(lines.collect::<String>()).run();
+    let has_error = ran.stdout.contains("Error: ") || ran.stdout.contains("ERR! ");
+    assert_eq!(ran.status != Some(0), has_error, "{ran:?}");
+    let output = normalise(&ran.stdout, &server);
     let mut parts = output.split("{http}> ");
     let mut actual = format!("{description}\n{}", parts.next().unwrap_or_default());
     let mut remaining_inputs = inputs.iter();

@@ -85,15 +85,6 @@ fn restore_leaves_the_rows_to_the_server() {
 }
 
 #[test]
-fn a_server_that_refuses_shared_steps_is_asked_once_more() {
-    let fake = Fake::start(|_| reply("400 Bad Request", &[], b"no stmt"));
-    let (home, host) = (tempfile::tempdir().unwrap(), fake.address.to_string());
-    let call = quorlite_alone(home.path(), &["-H", &host, "script", "-"]);
-    call.input(dump(20)).run().fails(1, "no stmt");
-    assert_eq!(fake.heads().iter().filter(|head| head.contains("/v3/pipeline")).count(), 2);
-}
-
-#[test]
 fn a_shared_step_accepts_only_inserts_and_counts_each() {
     let server = Options::default().flags(&["-http-max-statements", "3"]).start();
     server.execute(&["CREATE TABLE t(a)"]);

@@ -68,7 +68,8 @@ fn a_trigger_message_does_not_change_the_exit_status() {
         let sql = format!("INSERT INTO t VALUES('{words}');");
         quorlite(&server, &["execute", "--queue", "--wait", &sql]).run().fails(1, words);
         quorlite(&server, &["script", "-"]).input(&sql).run().fails(1, words);
-        quorlite(&server, &[]).input(format!("SELECT * FROM \"{words}\"\n")).run().expect();
+        let ran = quorlite(&server, &[]).input(format!("SELECT * FROM \"{words}\"\n")).run();
+        assert_eq!(ran.status, Some(1), "{ran:?}");
         assert_eq!(server.post("/db/execute", &json!(["BEGIN", sql])).status(), 200, "{words}");
     }
 }
@@ -77,6 +78,7 @@ fn a_trigger_message_does_not_change_the_exit_status() {
 fn a_name_makes_no_statement_incomplete_or_malformed() {
     let server = Server::fresh();
     let input = "SELECT * FROM \"incomplete input\"\nSELECT 4700 + 11\n";
-    assert!(quorlite(&server, &[]).input(input).run().expect().contains("| 4711 "));
+    let ran = quorlite(&server, &["--keep-going"]).input(input).run();
+    assert!(ran.status == Some(1) && ran.stdout.contains("| 4711 "), "{ran:?}");
     assert!(server.post("/db/sql", &json!(["SELECT * FROM \"syntax error\""])).is_success());
 }

@@ -1,83 +1,59 @@
-//! Tests that `PRAGMA foreign_keys` applies to a whole script, also on a server without sessions.
+//! Tests that every command starts with the cluster's setting of foreign keys, and that its
+//! `PRAGMA foreign_keys` ends with it.
 
-use crate::client::fake::{Fake, reply};
-use crate::client::program::{quorlite, quorlite_alone};
-use crate::support::server::Options;
+use crate::client::program::quorlite;
+use crate::support::server::{Options, Server};
+
+const SESSIONS: [&[&str]; 4] = [&["script", "-"], &["sqlite3", "a.db"], &["--batch"], &[]];
+
+const FAMILY: &str = "CREATE TABLE p(id INTEGER PRIMARY KEY);
+                      CREATE TABLE c(p REFERENCES p ON DELETE CASCADE)";
+
+fn start(is_on: bool) -> Server {
+    let server = Options::default().flags(if is_on { &["-fk"] } else { &[] }).start();
+    server.execute(&[FAMILY]);
+    server
+}
 
 #[test]
-fn each_request_after_the_pragma_begins_with_it() {
-    let answer = br#"{"results":[{},{},{}]}"#;
-    let fake = Fake::start(|head| match head.contains("/v3/") {
-        true => reply("404 Not Found", &[], b""),
-        false => reply("200 OK", &[], answer),
-    });
-    let home = tempfile::tempdir().expect("a temporary directory can be made");
-    let script = "DELETE FROM a;PRAGMA foreign_keys=OFF;DROP TABLE p;BEGIN;DELETE FROM b;\
-                  DELETE FROM c;COMMIT;VACUUM;";
-    let port = fake.address.port().to_string();
-    quorlite_alone(home.path(), &["-p", &port, "script", "-"]).input(script).run().expect();
-    let wanted = [
-        ("db/request?codes", r#"[["DELETE FROM a;"]]"#),
-        ("db/request?transaction&codes", r#"[["PRAGMA foreign_keys=OFF;"],["DROP TABLE p;"]]"#),
-        (
-            "db/request?transaction&codes",
-            r#"[["PRAGMA foreign_keys=OFF;"],["DELETE FROM b;"],["DELETE FROM c;"]]"#,
-        ),
-        ("db/request?codes", r#"[["VACUUM;"]]"#),
-    ];
-    let heads = &fake.heads()[1..];
-    assert_eq!(heads.len(), wanted.len(), "{heads:?}");
-    for (head, (target, body)) in heads.iter().zip(wanted) {
-        assert!(head.starts_with(&format!("POST /{target} HTTP")), "{head}");
-        assert!(head.contains(&format!("content-length: {}\r\n", body.len())), "{head} for {body}");
+fn the_pragma_ends_with_its_command() {
+    for (is_on, opposite) in [(true, "OFF"), (false, "ON")] {
+        let server = start(is_on);
+        let (pragma, orphan) =
+            (format!("PRAGMA foreign_keys={opposite};\n"), "INSERT INTO c VALUES(7);");
+        for words in SESSIONS.into_iter().chain([&["execute"][..]]) {
+            let status = |input: &str| quorlite(&server, words).input(input).run().status;
+            assert_eq!(status(&format!("{pragma}{orphan}")), Some(i32::from(!is_on)), "{words:?}");
+            assert_eq!(status(&pragma), Some(i32::from(words == ["execute"])), "{words:?}");
+            assert_eq!(status(orphan), Some(i32::from(is_on)), "{words:?}");
+            assert_eq!(server.value("PRAGMA foreign_keys"), i32::from(is_on), "{words:?}");
+        }
     }
 }
 
 #[test]
-fn a_piped_pragma_off_persists_with_a_warning_except_in_a_dump() {
-    let server = Options::default().flags(&["-fk"]).start();
-    for (rest, setting) in [
-        ("BEGIN TRANSACTION; CREATE TABLE t(a); COMMIT;", 1),
-        ("BEGIN TRANSACTION; DROP TABLE t; DRO", 1),
-        ("CREATE TABLE u(a); PRAGMA foreign_keys=ON;", 1),
-        ("BEGIN TRANSACTION; CREATE VIEW s AS SELECT 'select' AS a; COMMIT;", 1),
-        ("BEGIN TRANSACTION; CREATE TABLE x AS SELECT * FROM s; COMMIT;", 0),
-        ("BEGIN TRANSACTION; INSERT INTO x SELECT * FROM s; COMMIT;", 0),
-        ("BEGIN; CREATE TABLE v(a); COMMIT;", 0),
-        ("CREATE TABLE w(a);", 0),
-        ("", 0),
-    ] {
-        server.execute(&["PRAGMA foreign_keys=ON"]);
-        let input = format!("PRAGMA foreign_keys=OFF; {rest}");
-        let ran = quorlite(&server, &["execute"]).input(input).run();
-        assert_eq!(server.value("PRAGMA foreign_keys"), setting, "{rest}");
-        assert_eq!(ran.stderr.contains("foreign keys off"), setting == 0, "{ran:?}");
+fn execute_refuses_state_that_would_be_lost() {
+    let server = start(false);
+    for options in [&[][..], &["--once"], &["--queue", "--wait"], &["--transaction"]] {
+        let run = |sql| quorlite(&server, &[&["execute", sql], options].concat()).run();
+        run("PRAGMA foreign_keys=ON").fails(1, "quorlite settings set fk true");
+        assert_eq!(server.value("PRAGMA foreign_keys"), 0, "{options:?}");
+        run("PRAGMA foreign_keys=OFF").expect();
+        run("CREATE TEMP TABLE p(a)").fails(1, "temporary");
     }
 }
 
 #[test]
-fn a_migration_in_two_calls_keeps_the_child_rows() {
-    let server = Options::default().flags(&["-fk"]).start();
-    server.execute(&[
-        "CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p ON DELETE CASCADE)",
-        "INSERT INTO p VALUES(1); INSERT INTO c VALUES(1)",
-    ]);
-    for step in [
-        "PRAGMA foreign_keys=OFF; CREATE TABLE next(id INTEGER PRIMARY KEY, mail);
-         INSERT INTO next(id) SELECT id FROM p;",
-        "DROP TABLE p; ALTER TABLE next RENAME TO p; PRAGMA foreign_keys=ON;",
-    ] {
-        assert_eq!(quorlite(&server, &["execute"]).input(step).run().status, Some(0));
+fn a_drop_cascades_only_after_the_pragma() {
+    let server = start(true);
+    let wrapped: [&[&str]; 2] = [&["script", "--transaction", "-"], &["execute", "--transaction"]];
+    for words in SESSIONS.into_iter().chain(wrapped).chain([&["execute"][..]]) {
+        let rows_after_on = i32::from(wrapped.contains(&words));
+        for (pragma, rows) in [("", 1), ("PRAGMA foreign_keys=ON;\n", rows_after_on)] {
+            server.execute(&["DROP TABLE c", "DROP TABLE IF EXISTS p", FAMILY]);
+            server.execute(&["INSERT INTO p VALUES(1); INSERT INTO c VALUES(1)"]);
+            quorlite(&server, words).input(format!("{pragma}DROP TABLE p;\n")).run().expect();
+            assert_eq!(server.value("SELECT count(*) FROM c"), rows, "{words:?} {pragma}");
+        }
     }
-    assert_eq!(server.value("SELECT count(*) FROM c"), 1);
-    assert_eq!(server.value("PRAGMA foreign_keys"), 1);
-}
-
-#[test]
-fn a_server_that_does_not_confirm_the_setting_causes_a_warning() {
-    let fake = Fake::start(|_| reply("200 OK", &[], br#"{"results":[{},{}]}"#));
-    let (home, port) = (tempfile::tempdir().unwrap(), fake.address.port().to_string());
-    let call = quorlite_alone(home.path(), &["-q", "-p", &port, "execute"]);
-    let ran = call.input("PRAGMA foreign_keys=OFF; DROP TABLE t;").run();
-    ran.fails(0, "may have turned foreign keys off");
 }

@@ -70,7 +70,6 @@ fn output_and_status_are_those_of_sqlite3() {
         return;
     }
     let (server, home) = (Server::fresh(), tempfile::tempdir().unwrap());
-    server.execute(&["PRAGMA foreign_keys=ON"]);
     for dir in [server.temp_dir(), home.path()] {
         fs::write(dir.join("bad.sql"), "SELECT 7;\nSELECT x;\nSELECT 8;\n").unwrap();
         fs::write(dir.join("quit.sql"), "SELECT 7;\n.quit\nSELECT 8;\n").unwrap();

@@ -24,6 +24,8 @@ mod placeholder;
 mod round_trips;
 mod row_ids;
 #[cfg(test)]
+mod same_rows;
+#[cfg(test)]
 mod shell_scripts;
 #[cfg(test)]
 mod untyped;

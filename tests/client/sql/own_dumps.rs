@@ -21,6 +21,10 @@ const TABLES: &str = "
 const SEARCH: &str = "SELECT count(*) FROM notes('milk'), bare('tea'), old, area \
                       WHERE old MATCH 'rice' AND x < 5";
 
+/// A beginning of a dump that turns foreign keys on, and violates one.
+const ORPHAN: &str = "foreign_keys=ON;\nBEGIN;\nCREATE TABLE k(a PRIMARY KEY, b REFERENCES k);\n\
+                      INSERT INTO k VALUES(1,2);";
+
 const ENTRY_POINTS: [&[&str]; 8] = [
     &["sqlite3", "a.db"],
     &["sqlite3", "a.db", ".read d.sql"],
@@ -82,9 +86,11 @@ fn a_dump_with_virtual_tables_loads_atomically() {
         ("COMMIT;", "DROP TABLE absent;\nCOMMIT;", "no such table: absent"),
         ("COMMIT;", "SELECT 1;\nCREATE TABLE late(a);\nCOMMIT;", "quorlite restore"),
         ("TRANSACTION;", "TRANSACTION;\nDROP TABLE absent;", "no such table: absent"),
-        ("foreign_keys=OFF", "foreign_keys=ON", "quorlite restore"),
+        ("foreign_keys=OFF;\nBEGIN TRANSACTION;", ORPHAN, "FOREIGN KEY"),
     ] {
-        for arguments in [&["sqlite3", "a.db"][..], &["script", "--keep-going", "-"], &[]] {
+        for arguments in
+            [&["sqlite3", "a.db"][..], &["script", "--keep-going", "-"], &["--keep-going"], &[]]
+        {
             let ran = quorlite(&server, arguments).input(dump.replace(old, new)).run();
             assert!(ran.stdout.contains(words) || ran.stderr.contains(words), "{new}: {ran:?}");
             let left = "SELECT count(*) FROM sqlite_schema WHERE name <> 'sqlite_sequence'";

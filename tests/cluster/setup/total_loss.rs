@@ -40,7 +40,7 @@ impl Offsite {
         let node = plain_node();
         node.client(&["execute", "CREATE TABLE t AS SELECT 77 AS v"]);
         node.client(&["backups", "add", &format!("{}?{query}", self.url)]);
-        node.client(&["execute", "PRAGMA foreign_keys=ON"]);
+        node.client(&["settings", "set", "fk", "true"]);
         node.client(&["settings", "set", "past-keep", "3h"]);
         let login = add_user(&node, "app");
         node.client(&["backups", "sync"]);
@@ -321,8 +321,8 @@ fn each_way_into_a_new_cluster_warns_of_foreign_keys_that_are_off() {
     fs::write(&script, format!(".restore {file}\n")).unwrap();
     let ways: [&[&str]; 3] =
         [&["restore", "-q", &file], &["boot", "-q", &file], &["script", &script]];
-    for (setting, warns) in [("OFF", true), ("ON", false)] {
-        new.client(&["execute", &format!("PRAGMA foreign_keys={setting}")]);
+    for (setting, warns) in [("false", true), ("true", false)] {
+        new.client(&["settings", "set", "fk", setting]);
         for way in ways {
             let (is_ok, output) = try_run(&new, way);
             assert!(is_ok && output.contains(WARNING) == warns, "{way:?}: {output}");

@@ -12,7 +12,8 @@ use crate::support::eventually;
 use crate::support::server::{Options, START_MAX, Server};
 
 const SET_UP: &str = "set -e; quorlite ready --wait 1m
-    quorlite execute 'CREATE TABLE t(v); INSERT INTO t VALUES(1); PRAGMA foreign_keys=ON'
+    quorlite execute 'CREATE TABLE t(v); INSERT INTO t VALUES(1)'
+    quorlite settings set fk true
     quorlite users add bob --perms all
     quorlite settings set past-keep 48h";
 

@@ -1,6 +1,5 @@
-//! Tests the entry points that run SQL. Loading a dump must leave the cluster's foreign keys on, or
-//! warn that it has turned them off. An entry point that only reads must change nothing, and must
-//! not need permission to write.
+//! Tests the entry points that run SQL. Loading a dump must leave the cluster's foreign keys on. An
+//! entry point that only reads must change nothing, and must not need permission to write.
 
 use std::fs;
 
@@ -43,31 +42,30 @@ fn with_keys() -> Server {
     server
 }
 
-/// Asserts that the existing row is unchanged, and that foreign keys are off exactly if the sender
-/// `was_warned`.
-fn assert_rest_is_kept(server: &Server, was_warned: bool) {
+/// Asserts that the existing row is unchanged, and that foreign keys are still enforced.
+fn assert_rest_is_kept(server: &Server) {
     assert_eq!(server.query("SELECT id FROM p"), json!([[4711]]));
     let orphan = server.post("/db/execute", &json!(["INSERT INTO c VALUES(7)"]));
-    assert_eq!(orphan.is_success(), was_warned, "{}", orphan.text());
+    assert!(orphan.text().contains("FOREIGN KEY"), "{}", orphan.text());
 }
 
-fn assert_loaded(server: &Server, was_warned: bool) {
+fn assert_loaded(server: &Server) {
     assert_eq!(server.value("SELECT code + 0 FROM zip"), 501);
-    assert_rest_is_kept(server, was_warned);
+    assert_rest_is_kept(server);
 }
 
 fn client_loads(arguments: &[&str], input: &str) {
     let server = with_keys();
     let output = quorlite(&server, arguments).input(input).run();
     assert_eq!(output.status, Some(0), "{output:?}");
-    assert_loaded(&server, output.stderr.contains("turned foreign keys off"));
+    assert_loaded(&server);
 }
 
 fn route_loads(target: &str, body: &impl ToString) {
     let server = with_keys();
     let key = target.contains("/once/").then_some(("Idempotency-Key", "dump"));
-    let reply = server.request("POST", target, key.as_slice(), body.to_string().as_bytes());
-    assert_loaded(&server, reply.head.headers.iter().any(|(_, value)| value.contains("foreign")));
+    server.request("POST", target, key.as_slice(), body.to_string().as_bytes());
+    assert_loaded(&server);
 }
 
 fn hrana_batch() -> Value {
@@ -79,7 +77,7 @@ fn only_reads<T>(send: impl Fn(&Server, &str) -> T) {
     for sql in WRITES {
         send(&server, sql);
     }
-    assert_rest_is_kept(&server, false);
+    assert_rest_is_kept(&server);
 }
 
 fn in_url(path: &str, sql: &str) -> String {
@@ -114,7 +112,7 @@ fn reader_reads(arguments: &[&str], more: &[&str]) {
     for sql in WRITES {
         run("bob:pw", sql);
     }
-    assert_rest_is_kept(&server, false);
+    assert_rest_is_kept(&server);
 }
 
 #[test]
@@ -261,7 +259,7 @@ fn post_v1_batch() {
 fn post_v1_execute() {
     let server = with_keys();
     server.post("/v1/execute", &json!({ "stmt": { "sql": DUMP[0] } }));
-    assert_rest_is_kept(&server, false);
+    assert_rest_is_kept(&server);
 }
 
 #[test]

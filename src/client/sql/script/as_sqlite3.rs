@@ -8,10 +8,12 @@
 use std::io::{self, IsTerminal as _};
 
 use super::commands::read_only;
-use super::{ScriptRules, ScriptRunner};
+use super::{Script, ScriptRunner};
 use crate::client::failure::Failure;
-use crate::client::interpreter::{self, Input, InputItem, ItemKind, Syntax};
-use crate::client::sender::{InputStatement, PragmaRule};
+use crate::client::runner::{
+    Input, InputItem, ItemKind, RunResult, Runner, Syntax, TransactionRule,
+};
+use crate::client::sender::{InputStatement, SqlRoute};
 use crate::client::session::Session;
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::command_line::CommandLine;
@@ -68,60 +70,62 @@ impl Sqlite3Command {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let line = CommandLine::parse(&self.words)?;
         placeholder::check_means_cluster(&line)?;
-        let rules = ScriptRules { keep_going: !line.bails, ..ScriptRules::default() };
-        let mut runner = ScriptRunner::new(session, rules, PragmaRule::AsSqlite3);
-        (runner.is_sqlite3, runner.is_read_only) = (true, line.is_read_only);
+        let is_read_only = line.is_read_only;
+        let mut runner =
+            Runner::new(session, Script { is_sqlite3: true, is_read_only, ..Script::default() });
+        (runner.keeps_going, runner.transaction_rule) = (!line.bails, TransactionRule::AsSqlite3);
+        if is_read_only {
+            runner.send_options.route = SqlRoute::Query;
+        }
         runner.print_as_sqlite3();
         let ran = runner.run_command_line(&line);
         if ran.is_ok() && runner.sender.stream.is_open {
             terminal::warn("the transaction was not committed, so it was rolled back");
         }
-        runner.finish(ran)
+        runner.finish_script(ran)
     }
 }
 
 impl ScriptRunner<'_> {
-    fn run_command_line(&mut self, line: &CommandLine<'_>) -> Result<(), Failure> {
+    fn run_command_line(&mut self, line: &CommandLine<'_>) -> RunResult {
         match line.init.map(|path| self.open_file(&[path.to_owned()])) {
-            Some(Ok(input)) => interpreter::run(self, input)?,
-            Some(Err(failure)) => self.stop_or_report(Failure::refused(failure.text))?,
+            Some(Ok(input)) => self.run(input)?,
+            Some(Err(failure)) => self.stop_or_report(Failure::refused(failure.text).into())?,
             None => {}
         }
         for option in &line.options {
             if let ("cmd", Some(text)) = *option {
-                interpreter::run(self, argument("-cmd", text))?;
+                self.run(argument("-cmd", text))?;
             } else {
-                self.mode.set_option(option.0, option.1);
+                self.front.mode.set_option(option.0, option.1);
             }
         }
         // As in `sqlite3`, errors in `-init` and `-cmd` count only with `-bail`.
-        self.has_failed = false;
+        self.reported = None;
         for (index, text) in line.arguments.iter().enumerate() {
-            if !self.has_failed && !self.has_quit {
-                interpreter::run(self, argument(&format!("argument {}", index + 1), text))?;
+            if self.reported.is_none() && !self.front.has_quit {
+                self.run(argument(&format!("argument {}", index + 1), text))?;
             }
         }
-        if self.has_quit || !line.arguments.is_empty() {
+        if self.front.has_quit || !line.arguments.is_empty() {
             return Ok(());
         }
         if io::stdin().is_terminal() {
             self.session.terminal.remark("reading SQL until Ctrl-D; `quorlite shell` has a prompt");
         }
-        interpreter::run(self, InputFile::open("-")?.into_input(Syntax::Sqlite3))
+        self.run(InputFile::open("-")?.into_input(Syntax::Sqlite3))
     }
 
     /// Handles one statement by the rules of `sqlite3`. The client itself handles `VACUUM INTO` and
     /// the pragmas that only tune a local file.
-    pub(super) fn add_as_sqlite3(&mut self, mut statement: InputStatement) -> Result<(), Failure> {
-        let zone_refusal = self.time_zone.refusal(self.session, &statement)?;
+    pub(super) fn add_as_sqlite3(&mut self, mut statement: InputStatement) -> RunResult {
+        let zone_refusal = self.front.time_zone.refusal(self.session, &statement)?;
         let is_copy = zone_refusal.is_none() && copies::is_vacuum_into(&statement);
         let (refusal, class) = (zone_refusal.or_else(|| self.refusal(&statement)), statement.class);
-        let begins = class.begins() && !self.nesting.is_open();
-        if refusal.is_some() || is_copy || begins || class == StatementClass::Pragma {
+        if refusal.is_some() || is_copy || class == StatementClass::Pragma {
             self.send()?;
         }
-        self.skips_line &= statement.is_joined;
-        if self.skips_line {
+        if self.skips_line(statement.is_joined) {
             return Ok(());
         }
         if is_copy {
@@ -130,22 +134,17 @@ impl ScriptRunner<'_> {
             return copied.or_else(|failure| self.fail_command(statement.line, failure, false));
         }
         if let Some(failure) = refusal {
-            return self.fail(statement.line, &failure);
+            return self.fail(failure.into(), statement.line);
         }
         if class == StatementClass::Pragma
-            && let Some(sql) = self.tuning.answer(&statement.sql)
+            && let Some(sql) = self.front.tuning.answer(&statement.sql)
         {
             if sql.is_empty() {
                 return Ok(());
             }
             statement = InputStatement::new(sql, statement.line);
         }
-        self.nesting.follow(class, &statement.sql);
-        if !self.nesting.is_open() {
-            return self.push_autocommit(statement);
-        }
-        self.pending.push(statement)?;
-        if self.is_transaction_full() { self.send() } else { Ok(()) }
+        self.add(statement)
     }
 
     /// Returns the failure for a statement that must not be sent, because it is unsupported or
@@ -155,7 +154,7 @@ impl ScriptRunner<'_> {
             StatementClass::Attach => "ATTACH or DETACH",
             StatementClass::Explain => "EXPLAIN",
             StatementClass::Pragma => return self.pragma_refusal(Pragma::parse(sql)?),
-            _ if !self.is_read_only => return None,
+            _ if !self.front.is_read_only => return None,
             _ if creates_temporary(sql) => "a temporary object with -readonly",
             _ => return class.is_write().then(read_only),
         };
@@ -168,15 +167,7 @@ impl ScriptRunner<'_> {
         if pragma.name == "query_only" && pragma.value.is_some_and(pragmas::is_on) {
             return Some(Failure::usage("PRAGMA query_only is not supported: use -readonly"));
         }
-        (writes && self.is_read_only).then(read_only)
-    }
-
-    /// Called after `last` failed in the session. Makes the script stop if its transaction was
-    /// lost, or if `last` was a BEGIN that opened none.
-    pub(super) fn end_if_transaction_is_lost(&mut self, last: &InputStatement) {
-        let stream = &self.sender.stream;
-        let has_not_begun = last.class.is_begin() && !stream.is_open;
-        self.script.keep_going &= !stream.has_lost_transaction && !has_not_begun;
+        (writes && self.front.is_read_only).then(read_only)
     }
 }
 

@@ -8,8 +8,8 @@
 use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::warn_of_changed_dump;
-use crate::client::interpreter::{self, Input, Syntax};
 use crate::client::output::{LOSSLESS, RowFormat};
+use crate::client::runner::{Input, RunResult, Syntax};
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::context::DotContext;
 use crate::client::sql::sqlite3::words::{self, expected, unsupported};
@@ -62,8 +62,8 @@ const COMMANDS: [(&str, usize, DotAction); 22] = [
 const ALWAYS_OFF: [&str; 5] = ["changes", "echo", "eqp", "stats", "timer"];
 
 impl ScriptRunner<'_> {
-    pub(super) fn run_command(&mut self, text: &str, line: u64) -> Result<(), Failure> {
-        let words = words::split(&text[1..]).map_err(|failure| self.at_line(line, &failure))?;
+    pub(super) fn run_command(&mut self, text: &str, line: u64) -> RunResult {
+        let words = words::split(&text[1..]).map_err(|failure| self.located(failure, line))?;
         let Some((name, words)) = words.split_first() else { return Ok(()) };
         let command = COMMANDS
             .iter()
@@ -71,10 +71,7 @@ impl ScriptRunner<'_> {
         let action = command.map(|entry| entry.2);
         let uses_data = matches!(action, Some(DotAction::Reads(_) | DotAction::Writes(_)));
         if uses_data {
-            self.sender.record_command();
-            if self.script.transaction && self.transaction_line.is_none() {
-                self.begin_wrapping_transaction(line)?;
-            }
+            self.begin_wrapper(line)?;
         }
         // Do not split a transaction into several requests if the command cannot observe the
         // difference.
@@ -83,18 +80,18 @@ impl ScriptRunner<'_> {
             Some(("quit" | "exit", ..)) | None => true,
             Some(_) => is_setting && !self.pending.may_have_rows(),
         };
-        let is_in_order = (self.transaction_line.is_some() && can_wait) || self.send_early()?;
+        let is_in_order = (self.is_collecting() && can_wait) || self.send_early()?;
         self.flush()?;
-        if self.is_sqlite3
+        if self.front.is_sqlite3
             && let Some((name, ..)) = command
         {
-            let checked = self.time_zone.check_command(self.session, name, words);
-            checked.map_err(|failure| self.at_line(line, &failure))?;
+            let checked = self.front.time_zone.check_command(self.session, name, words);
+            checked.map_err(|failure| self.located(failure, line))?;
         }
         let starts_program = matches!(command, Some(("import" | "once" | "output", ..)))
             && words.iter().any(|word| word.starts_with('|'));
         let ran = match action {
-            _ if starts_program && !self.is_sqlite3 => {
+            _ if starts_program && !self.front.is_sqlite3 => {
                 Err(Failure::usage("`script` starts no programs: use `quorlite sqlite3`"))
             }
             None if ALWAYS_OFF.contains(&name.as_str())
@@ -106,13 +103,13 @@ impl ScriptRunner<'_> {
             _ if !is_in_order => Err(Failure::usage(format!(
                 ".{name} cannot run inside a transaction that must be one request"
             ))),
-            _ if uses_data && self.transaction_line.is_some() && self.is_skipping => Ok(()),
+            _ if uses_data && self.is_skipping() => Ok(()),
             Some(DotAction::Format(run)) => self.set_format(run, words),
-            Some(DotAction::Writes(_)) if self.is_read_only => Err(read_only()),
+            Some(DotAction::Writes(_)) if self.front.is_read_only => Err(read_only()),
             Some(DotAction::Reads(run) | DotAction::Writes(run)) => run(&mut self.context(), words),
             Some(DotAction::Control(run)) => run(self, words),
             Some(DotAction::ReadFile) => match self.open_file(words) {
-                Ok(input) => return interpreter::run(self, input),
+                Ok(input) => return self.run(input),
                 Err(failure) => Err(failure),
             },
         };
@@ -127,19 +124,18 @@ impl ScriptRunner<'_> {
         line: u64,
         mut failure: Failure,
         is_setting: bool,
-    ) -> Result<(), Failure> {
+    ) -> RunResult {
         if failure.text.is_empty() {
-            return Err(failure);
+            return Err(failure.into());
         }
-        if is_setting && !self.is_sqlite3 {
-            // For compatibility, because released versions of `script` accept these lines.
-            terminal::warn(format!("{}; the line is skipped", self.at_line(line, &failure)));
+        if is_setting && !self.front.is_sqlite3 {
+            terminal::warn(format!("{}; the line is skipped", self.located(failure, line)));
             return Ok(());
         }
-        if self.is_sqlite3 && matches!(failure.status, Status::LocalFile | Status::BadFile) {
+        if self.front.is_sqlite3 && matches!(failure.status, Status::LocalFile | Status::BadFile) {
             failure.status = Status::Refused;
         }
-        self.fail(line, &failure)
+        self.fail(failure.into(), line)
     }
 
     pub(super) fn open_file(&self, words: &[String]) -> Result<Input, Failure> {
@@ -147,11 +143,10 @@ impl ScriptRunner<'_> {
         if path.starts_with('|') {
             return Err(unsupported(".read from a command"));
         }
-        if self.sender.stream.is_unsupported {
-            let text = ".read needs a session, so it works neither with --once nor with rqlite";
-            return Err(Failure::usage(text));
+        if self.sender.plain.once.is_on() {
+            return Err(Failure::usage(".read needs a session, so it does not work with --once"));
         }
-        let syntax = if self.is_sqlite3 { Syntax::Sqlite3 } else { Syntax::Script };
+        let syntax = if self.front.is_sqlite3 { Syntax::Sqlite3 } else { Syntax::Script };
         warn_of_changed_dump(path.as_ref(), self.session.terminal);
         InputFile::open(path)?.into_input(syntax).inside(&self.input)
     }
@@ -167,27 +162,29 @@ impl ScriptRunner<'_> {
     /// requested that format must get no other output.
     fn check_no_format(&self) -> Result<(), Failure> {
         let text = "--format decides what is printed, and not .mode, .headers, .print and the like";
-        if self.style.format == RowFormat::Table { Ok(()) } else { Err(Failure::usage(text)) }
+        if self.front.style.format == RowFormat::Table { Ok(()) } else { Err(Failure::usage(text)) }
     }
 
     /// Switches to the output modes of `sqlite3`, and requests exact values from the server.
     pub(super) fn print_as_sqlite3(&mut self) {
-        if !std::mem::replace(&mut self.has_mode, true) {
-            self.url_parameters.push(LOSSLESS.to_owned());
+        if !std::mem::replace(&mut self.front.has_mode, true) {
+            self.send_options.url_parameters.push(LOSSLESS.to_owned());
         }
     }
 
     /// Returns the context for a dot-command. Also removes the progress bar, because the command
     /// may print.
     pub(super) fn context(&mut self) -> DotContext<'_> {
-        self.progress.borrow_mut().take();
+        self.front.progress.borrow_mut().take();
+        let is_all_or_nothing = self.is_collecting();
         DotContext {
             session: self.session,
             sender: &mut self.sender,
-            mode: &mut self.mode,
-            redirect: &mut self.redirect,
-            keeps_going: &mut self.script.keep_going,
-            is_all_or_nothing: self.transaction_line.is_some(),
+            mode: &mut self.front.mode,
+            redirect: &mut self.front.redirect,
+            keeps_going: &mut self.keeps_going,
+            is_all_or_nothing,
+            is_sqlite3: self.front.is_sqlite3,
         }
     }
 }
@@ -199,40 +196,44 @@ pub(super) fn read_only() -> Failure {
 fn bail(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
     let [word] = words else { return Err(expected(".bail on or .bail off")) };
     let keeps_going = !words::boolean(word);
-    if !runner.is_sqlite3 && keeps_going != runner.script.keep_going {
+    if !runner.front.is_sqlite3 && keeps_going != runner.keeps_going {
         return Err(Failure::usage("--keep-going decides what follows an error, and not .bail"));
     }
-    runner.script.keep_going = keeps_going;
+    runner.keeps_going = keeps_going;
     // Like `sqlite3`, `.bail on` also stops the script if an error occurred earlier.
-    if runner.has_failed && !keeps_going { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
+    if runner.reported.is_some() && !keeps_going {
+        Err(Failure::silent(Status::Refused))
+    } else {
+        Ok(())
+    }
 }
 
 /// `.exit`. Without a status it ends only the current file, as in `sqlite3`.
 fn exit(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
     runner.input.end();
-    runner.has_quit = runner.input.depth == 0;
+    runner.front.has_quit = runner.input.depth == 0;
     let status = words.first().and_then(|word| word.trim_end_matches(';').parse().ok());
-    runner.exit_status = status.filter(|status| *status != 0);
-    runner.exit_status.map_or(Ok(()), |_| Err(Failure::silent(Status::Refused)))
+    runner.front.exit_status = status.filter(|status| *status != 0);
+    runner.front.exit_status.map_or(Ok(()), |_| Err(Failure::silent(Status::Refused)))
 }
 
 fn output(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
-    if runner.style.format == RowFormat::Table {
+    if runner.front.style.format == RowFormat::Table {
         runner.print_as_sqlite3();
     }
-    runner.redirect.open(words)
+    runner.front.redirect.open(words)
 }
 
 fn once(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
     output(runner, words)?;
-    runner.redirect.is_used_up = Some(false);
+    runner.front.redirect.is_used_up = Some(false);
     Ok(())
 }
 
 fn parameter(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
-    let mut parameters = std::mem::take(&mut runner.parameters);
+    let mut parameters = std::mem::take(&mut runner.front.parameters);
     let ran = parameters.run(&mut runner.context(), words);
-    runner.parameters = parameters;
+    runner.front.parameters = parameters;
     ran
 }
 
@@ -245,7 +246,7 @@ fn print(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure>
 /// `PRAGMA busy_timeout` prints.
 fn timeout(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
     let milliseconds = words.first().map_or("0", String::as_str);
-    runner.tuning.answer(&format!("PRAGMA busy_timeout={milliseconds}"));
+    runner.front.tuning.answer(&format!("PRAGMA busy_timeout={milliseconds}"));
     Ok(())
 }
 

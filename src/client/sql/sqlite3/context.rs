@@ -3,6 +3,8 @@
 
 use std::io::Write;
 
+use serde_json::value::RawValue;
+
 use super::modes::OutputMode;
 use super::redirect::Redirect;
 use super::values::ShownValue;
@@ -10,7 +12,7 @@ use crate::client::failure::Failure;
 use crate::client::output::{ExportLoss, LOSSLESS};
 use crate::client::results::{Rows, StatementReply};
 use crate::client::sender::{
-    ErrorRule, InputStatement, SendError, SendOptions, SqlBatch, SqlReplies, SqlRoute,
+    InputStatement, PendingStatements, SendError, SendOptions, SqlBatch, SqlReplies, StatementKind,
     StatementSender,
 };
 use crate::client::session::Session;
@@ -27,11 +29,19 @@ pub(in crate::client::sql) struct DotContext<'c> {
     pub(in crate::client::sql) keeps_going: &'c mut bool,
     /// Whether the command runs inside a transaction of `script`, which any error rolls back.
     pub(in crate::client::sql) is_all_or_nothing: bool,
+    /// Whether the script runs as `quorlite sqlite3`.
+    pub(in crate::client::sql) is_sqlite3: bool,
 }
 
 /// A callback that receives the script's output stream and a result, or one part of a streamed
 /// result.
 type RowsReader<'r> = dyn FnMut(&mut dyn Write, &Rows<'_>) -> Result<(), Failure> + 'r;
+
+/// Returns a value of the schema, such as a name, as text.
+pub(super) fn schema_text(raw: &RawValue) -> Result<String, Failure> {
+    let text = String::from_utf8(ShownValue::from_json(raw).text(b"").into_owned());
+    text.map_err(|_| Failure::refused(NOT_UTF8))
+}
 
 impl DotContext<'_> {
     pub(in crate::client::sql) fn out(&mut self) -> &mut dyn Write {
@@ -52,7 +62,7 @@ impl DotContext<'_> {
         statement: InputStatement,
         each: &mut RowsReader<'_>,
     ) -> Result<(), Failure> {
-        let (replies, _) = self.send(&[statement], ErrorRule::Stop)?;
+        let (replies, _) = self.send(&[statement], false)?;
         self.read_replies(replies, each)
     }
 
@@ -64,10 +74,9 @@ impl DotContext<'_> {
     ) -> Result<(), Failure> {
         if !self.reads_in_session() {
             let url_parameters = [LOSSLESS.to_owned(), "transaction".to_owned()];
-            let options = SendOptions::new(ErrorRule::Continue, SqlRoute::Query, &url_parameters);
             let mut batch = SqlBatch::default();
             queries.iter().for_each(|sql| batch.push(sql, "", 1));
-            let replies = self.sender.send_batch(self.session, batch, &[], options)?;
+            let replies = self.sender.plain.query(self.session, batch, &url_parameters)?;
             return self.read_replies(replies, each);
         }
         self.execute("SAVEPOINT together")?;
@@ -77,7 +86,7 @@ impl DotContext<'_> {
 
     /// Whether the session has a transaction or temporary objects that a query must see.
     pub(super) fn reads_in_session(&self) -> bool {
-        !self.sender.stream.can_run_outside(&InputStatement::new("SELECT 1".to_owned(), 1))
+        !self.sender.stream.can_run_outside(StatementKind::Read)
     }
 
     /// Runs a query with a small result, and returns all its values as text, row by row.
@@ -85,8 +94,7 @@ impl DotContext<'_> {
         let mut texts = Vec::new();
         self.query(sql, &mut |_, rows| {
             for raw in rows.values.iter().flatten() {
-                let text = String::from_utf8(ShownValue::from_json(raw).text(b"").into_owned());
-                texts.push(text.map_err(|_| Failure::refused(NOT_UTF8))?);
+                texts.push(schema_text(raw)?);
             }
             Ok(())
         })?;
@@ -113,16 +121,17 @@ impl DotContext<'_> {
     }
 
     /// Sends one request with a prefix of `statements`, and returns the replies and the number of
-    /// statements sent. If the session or its transaction is lost, makes the script stop.
+    /// statements sent. With `continues`, they also run after an error. If the session or its
+    /// transaction is lost, makes the script stop.
     pub(super) fn send(
         &mut self,
         statements: &[InputStatement],
-        errors: ErrorRule,
+        continues: bool,
     ) -> Result<(SqlReplies, usize), Failure> {
-        let url_parameters = &[LOSSLESS.to_owned()];
-        let options =
-            SendOptions { errors, route: SqlRoute::Request, needs_sessions: true, url_parameters };
-        let sent = self.sender.send(self.session, statements, options);
+        let url_parameters = vec![LOSSLESS.to_owned()];
+        let options = SendOptions { url_parameters, continues, ..SendOptions::default() };
+        let pending = PendingStatements::from_statements(statements)?;
+        let sent = self.sender.send(self.session, &pending, &options);
         let failure = match sent.replies {
             Ok(replies) if !self.sender.stream.has_lost_transaction => {
                 return Ok((replies, sent.count));

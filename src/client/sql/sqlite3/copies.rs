@@ -14,7 +14,7 @@ use crate::client::input::{CheckedInput, CompanionCheck, RawInput, SQLITE_MAGIC}
 use crate::client::output::CellValue;
 use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
-use crate::client::sender::{InputStatement, PragmaRule};
+use crate::client::sender::InputStatement;
 use crate::client::{backup, inspect, interrupt};
 use crate::common::os::fs;
 use crate::engine::db::class::{StatementClass, statement as tokens};
@@ -31,9 +31,9 @@ pub(in crate::client::sql) fn backup(
         let text = format!("{} is not a database: remove it, or use another name", path.display());
         return Err(Failure::refused(text));
     }
-    // This pragma rule identifies `quorlite sqlite3`, which must leave only the backup. `script`
-    // also writes the sidecar (the metadata file `FILE.json`).
-    let copied = if context.sender.pragmas == PragmaRule::AsSqlite3 {
+    // `quorlite sqlite3` must leave only the backup. `script` also writes the sidecar (the metadata
+    // file `FILE.json`).
+    let copied = if context.is_sqlite3 {
         backup::to_lone_file(path, context.session)
     } else {
         backup::to_file(path, None, context.session)

@@ -16,7 +16,7 @@ use super::records::LenientReader;
 use super::words::{check_no_options, expected, integer, take_flag, take_option};
 use crate::client::failure::{Failure, Status};
 use crate::client::results::StatementReply;
-use crate::client::sender::{ErrorRule, InputStatement};
+use crate::client::sender::InputStatement;
 use crate::common::os::fs::File;
 use crate::engine::db::dump::literal::{self, quote_name};
 
@@ -152,11 +152,6 @@ impl DotImport<'_> {
     fn insert_all(&mut self, context: &mut DotContext<'_>) -> Result<bool, Failure> {
         let mut has_last = true;
         let is_all_or_nothing = context.is_all_or_nothing;
-        let errors = if is_all_or_nothing {
-            ErrorRule::FailTransaction { is_complete: false }
-        } else {
-            ErrorRule::Continue
-        };
         let mut inserts = Vec::new();
         loop {
             if inserts.is_empty() {
@@ -168,7 +163,7 @@ impl DotImport<'_> {
             if !context.sender.stream.is_open {
                 context.execute("BEGIN IMMEDIATE")?;
             }
-            let (replies, count) = context.send(&inserts, errors)?;
+            let (replies, count) = context.send(&inserts, !is_all_or_nothing)?;
             replies.read(&mut |index, reply| {
                 has_last = !matches!(reply, StatementReply::Failed(_));
                 let StatementReply::Failed(error) = reply else { return Ok(()) };

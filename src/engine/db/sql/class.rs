@@ -218,7 +218,7 @@ pub(crate) fn creates_temporary(sql: &str) -> bool {
         return false;
     }
     // The longest prefix is `UNIQUE INDEX IF NOT EXISTS temp.`, with 7 tokens.
-    let start: Vec<Token<'_>> = tokens.take(7).collect();
+    let start: Vec<Token<'_>> = tokens.take(7).take_while(|token| !token.is_word("AS")).collect();
     let is_temp =
         |token: &Token<'_>| token.name().is_some_and(|name| name.eq_ignore_ascii_case("temp"));
     start.first().is_some_and(|token| token.is_word("TEMP") || token.is_word("TEMPORARY"))

@@ -6,16 +6,22 @@
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
+use super::lines;
 use crate::client::failure::Failure;
 use crate::client::sql_text::SqlText;
 use crate::client::statement_limit;
 use crate::engine::db::decoder::Decoder;
+use crate::engine::db::incomplete::is_incomplete;
 use crate::engine::db::scan::first_word;
 use crate::engine::db::splitter::{Splitter, count_lines};
 
 /// The size of the read buffer. It is larger than a chunk of [`SqlText`], so that no pending line
 /// stays hidden in that reader's own buffer. A longer line of SQL is processed in parts.
 const BUFFER_BYTES: usize = 128 << 10;
+
+/// The budget for reparsing a statement that grows line by line, about a second of work. Once it is
+/// used up, only a semicolon ends the statement.
+const PARSED_BYTES_MAX: usize = 32 << 20;
 
 /// The rules by which a dot-command is recognised between statements.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,6 +30,8 @@ pub(in crate::client) enum Syntax {
     Script,
     /// A command is a line that begins with a dot after any spaces, or is `quit` or `exit`.
     Shell,
+    /// Like `Shell`, but a statement needs no semicolon at the end of a line; see `runner::lines`.
+    Lines,
     /// A dot in the first column begins a command, and a `#` there begins a comment. A line with
     /// only `go` or `/` counts as a semicolon.
     Sqlite3,
@@ -36,7 +44,7 @@ pub(in crate::client) struct InputItem {
     pub(in crate::client) line: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum ItemKind {
     Statement,
     /// A statement that begins on the line where the previous one ends.
@@ -44,6 +52,8 @@ pub(in crate::client) enum ItemKind {
     Command,
     /// The next read may block, and the process that writes the input may be waiting for results.
     Pause,
+    /// With [`Syntax::Lines`]: a line has ended outside a statement.
+    LineEnd,
 }
 
 pub(super) struct InputReader {
@@ -69,6 +79,13 @@ pub(super) struct InputReader {
     number: u64,
     /// The line on which the previous statement ended.
     last_end: u64,
+    /// With [`Syntax::Lines`]: the length of `text` at which the statement is complete, if only
+    /// blank lines and comments have followed since.
+    possible_end: Option<usize>,
+    /// How much of [`PARSED_BYTES_MAX`] the statement has used.
+    parsed_bytes: usize,
+    /// The number of `LineEnd` items that are due.
+    line_ends: u64,
 }
 
 impl InputReader {
@@ -93,32 +110,43 @@ impl InputReader {
             text: Vec::new(),
             number: 1,
             last_end: 0,
+            possible_end: None,
+            parsed_bytes: 0,
+            line_ends: 0,
         }
     }
 
     fn read_item(&mut self) -> io::Result<Option<InputItem>> {
         loop {
+            if self.line_ends > 0 {
+                self.line_ends -= 1;
+                return Ok(Some(self.marker(ItemKind::LineEnd)));
+            }
             let Some(at) = self.at else {
                 let is_drained = self.source.buffer().is_empty();
                 self.has_paused = is_drained && !self.has_paused && (self.may_wait)();
-                if self.has_paused {
-                    return Ok(Some(InputItem {
-                        kind: ItemKind::Pause,
-                        text: String::new(),
-                        line: self.number,
-                    }));
+                if !self.has_paused {
+                    self.read_more()?;
+                    continue;
                 }
-                self.read_more()?;
-                continue;
+                let is_due = self.possible_end.is_some()
+                    && self.line.is_empty()
+                    && !lines::chooses_rows(&String::from_utf8_lossy(&self.text));
+                let item = if is_due { self.finish_lines()? } else { self.marker(ItemKind::Pause) };
+                return Ok(Some(item));
             };
+            if self.possible_end.is_some() && at == 0 {
+                let line = String::from_utf8_lossy(&self.line);
+                if lines::begins_item(&line) {
+                    return self.finish_lines().map(Some);
+                }
+                self.possible_end = self.possible_end.filter(|_| lines::is_blank(&line));
+            }
             let rest = &self.line[at..];
             if rest.is_empty() && self.has_ended {
-                // The last statement needs no semicolon.
-                let is_blank = self.text.trim_ascii().is_empty();
-                return if is_blank { Ok(None) } else { self.finish_statement().map(Some) };
+                return self.finish_input();
             } else if rest.is_empty() {
-                (self.starts_line, self.at) = (self.line.ends_with(b"\n"), None);
-                self.line.clear();
+                self.end_line();
             } else if self.is_command(at) {
                 self.number += count_lines(&std::mem::replace(&mut self.text, rest.to_vec()));
                 self.at = Some(self.line.len());
@@ -133,6 +161,52 @@ impl InputReader {
                 }
             }
         }
+    }
+
+    fn marker(&self, kind: ItemKind) -> InputItem {
+        InputItem { kind, text: String::new(), line: self.number }
+    }
+
+    /// Moves on to the next line, or to the next part of a long one.
+    fn end_line(&mut self) {
+        (self.starts_line, self.at) = (self.line.ends_with(b"\n"), None);
+        self.line.clear();
+        if self.syntax != Syntax::Lines || !self.starts_line || self.possible_end.is_some() {
+            return;
+        }
+        if self.splitter.is_between() {
+            self.line_ends = 1;
+        } else if !self.splitter.is_inside() && self.parsed_bytes <= PARSED_BYTES_MAX {
+            self.parsed_bytes += self.text.len();
+            let is_complete = !is_incomplete(&String::from_utf8_lossy(&self.text));
+            self.possible_end = is_complete.then_some(self.text.len());
+        }
+    }
+
+    /// Ends a statement that has no semicolon. Blank lines after it count as lines of their own.
+    fn finish_lines(&mut self) -> io::Result<InputItem> {
+        let rest = self.text.split_off(self.possible_end.take().unwrap_or(self.text.len()));
+        let item = self.finish_statement()?;
+        self.last_end = 0;
+        (self.splitter, self.line_ends, self.text) =
+            (Splitter::new(), 1 + count_lines(&rest), rest);
+        Ok(item)
+    }
+
+    /// Returns what is left at the end of the input. The last statement needs no semicolon, and the
+    /// last line no line feed.
+    fn finish_input(&mut self) -> io::Result<Option<InputItem>> {
+        if self.syntax != Syntax::Lines {
+            let is_blank = self.text.trim_ascii().is_empty();
+            return if is_blank { Ok(None) } else { self.finish_statement().map(Some) };
+        }
+        let is_in_line = !self.line.is_empty() || !self.starts_line;
+        (self.at, self.starts_line) = (Some(0), true);
+        self.line.clear();
+        if !self.splitter.is_between() {
+            return self.finish_lines().map(Some);
+        }
+        Ok(is_in_line.then(|| self.marker(ItemKind::LineEnd)))
     }
 
     /// Reads once, and makes `line` available for splitting if it is complete, ends with a
@@ -158,15 +232,18 @@ impl InputReader {
         Ok(())
     }
 
-    /// Counts the line breaks in the whitespace before the current statement.
+    /// Counts the line breaks in the whitespace and comments before the current statement.
     fn blank_lines(&self) -> u64 {
-        count_lines(&self.text[..self.text.len() - self.text.trim_ascii_start().len()])
+        let valid = self.text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        count_lines(&self.text[..first_word(valid).unwrap_or(0)])
     }
 
     /// Applies the rules of `Syntax::Sqlite3` for `go`, `/` and `#` to `line`.
     fn rewrite_as_sqlite3(&mut self) {
         let words = self.line.trim_ascii();
-        let is_end = words == b"/" || words.eq_ignore_ascii_case(b"go");
+        // A dump has its definitions as they were stored, and may have `/` alone on a line.
+        let is_end =
+            (words == b"/" || words.eq_ignore_ascii_case(b"go")) && !self.decoder.is_in_dump();
         if self.starts_line && is_end && !self.splitter.is_inside() {
             // The line end stays, because it shows how the statement was saved.
             let end: &[u8] = if self.line.ends_with(b"\r\n") { b";\r\n" } else { b";\n" };
@@ -178,17 +255,17 @@ impl InputReader {
 
     fn is_command(&self, at: usize) -> bool {
         let (words, is_first) = (self.line[at..].trim_ascii(), at == 0 && self.starts_line);
-        let is_quit = || [b"quit", b"exit"].iter().any(|word| words.eq_ignore_ascii_case(*word));
         self.splitter.is_between()
             && match self.syntax {
                 Syntax::Script => words.starts_with(b"."),
-                Syntax::Shell => is_first && (words.starts_with(b".") || is_quit()),
+                Syntax::Shell | Syntax::Lines => is_first && lines::may_be_command(words),
                 Syntax::Sqlite3 => is_first && self.line.starts_with(b"."),
             }
     }
 
     fn finish_statement(&mut self) -> io::Result<InputItem> {
         let mut item = self.finish(ItemKind::Statement)?;
+        self.parsed_bytes = 0;
         if std::mem::replace(&mut self.last_end, self.number) == item.line {
             item.kind = ItemKind::Joined;
         } else if first_word(&item.text).is_none() {
@@ -199,14 +276,14 @@ impl InputReader {
     }
 
     fn finish(&mut self, kind: ItemKind) -> io::Result<InputItem> {
-        let blank_lines = self.blank_lines();
         let next = self.at.and_then(|at| self.line.get(at)).copied();
         let decoded = self.decoder.decode(std::mem::take(&mut self.text), next);
         let text = decoded.inspect_err(|error| self.number += error.lines_before)?;
-        let text = statement_limit::finish(text).inspect_err(|_| self.number += blank_lines)?;
         let (before, rest) = text.as_bytes().split_at(first_word(&text).unwrap_or(text.len()));
-        let line = self.number + count_lines(before);
-        self.number = line + count_lines(rest);
+        let (line, length) = (self.number + count_lines(before), count_lines(rest));
+        self.number = line;
+        let text = statement_limit::finish(text)?;
+        self.number += length;
         Ok(InputItem { kind, text, line })
     }
 }
@@ -253,6 +330,57 @@ mod tests {
             "13 Statement SELECT '\n.a",
         ];
         assert_eq!(items(text, Syntax::Shell), wanted);
+    }
+
+    #[test]
+    fn lines_wait_until_the_statement_is_whole() {
+        for text in [
+            "CREATE TRIGGER r AFTER INSERT ON t\nBEGIN\n  DELETE FROM s;\nEND;",
+            "DELETE FROM t\nWHERE a = 1;",
+            "DELETE FROM t\n\n-- only one\nWHERE a = 1\nAND b = 2",
+            "UPDATE t SET a = 1 WHERE b = 2\n  AND c = 3;",
+            "INSERT INTO t\nSELECT * FROM u\nWHERE a;",
+            "INSERT INTO t VALUES(1)\n, (2)\n;",
+            "INSERT INTO t VALUES('a\n.quit\nDROP TABLE t;');",
+            "CREATE TABLE t(a INTEGER, -- one; two\n b\n)\nSTRICT;",
+            "SELECT a\nFROM r /* no\nDELETE FROM t */\nORDER BY a",
+            "WITH x AS (SELECT 1)\nDELETE FROM t\nWHERE a IN x",
+            "SELECT 1 -- a;\n+ 1;",
+            "SELECT 1 -- a,",
+        ] {
+            let both = format!("{text}\nSELECT 2\n\n.tables\nDROP TABLE x");
+            for input in [both.clone(), both.replace('\n', "\r\n")] {
+                let (rest, mut actual) = (text.lines().count(), items(&input, Syntax::Lines));
+                let count = actual.len();
+                actual.retain(|item| !item.contains("LineEnd"));
+                let wanted = [
+                    format!("1 Statement {text}"),
+                    format!("{} Statement SELECT 2", rest + 1),
+                    format!("{} Command .tables", rest + 3),
+                    format!("{} Statement DROP TABLE x", rest + 4),
+                ];
+                assert_eq!((actual, count), (wanted.to_vec(), 9));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_statement_that_selects_rows_to_change_waits_during_a_pause() {
+        for (sql, kind) in [
+            ("SELECT 1", ItemKind::Statement),
+            ("INSERT INTO t VALUES(1)", ItemKind::Statement),
+            ("DROP TABLE t", ItemKind::Statement),
+            ("nonsense", ItemKind::Statement),
+            ("DELETE FROM t WHERE a", ItemKind::Pause),
+            ("WITH x AS (SELECT 1) UPDATE t SET a = 1", ItemKind::Pause),
+            ("INSERT INTO t SELECT * FROM u", ItemKind::Pause),
+            ("CREATE TABLE t AS SELECT 1", ItemKind::Pause),
+        ] {
+            let source = Box::new(io::Cursor::new(format!("{sql}\n")));
+            // The first item is the pause before anything has been read.
+            let second = InputReader::new("", source, Syntax::Lines, || true).nth(1);
+            assert_eq!(second.unwrap().unwrap().kind, kind, "{sql}");
+        }
     }
 
     #[test]
