@@ -6,6 +6,8 @@ mod confirmation;
 #[cfg(test)]
 mod derived;
 mod describe;
+#[cfg(test)]
+mod hostile_dumps;
 mod interrupted;
 mod invalid_files;
 #[cfg(test)]

@@ -3,12 +3,13 @@
 //! Unlike in `sqlite3`, `.schema PATTERN` prints no comments for built-in tables such as
 //! `json_each`.
 
-use super::context::DotContext;
-use super::values::{sql_name, with_columns};
+use super::context::{DotContext, schema_text};
+use super::values::{ShownValue, sql_name, with_columns};
 use super::words::{check_no_options, expected, take_flag};
 use crate::client::failure::{Failure, Status};
 use crate::engine::db::dump::literal::literal_of;
-use crate::engine::db::dump::terminator;
+use crate::engine::db::dump::{terminated, terminator};
+use crate::engine::db::raw_bytes::definition_text;
 
 /// The line length up to which `sqlite3` lists names side by side.
 const LINE_BYTES: usize = 80;
@@ -69,7 +70,7 @@ pub(in crate::client::sql) fn schema(
 ) -> Result<(), Failure> {
     let (mut words, mut filter) = (words.to_vec(), "sql NOT NULL".to_owned());
     if take_flag(&mut words, "nosys") {
-        filter += " AND name NOT LIKE 'sqlite_%'";
+        filter += " AND name NOT GLOB 'sqlite_*'";
     }
     check_no_options(&words)?;
     if words.len() > 1 {
@@ -90,11 +91,28 @@ pub(in crate::client::sql) fn schema(
     }
     let all = objects(context);
     let query = format!("SELECT db, name, sql FROM {all} WHERE {filter} ORDER BY db, place");
-    for [db, name, sql] in context.texts(&query)?.as_chunks().0 {
+    for [db, name, sql] in &definitions(context, &query)? {
         let sql = annotated(context, db, name, sql)?;
         context.out().write_all(definition(&sql).as_bytes())?;
     }
     Ok(())
+}
+
+/// Runs a query for two names and the SQL of an object. Only the SQL may be other than UTF-8.
+pub(super) fn definitions(
+    context: &mut DotContext<'_>,
+    query: &str,
+) -> Result<Vec<[String; 3]>, Failure> {
+    let mut objects = Vec::new();
+    context.query(query, &mut |_, rows| {
+        for row in rows.values.iter() {
+            let [first, name, sql] = row else { continue };
+            let sql = definition_text(&ShownValue::from_json(sql).text(b""));
+            objects.push([schema_text(first)?, schema_text(name)?, sql]);
+        }
+        Ok(())
+    })?;
+    Ok(objects)
 }
 
 /// Adds `temp.` to the name of a temporary object, and lists the columns of a view or a virtual
@@ -115,7 +133,10 @@ fn annotated(
     }
     match columns(context, name, Some(db)) {
         Ok(columns) => {
-            Ok(format!("{marked}\n/* {prefix}{} */", with_columns(&sql_name(name), &columns)))
+            let list = with_columns(&sql_name(name), &columns);
+            // A name must not end the comment, and the definition's own comment must not be open.
+            let is_safe = !list.contains("*/") && !terminator(sql).starts_with("*/");
+            Ok(if is_safe { format!("{marked}\n/* {prefix}{list} */") } else { marked })
         }
         // The view's table or the virtual table's module is missing, so omit the comment.
         Err(failure)
@@ -140,9 +161,9 @@ pub(super) fn columns(
 /// Returns an object's SQL, terminated and followed by a newline. A table with a quoted name gets
 /// `IF NOT EXISTS`, because a virtual table may have created it already.
 pub(super) fn definition(sql: &str) -> String {
-    let end = terminator(sql);
+    let sql = terminated(sql);
     match sql.strip_prefix("CREATE TABLE ").filter(|rest| rest.starts_with(['"', '\''])) {
-        Some(rest) => format!("CREATE TABLE IF NOT EXISTS {rest}{end}\n"),
-        None => format!("{sql}{end}\n"),
+        Some(rest) => format!("CREATE TABLE IF NOT EXISTS {rest}\n"),
+        None => sql + "\n",
     }
 }

@@ -4,7 +4,7 @@
 //! The command first reads the schema and plans one query for each table. It then runs all queries
 //! in one transaction, whose first query checks that the schema has not changed since the planning.
 
-use super::catalog::{columns, definition};
+use super::catalog::{columns, definition, definitions};
 use super::context::DotContext;
 use super::modes::push_insert;
 use super::values::sql_name;
@@ -17,6 +17,8 @@ use crate::engine::db::dump::literal::{literal_of, quote_name};
 use crate::engine::db::dump::quote;
 
 const SCHEMA_VERSION: &str = "SELECT * FROM pragma_schema_version";
+
+const HAS_COUNTERS: &str = "SELECT 1 FROM sqlite_schema WHERE sql LIKE '%AUTOINCREMENT%' LIMIT 1";
 
 /// The queries of a dump, and the text around their rows.
 #[derive(Default)]
@@ -45,10 +47,17 @@ pub(in crate::client::sql) fn dump(
     let mut outline = DumpOutline::default();
     outline.queries.push(SCHEMA_VERSION.to_owned());
     outline.rest += "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n";
-    for [kind, name, sql] in context.texts(&objects_query(&patterns))?.as_chunks().0 {
+    let mut objects = definitions(context, &objects_query(&patterns))?;
+    // Without an AUTOINCREMENT table, `sqlite3` could not run the statements for this table.
+    if context.texts(HAS_COUNTERS)?.is_empty() {
+        objects.retain(|[_, name, _]| name != "sqlite_sequence");
+    }
+    for [kind, name, sql] in &objects {
         if kind != "table" {
-            outline.rest += sql;
-            outline.rest += if sql.contains("--") { "\n;\n" } else { ";\n" };
+            // Like `sqlite3`, end the line after anything that resembles a comment, but not in an
+            // index, whose stored SQL would grow with each dump.
+            let end = if sql.contains("--") && kind != "index" { "\n" } else { "" };
+            outline.rest += &definition(&format!("{sql}{end}"));
         } else if has_system || !name.starts_with("sqlite_") {
             if has_schema && sql.starts_with("CREATE VIRTUAL TABLE") {
                 outline.add_virtual_table(name, sql);
