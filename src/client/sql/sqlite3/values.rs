@@ -97,8 +97,8 @@ impl<'a> ShownValue<'a> {
             Self::Real(real) if real.fract() == 0.0 && WHOLE_REALS.contains(real) => {
                 out.extend(format!("{real:.1}").as_bytes());
             }
-            // `sqlite3` would truncate a text at a NUL byte, and would print other bytes that only a
-            // whole dump may contain.
+            // `sqlite3` would truncate a text at a NUL byte, and would print other bytes that only
+            // a whole dump may contain.
             Self::Text(bytes) if bytes.contains(&0) || str::from_utf8(bytes).is_err() => {
                 literal::push_text(out, bytes);
             }

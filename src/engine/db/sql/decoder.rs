@@ -209,8 +209,8 @@ fn check_all_is_read(text: &str, next: Option<u8>) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Fails if the rest of the file is inside a definition's unclosed block comment. SQLite stores such
-/// a comment, and `sqlite3` puts its semicolon and all further statements into it.
+/// Fails if the rest of the file is inside a definition's unclosed block comment. SQLite stores
+/// such a comment, and `sqlite3` puts its semicolon and all further statements into it.
 fn check_last_comment(text: &str) -> Result<(), DecodeError> {
     if StatementClass::from_sql(text) != StatementClass::Create {
         return Ok(());

@@ -320,7 +320,7 @@ pub struct Statements<'r> {
     pub(in crate::engine::db) names_line: bool,
     /// Passes shell commands, NULs and carriage returns on to SQLite, as release 0.1.0 did.
     pub(in crate::engine::db) is_legacy: bool,
-    /// Whether a CR LF is always data, because the text is an argument and was never saved as a file.
+    /// Whether a CR LF is always data, because the text is an argument and not a file.
     pub(crate) is_argument: bool,
     /// Bytes charged to the memory budget for the last statement.
     charged: usize,

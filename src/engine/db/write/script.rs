@@ -1,7 +1,7 @@
 //! Runs a SQL script of any size, typically a dump that is being loaded, in one transaction.
 //!
 //! Statements are read one at a time, because a dump may exceed memory. The script's own BEGIN and
-//! COMMIT are skipped. A transaction that it leaves open indicates truncation, and fails the script.
+//! COMMIT are skipped. An open transaction at its end indicates truncation, and fails the script.
 //! `PRAGMA foreign_keys` follows the rule of `sql::foreign_keys`, and its effect ends with the
 //! script.
 //!
@@ -52,7 +52,7 @@ struct ScriptEnd {
 /// The transactions that a script has begun and not yet committed.
 #[derive(Default)]
 struct OwnTransactions {
-    /// Each BEGIN needs its own COMMIT, so that a truncated dump cannot borrow that of the next file.
+    /// Each BEGIN needs its own COMMIT, so that a truncated dump cannot borrow the next file's.
     begins: u64,
     savepoints: TransactionNesting,
 }
