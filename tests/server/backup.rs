@@ -22,9 +22,10 @@ pub(crate) const ODD: &str = r#"
 break', NULL), (3, '', x'');
     CREATE TABLE "double""quote" ("a;b" INTEGER, "select" REAL);
     INSERT INTO "double""quote" VALUES(9223372036854775807, 1e308), (-9223372036854775808, 0.1),
-        (0, 9e999), (1, -9e999), (2, 5e-324), (3, -0.0), (4, 1.0);
+        (0, 9e999), (1, -9e999), (2, 5e-324), (3, 0.0), (4, 1.0);
     CREATE TABLE nul (t TEXT, b);
-    INSERT INTO nul VALUES('before' || char(0) || 'after', CAST(x'ff00fe' AS BLOB)), (char(0), 1);
+    INSERT INTO nul VALUES('before' || char(0) || 'after', CAST(x'ff00fe' AS BLOB)), (char(0), 1),
+        ('negative zero', -0.0);
     CREATE TABLE auto (id INTEGER PRIMARY KEY AUTOINCREMENT, v);
     INSERT INTO auto(v) VALUES('a'), ('b'), ('c'); DELETE FROM auto WHERE id = 3;
     CREATE TABLE bare (k TEXT PRIMARY KEY, v) WITHOUT ROWID; INSERT INTO bare VALUES('k', 'v');
