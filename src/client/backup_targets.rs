@@ -26,7 +26,7 @@ use crate::common::duration;
 use crate::common::util::advice::advice;
 use crate::common::util::target_url::{self, TargetUrl};
 use crate::recovery::backup::{
-    ClusterTarget, FileTargets, Safeguards, TargetOutcome, TargetSource, TargetSpec, TargetSummary,
+    ClusterTarget, FileTargets, TargetOutcome, TargetSource, TargetSpec, TargetSummary,
 };
 
 const ROUTE: &str = "backups/targets";
@@ -35,7 +35,7 @@ const ROUTE: &str = "backups/targets";
 pub(super) struct AddTargetOptions {
     #[command(flatten)]
     url: UrlOptions,
-    /// For add and resume: only warn if a voter cannot use the target, or no backup is read back
+    /// For add and resume: go on despite a shorter retention, a failing voter or a failed read-back
     #[arg(long)]
     force: bool,
     /// For add and resume: send the target's secrets to the other nodes even without TLS
@@ -78,9 +78,6 @@ impl AddTargetOptions {
             FileTargets::read(Path::new(&source)).map_err(|error| unusable(error.to_string()))?;
         if !targets.unshared.is_empty() {
             return Err(unusable(targets.unshared.join("; ")));
-        }
-        if target_url::is_url(&source) {
-            targets.specs.iter().try_for_each(|spec| check_defaults(spec, session))?;
         }
         self.send(&targets, as_json, session)?;
         session.terminal.remark(recovery_advice(&source, &targets));
@@ -128,21 +125,6 @@ impl AddTargetOptions {
             result => result?,
         }
         Ok(())
-    }
-}
-
-/// Fails if a URL's defaults would silently weaken a safeguard of an existing target, such as its
-/// retention. The client must check this, because the server receives the defaults as if the user
-/// had specified them.
-fn check_defaults(spec: &TargetSpec, session: &mut Session) -> Result<(), Failure> {
-    // The server reports invalid settings.
-    let Some(new) = spec.safeguards().ok().filter(|safeguards| !safeguards.is_explicit()) else {
-        return Ok(());
-    };
-    let old = targets_in_effect(session)?.into_iter().find(|old| old.id == spec.id());
-    match old.and_then(|old| new.lapses(&Safeguards::from_summary(&old)).first().copied()) {
-        Some(lapse) => Err(Failure::usage(format!("nothing was changed: this target {lapse}"))),
-        None => Ok(()),
     }
 }
 

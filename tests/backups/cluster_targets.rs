@@ -160,6 +160,7 @@ fn the_api_gives_no_access_to_the_host() {
     symlink(node.directory(), &link).unwrap();
     let send = |mut given: Value| {
         given["interval"] = json!("1h");
+        given["same_disk"] = json!((given["type"] == "file").then_some(true));
         node.post("/backups/targets", &json!({ "targets": [given], "force": true }))
     };
     let dir_config =

@@ -20,6 +20,8 @@ mod s3;
 mod s3_backups;
 mod s3_faults;
 mod s3_links;
+#[cfg(test)]
+mod same_disk;
 mod services;
 mod shared_targets;
 mod small;

@@ -2,18 +2,17 @@
 //! such as the mount point of a missing disk.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, symlink};
-use std::path::Path;
 
 use rustix::process::Signal;
 
+use crate::backups::same_disk::{mount, unmount};
 use crate::backups::test_target::{TestTarget, status};
 use crate::backups::urls::{client, node_with, write_two_rows};
 use crate::support::database;
 use crate::support::server::Server;
 
 fn url(target: &TestTarget) -> String {
-    format!("file://{}?min_free=0", target.dir().display())
+    format!("file://{}?min_free=0&same_disk=true", target.dir().display())
 }
 
 /// Writes a row, and asserts that a restore from the target then has `rows` rows and that no file
@@ -72,16 +71,11 @@ fn accept_works_for_a_directory_that_was_emptied_or_removed_while_the_node_runs(
 #[test]
 fn no_command_accepts_the_mount_point_of_a_missing_disk() {
     let (target, node) = (TestTarget::new(), Server::fresh());
-    let device = |path: &Path| fs::metadata(path).unwrap().dev();
-    let candidates = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new);
-    let other = candidates.into_iter().find(|dir| device(dir) != device(node.temp_dir()));
-    let disk = tempfile::tempdir_in(other.expect("there is a second file system")).unwrap();
-    symlink(disk.path(), target.dir()).unwrap();
+    let _disk = mount(&target);
     let add = format!("backups add {}", url(&target));
     client(&node, &[], &add, 0);
     write_two_rows(&node);
-    fs::remove_file(target.dir()).unwrap();
-    fs::create_dir(target.dir()).unwrap();
+    unmount(&target);
     for line in [&add, "backups accept 1"] {
         assert!(client(&node, &[], line, 1).contains("mount it"), "{line}");
     }
@@ -92,7 +86,7 @@ fn no_command_accepts_the_mount_point_of_a_missing_disk() {
 #[test]
 fn a_directory_in_memory_gets_a_warning_and_fails_nothing() {
     let (dir, node) = (tempfile::tempdir_in("/dev/shm").unwrap(), Server::fresh());
-    let add = format!("backups add file://{}?min_free=0", dir.path().display());
+    let add = format!("backups add file://{}?min_free=0&same_disk=true", dir.path().display());
     assert!(client(&node, &[], &add, 0).contains("a reboot destroys the backups"));
     write_two_rows(&node);
     assert!(client(&node, &[], "doctor", 0).contains("a reboot destroys the backups"));

@@ -207,7 +207,8 @@ fn add_reports_its_state_after_a_timeout_or_signal_and_survives_a_failover() {
 fn add_fails_unless_the_same_bytes_come_back() {
     let (target, mock, node) = (TestTarget::new(), Mock::start(), Server::fresh());
     let (_, output) = client(&node, &["keygen", "-o", target.sibling("key").to_str().unwrap()]);
-    let url = format!("file://{}?name=b.gz&append_only=true", target.dir().display());
+    let url =
+        format!("file://{}?name=b.gz&append_only=true&same_disk=true", target.dir().display());
     let add = ["backups", "add", &url, "--recipient", output.lines().next().unwrap()];
     assert_succeeds(&node, &add, "for at least 62 days");
 

@@ -52,6 +52,10 @@ impl TestTarget {
         for (name, value) in more.as_object().expect("fields") {
             config[name] = value.clone();
         }
+        // The directory is next to the nodes' data. A test passes `null` to leave this unstated.
+        if config["type"] == "file" && more.get("same_disk").is_none() {
+            config["same_disk"] = json!(true);
+        }
         let path = self.sibling("backup.json");
         fs::write(&path, config.to_string()).expect("a file can be written");
         path.to_str().expect("it is text").to_owned()

@@ -21,7 +21,11 @@ fn each_command_finds_an_archive_whose_key_only_the_client_has() {
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
         "INSERT INTO t VALUES (1, 'old')",
     ]);
-    run(&node, &format!("backups add file://{home}/my%20disk --recipient {}", key.trim())).expect();
+    run(
+        &node,
+        &format!("backups add file://{home}/my%20disk?same_disk=true --recipient {}", key.trim()),
+    )
+    .expect();
     let written = node.post("/db/execute?raft_index", &json!(["UPDATE t SET v = 'new'"]));
     let entry = written.json()["raft_index"].take();
     run(&node, "backups sync").expect();
@@ -47,7 +51,7 @@ fn each_command_finds_an_archive_whose_key_only_the_client_has() {
 fn verify_fails_for_a_target_that_it_cannot_read() {
     let target = TestTarget::new();
     let node = server(&target.exec_config(&json!({ "command": "cat > /dev/null" }), &json!({})));
-    run(&node, &format!("backups add file://{}", target.dir().display())).expect();
+    run(&node, &format!("backups add file://{}?same_disk=true", target.dir().display())).expect();
     let output = run(&node, "verify");
     assert!(output.status == Some(2) && output.stdout.contains("is sound"), "{}", output.stderr);
 }

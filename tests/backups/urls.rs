@@ -69,8 +69,8 @@ fn one_url_serves_to_add_read_restore_and_remove() {
     let output = client(&old, &[("AWS_ENDPOINT_URL", &endpoint)], &by_variable, 0);
     assert!(output.contains(&format!("?endpoint={endpoint}")), "{output}");
     assert!(client(&old, &[], &add_usual, 0).contains("unchanged"));
-    client(&old, &[], &add, 0);
-    assert!(client(&old, &[], &add_usual, 2).contains("another retention"));
+    assert!(client(&old, &[], &add, 1).contains("has the retention keep=30d,"));
+    client(&old, &[], &format!("{add} --force"), 0);
     write_two_rows(&old);
 
     let set =
@@ -107,7 +107,7 @@ fn a_node_starts_empty_only_if_its_own_bucket_shows_no_backup() {
 
 /// The URL of a directory target in the node's temporary directory.
 fn directory_url(node: &Server, name: &str) -> String {
-    format!("file://{}", node.temp_dir().join(name).display())
+    format!("file://{}?same_disk=true", node.temp_dir().join(name).display())
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn an_archive_that_was_turned_off_continues_from_a_new_backup() {
     let node = Server::fresh();
     let url = directory_url(&node, "target");
     node.execute(&["CREATE TABLE t(v)"]);
-    for options in ["", "?log=off", ""] {
+    for options in ["", "&log=off", ""] {
         client(&node, &[], &format!("backups add {url}{options}"), 0);
         node.execute(&["INSERT INTO t VALUES (1)"]);
         client(&node, &[], "backups sync", 0);
@@ -128,6 +128,24 @@ fn an_archive_that_was_turned_off_continues_from_a_new_backup() {
     let new = Server::fresh();
     client(&new, &[], &format!("restore --from {url}"), 0);
     assert_eq!(new.value("SELECT count(*) FROM t"), 4);
+}
+
+#[test]
+fn a_shorter_retention_must_be_forced() {
+    let node = Server::fresh();
+    let add = format!("backups add {}", directory_url(&node, "target"));
+    let keep = || node.get("/backups/targets").json()["targets"][0]["keep"].take();
+    client(&node, &[], &format!("{add}&keep=7d"), 0);
+    client(&node, &[], &add, 0);
+    client(&node, &[], &format!("{add}&keep=60d&monthly=12"), 0);
+    let before = keep();
+    for rules in ["", "&keep=60d", "&keep=90d&monthly=11", "&keep=59d&monthly=12"] {
+        let output = client(&node, &[], &format!("{add}{rules}"), 1);
+        assert!(output.contains("keep=60d&monthly=12") && output.contains("--force"), "{output}");
+        assert_eq!(keep(), before);
+    }
+    assert!(client(&node, &[], &format!("{add}&keep=60d --force"), 0).contains("removes backups"));
+    assert_eq!((&before["monthly"], &keep()["monthly"]), (&json!(12), &json!(0)));
 }
 
 #[test]
@@ -214,15 +232,15 @@ fn the_backup_config_and_a_url_of_the_target_both_restore_the_archive() {
 fn add_explains_mistakes_and_keeps_a_target_append_only() {
     let (node, dir) = (Server::fresh(), tempfile::tempdir().unwrap());
     let dir = dir.path().display();
-    let url = format!("file://{dir}");
+    let url = format!("file://{dir}?same_disk=true");
     for (words, status, expected) in [
-        (dir.to_string(), 2, &*format!("write {url}")),
+        (dir.to_string(), 2, &*format!("write file://{dir}")),
         (format!("{url} --keep 1y"), 2, "such as 365d"),
         (format!("{url} --max-rate fast"), 1, "max_rate for the target must be"),
-        (format!("{url}/daily?log=off&keep=7d"), 0, "read back"),
+        (format!("file://{dir}/daily?log=off&keep=7d&same_disk=true"), 0, "read back"),
         (format!("{url} --append-only"), 0, "read back"),
-        (url.clone(), 2, "--append-only again"),
-        (format!("{url}?append_only=false"), 0, "changed"),
+        (url.clone(), 1, "--append-only again"),
+        (format!("{url}&append_only=false"), 0, "changed"),
     ] {
         let output = client(&node, &[], &format!("backups add {words}"), status);
         assert!(output.contains(expected), "{words}: {output}");

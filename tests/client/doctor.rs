@@ -58,14 +58,17 @@ fn target(node: &Server) -> Value {
     let dir = node.temp_dir().join("nas");
     fs::create_dir(&dir).unwrap();
     let sub = json!({"dir": dir, "name": "db.gz"});
-    json!({"type": "file", "interval": "1h", "timestamp": true, "log": "1s", "sub": sub})
+    json!({"type": "file", "same_disk": true, "interval": "1h", "timestamp": true, "log": "1s", "sub": sub})
 }
 
 #[test]
 fn its_advice_fixes_the_problems_of_a_node_and_a_cluster() {
     let mut first = Server::fresh();
     first.execute(&["CREATE TABLE t (a)"]);
-    let url = format!("file://{}?name=db.gz&log=1s", first.temp_dir().join("nas").display());
+    let url = format!(
+        "file://{}?name=db.gz&log=1s&same_disk=true",
+        first.temp_dir().join("nas").display()
+    );
     run_until_ok(&first, &advice(&first, "Backups: the cluster takes no").replace("URL", &url));
     await_no_problems(&first);
 
@@ -146,8 +149,7 @@ fn files_that_differ_are_reported_everywhere_until_fixed() {
 #[test]
 fn a_claimed_target_is_healthy_until_the_old_cluster_writes() {
     let old = Server::fresh();
-    let target =
-        json!({"type": "file", "interval": "1h", "timestamp": true, "sub": target(&old)["sub"]});
+    let target = json!({"type": "file", "same_disk": true, "interval": "1h", "timestamp": true, "sub": target(&old)["sub"]});
     let back_up = |node: &Server| {
         node.execute(&["CREATE TABLE IF NOT EXISTS t (a)", "INSERT INTO t VALUES (1)"]);
         run_until_ok(node, "backups now");

@@ -9,7 +9,6 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::doctor::{WAIT_MAX, await_no_problems, run, run_until_ok};
 use crate::backups::gcs::Mock;
@@ -50,7 +49,10 @@ fn shell(node: &Server, line: &str) {
 fn with_backups(options: Options) -> Server {
     let node = options.start();
     node.execute(&["CREATE TABLE t (a)"]);
-    run_until_ok(&node, &format!("backups add file://{}", node.temp_dir().join("nas").display()));
+    run_until_ok(
+        &node,
+        &format!("backups add file://{}?same_disk=true", node.temp_dir().join("nas").display()),
+    );
     node
 }
 
@@ -127,20 +129,12 @@ fn findings_keep_the_ids_of_release_0_6_0() {
     assert_eq!(await_finding(&node, "problems", "no-backups")[0], "no-backups-1a7b6605");
 
     let dir = node.temp_dir().join("nas");
-    run_until_ok(&node, &format!("backups add file://{}", dir.display()));
+    run_until_ok(&node, &format!("backups add file://{}?same_disk=true", dir.display()));
     run_until_ok(&node, "settings set tx-idle-timeout 2m");
     node.restart();
     fs::set_permissions(node.directory(), fs::Permissions::from_mode(0o755)).unwrap();
     assert_eq!(await_finding(&node, "notes", "readable-file")[0], "readable-file-5111ff34");
     assert_eq!(await_finding(&node, "notes", "flag-overridden")[0], "flag-overridden-2addb3e3");
-
-    // This id depends on the temporary directory, so compute it from the released text.
-    let digest = Sha256::digest(format!(
-        "Node 1\ntarget 1: {} is on the disk of the data, so one failure destroys both",
-        dir.display()
-    ));
-    let hash = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-    assert_eq!(await_finding(&node, "notes", "same-disk")[0], format!("same-disk-{hash:08x}"));
 
     let _second = start_joined(&node, "2");
     assert_eq!(await_finding(&node, "problems", "few-voters")[0], "few-voters-997dc730");
@@ -153,20 +147,22 @@ fn a_warning_stays_a_note_until_its_fix_is_followed() {
     node.restart();
     fs::set_permissions(node.directory(), fs::Permissions::from_mode(0o755)).unwrap();
     await_no_problems(&node);
-    assert!(run(&node, &["doctor"]).stdout.contains("is on the same disk as the data"));
-    shell(&node, &await_finding(&node, "notes", "readable-file")[1]);
+    let [id, fix] = await_finding(&node, "notes", "readable-file");
+    run_until_ok(&node, &format!("doctor --accept {id}"));
+    assert_eq!(find(&node, "notes", "readable-file"), None);
+    assert!(
+        node.get("/metrics").text().contains("{kind=\"readable-file\",level=\"accepted\"} 1\n")
+    );
+    run_until_ok(&node, &format!("doctor --unaccept {id}"));
+    await_finding(&node, "notes", "readable-file");
+    shell(&node, &fix);
     run_until_ok(
         &node,
         &await_finding(&node, "notes", "flag-overridden")[1].replace("quorlite ", ""),
     );
-    run_until_ok(
-        &node,
-        &format!("doctor --accept {}", await_finding(&node, "notes", "same-disk")[0]),
-    );
-    for kind in ["readable-file", "flag-overridden", "same-disk"] {
+    for kind in ["readable-file", "flag-overridden"] {
         assert_eq!(find(&node, "notes", kind), None);
     }
-    assert!(node.get("/metrics").text().contains("{kind=\"same-disk\",level=\"accepted\"} 1\n"));
 }
 
 #[test]
@@ -280,7 +276,6 @@ fn a_disk_without_inodes_or_write_access_fails_only_doctor() {
     let Some(disk) = Disk::mount(256) else { return };
     let node = with_backups(Options::default().directory(&disk.path().join("data")));
     await_no_problems(&node);
-    assert_eq!(find(&node, "notes", "same-disk"), None);
     let on_disk = |line: &str| shell(&node, &format!("cd {} && {line}", disk.path().display()));
     on_disk("mount -o remount,nr_inodes=300 . && mkdir many && cd many && ! touch $(seq 300)");
     shell(&node, &await_finding(&node, "problems", "few-inodes")[1]);

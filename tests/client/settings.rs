@@ -130,8 +130,10 @@ fn an_import_shows_the_differences_and_uses_the_chosen_node() {
     let boss = json!({ "username": "boss", "password": hash.trim(), "perms": ["all"] });
     let users = file("users.json", json!([app, boss, { "username": "*", "perms": ["all"] }]));
     let sub = json!({ "dir": leader.temp_dir().join("copies"), "name": "b.gz" });
-    let target =
-        file("b.json", json!({ "type": "file", "interval": "1h", "min_free": 0, "sub": sub }));
+    let target = file(
+        "b.json",
+        json!({ "type": "file", "same_disk": true, "interval": "1h", "min_free": 0, "sub": sub }),
+    );
     let replica = Options::default()
         .flags(&["-raft-non-voter", "-join", &leader.raft().to_string(), "-tx-idle-timeout", "1m"])
         .flags(&["-auth", &users, "-auto-backup", &target])
@@ -170,7 +172,7 @@ fn an_import_asks_about_uncompared_passwords_and_fails_if_it_keeps_what_differs(
         let app = json!({ "username": "app", "password": password, "perms": ["all"] });
         fs::write(&users, json!([app, { "username": "*", "perms": ["all"] }]).to_string()).unwrap();
         let sub = json!({ "dir": temp_dir.path().join("copies"), "name": "b.gz" });
-        let plan = json!({ "type": "file", "interval": interval, "min_free": 0, "sub": sub });
+        let plan = json!({ "type": "file", "same_disk": true, "interval": interval, "min_free": 0, "sub": sub });
         fs::write(&target, plan.to_string()).unwrap();
         let files = ["-auth", users.to_str().unwrap(), "-auto-backup", target.to_str().unwrap()];
         Options::default().flags(&files).flags(more).start()

@@ -79,7 +79,7 @@ fn target_files_and_urls_accept_days_and_megabytes() {
         "timestamp": true,
     }));
     let node = Options::default().flags(&["-auto-backup", &file]).start();
-    let url = format!("file://{}?", target.sibling("usb").display());
+    let url = format!("file://{}?same_disk=true&", target.sibling("usb").display());
     let add = |more| quorlite(&node, &["backups", "add", &format!("{url}{more}")]).run().expect();
     add("interval=7d&log=7d&keep=7.5d&min_free=10MB&max_rate=10MB");
     // The stored record uses the units of release 0.5.0, so adding the target in those units

@@ -20,7 +20,7 @@ fn add_target(node: &Server) -> Reply {
     let target = json!({
         "min_free": 0, "type": "file", "interval": "1h", "timestamp": true, "log": "100ms",
         "no_compress": true, "heartbeat": format!("http://{}/{SECRET}", node.http()),
-        "sub": { "dir": dir, "name": "b.db" },
+        "same_disk": true, "sub": { "dir": dir, "name": "b.db" },
     });
     node.post("/backups/targets", &json!({ "targets": [target], "force": true }))
 }
@@ -134,7 +134,7 @@ fn a_secret_is_only_in_private_files_of_the_data_directory() {
     fs::create_dir(&archive).unwrap();
     let first = json!({
         "min_free": 0, "type": "file", "interval": "1h", "timestamp": true, "log": "100ms",
-        "no_compress": true, "sub": { "dir": archive, "name": "b.db" },
+        "no_compress": true, "same_disk": true, "sub": { "dir": archive, "name": "b.db" },
     });
     assert_eq!(node.post("/backups/targets", &json!({ "targets": [first] })).status(), 200);
     let await_archive = |sql: &str| {

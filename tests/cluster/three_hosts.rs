@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::namespaces::Namespaces;
 use crate::client::guides::blocks;
+use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::programs::server_program;
 
@@ -24,8 +25,8 @@ cd "$BOX"
 hostname "$NAME"
 mount --bind "$PROGRAMS" /usr/local/bin
 mount --bind lib /var/lib
-mount --bind mnt /mnt
-mount --bind ../nas /mnt/nas
+mount --bind "$DISKS/$NAME" /mnt
+mount --bind "$DISKS/nas" /mnt/nas
 mount --bind etc /etc
 cd home
 sudo() { "$@"; }
@@ -44,6 +45,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 struct SimulatedHosts {
     namespaces: Namespaces,
     dir: tempfile::TempDir,
+    /// Holds the NAS and each host's `/mnt`, because backups need another file system.
+    disks: Disk,
     /// The most recent join token, public key and cluster name that a command printed. They replace
     /// the placeholders `TOKEN`, `KEY` and `CLUSTER` in later commands.
     token: String,
@@ -54,9 +57,10 @@ struct SimulatedHosts {
 impl SimulatedHosts {
     fn new() -> Option<Self> {
         let (namespaces, dir) = (Namespaces::make(3)?, tempfile::tempdir().unwrap());
-        fs::create_dir(dir.path().join("nas")).unwrap();
+        let disks = Disk::mount(2048)?;
+        fs::create_dir(disks.path().join("nas")).unwrap();
         let (token, key, cluster) = Default::default();
-        let hosts = Self { namespaces, dir, token, key, cluster };
+        let hosts = Self { namespaces, dir, disks, token, key, cluster };
         (1..=3).for_each(|number| hosts.reinstall(number));
         Some(hosts)
     }
@@ -83,12 +87,14 @@ impl SimulatedHosts {
     fn reinstall(&self, number: usize) {
         self.kill(number);
         let root = self.host_dir(number);
-        for name in ["etc", "lib", "mnt"] {
-            let remove = || fs::remove_dir_all(root.join(name)).ok();
-            eventually(name, TIMEOUT, || (!root.join(name).exists()).then_some(()).or_else(remove));
+        let mnt = self.disks.path().join(format!("db{number}"));
+        let [etc, lib, home] = ["etc", "lib", "home"].map(|name| root.join(name));
+        for dir in [&etc, &lib, &mnt] {
+            let remove = || fs::remove_dir_all(dir).ok();
+            eventually("it is removed", TIMEOUT, || (!dir.exists()).then_some(()).or_else(remove));
         }
-        for name in ["etc", "lib", "mnt/usb", "mnt/nas", "home"] {
-            fs::create_dir_all(root.join(name)).unwrap();
+        for dir in [etc, lib, mnt.join("usb"), mnt.join("nas"), home] {
+            fs::create_dir_all(dir).unwrap();
         }
         let line = |other| match other == number {
             true => format!("127.0.1.1 db{other}\n"),
@@ -115,6 +121,7 @@ impl SimulatedHosts {
             &format!("{PRELUDE}{command_line}"),
         ]);
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin");
+        command.env("DISKS", self.disks.path());
         command.env("BOX", self.host_dir(number)).env("NAME", format!("db{number}"));
         command.env("PROGRAMS", Path::new(server_program()).parent().unwrap());
         let output = command.stdin(Stdio::null()).output().unwrap();

@@ -22,7 +22,7 @@ fn leader_with_duties(retries: Option<u32>) -> Server {
     }
     let target = |label: &str| {
         let sub = json!({"dir": path(label), "name": "app.db"});
-        json!({"label": label, "type": "file", "sub": sub, "interval": "1s", "timestamp": true})
+        json!({"label": label, "type": "file", "same_disk": true, "sub": sub, "interval": "1s", "timestamp": true})
     };
     let mut targets = [target("usb"), target("nas")];
     targets[0]["log"] = json!("100ms");

@@ -45,7 +45,7 @@ fn after_an_accident(options: Options) -> (Server, u64) {
         let dir = server.temp_dir().join("archive");
         std::fs::create_dir(&dir).expect("it can be made");
         let sub = json!({"dir": dir, "name": "app.db.gz"});
-        json!({"type": "file", "sub": sub, "interval": "24h", "timestamp": true, "log": "100ms"})
+        json!({"type": "file", "same_disk": true, "sub": sub, "interval": "24h", "timestamp": true, "log": "100ms"})
     });
     disable_undo_log(&server);
     await_archive(&server, 0);

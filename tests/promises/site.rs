@@ -28,7 +28,8 @@ impl Site {
     pub(super) fn new(parameters: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("target")).unwrap();
-        let url = format!("file://{}/target?min_free=0{parameters}", dir.path().display());
+        let url =
+            format!("file://{}/target?same_disk=true&min_free=0{parameters}", dir.path().display());
         Self { dir, source: url.clone(), url }
     }
 

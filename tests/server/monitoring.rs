@@ -22,7 +22,7 @@ fn metric(server: &Server, series: &str) -> Option<f64> {
 fn with_backups() -> Server {
     let server = Options::default().flags(&["-node-id", "1"]).start();
     server.execute(&["CREATE TABLE t (a)"]);
-    let target = format!("file://{}", server.temp_dir().join("backups").display());
+    let target = format!("file://{}?same_disk=true", server.temp_dir().join("backups").display());
     quorlite(&server, &["-q", "backups", "add", &target]).run().expect();
     server
 }

@@ -140,12 +140,12 @@ fn the_advice_for_backups_of_another_user_id_works() {
         mkdir bin && cp $programs/quorlited bin && PATH=$PWD/bin:$PATH
         install -d -o 4242 data usb
         start setpriv --reuid 4242 --regid 4242 --clear-groups
-        quorlite backups add file://$PWD/usb
+        quorlite backups add file://$PWD/usb?same_disk=true
         quorlite backups remove file://$PWD/usb
         cp -a usb old && touch old/photo && chown -R 4243 old
-        fails quorlite backups add file://$PWD/old
+        fails quorlite backups add file://$PWD/old?same_disk=true
         sed -n 's/^ *sudo //p' said | sh -ex
-        quorlite backups add file://$PWD/old
+        quorlite backups add file://$PWD/old?same_disk=true
         test "$(find old -user 4243 ! -name .quorlite-disk)" = old/photo"#,
     );
 }
@@ -177,7 +177,7 @@ fn the_main_thread_only_reads_the_links_of_a_target() {
     run_with_own_mounts(
         r#"
         start
-        quorlite backups add file://$PWD/usb/db
+        quorlite backups add file://$PWD/usb/db?same_disk=true
         kill $!; wait
         start_again="quorlited -http-addr $QUORLITE_HOST -raft-addr $raft data"
         strace -D -o calls -e trace=%file $start_again >log 2>&1 &

@@ -13,7 +13,7 @@ fails quorlite query --in app.db.age 'SELECT v FROM t'
 rows 1 --identity backup.key --in app.db.age 'SELECT v FROM t'
 
 quorlite users add app --perms query >/dev/null
-quorlite backups add "$target" --recipient "$recipient"
+quorlite backups add "$target?same_disk=true" --recipient "$recipient"
 sql 'INSERT INTO t VALUES (2)'
 quorlite backups sync
 stop_node 1

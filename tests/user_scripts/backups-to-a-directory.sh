@@ -6,7 +6,7 @@ start_node 1
 mkdir nas
 target=file://$PWD/nas
 sql 'CREATE TABLE t(v); INSERT INTO t VALUES (1)'
-quorlite backups add "$target" --keep 30d --label nas
+quorlite backups add "$target?same_disk=true" --keep 30d --label nas
 json '.targets | map(.label) == ["nas"]' quorlite backups targets --json
 quorlite backups now
 sql 'INSERT INTO t VALUES (2)'

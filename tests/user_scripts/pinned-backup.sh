@@ -6,7 +6,7 @@ mkdir nas
 target=file://$PWD/nas
 start_node 1
 sql "CREATE TABLE t(v); INSERT INTO t VALUES ('old')"
-quorlite backups add "$target"
+quorlite backups add "$target?same_disk=true"
 quorlite backups now --pin before-upgrade
 fails quorlite backups now --pin before-upgrade
 sql "UPDATE t SET v = 'new'"

@@ -31,7 +31,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields)]
 struct AddTargets {
     targets: Vec<ClusterTarget>,
-    /// Add the targets even if a voter cannot use them.
+    /// Add the targets even if a voter cannot use them, or if their retention becomes shorter.
     #[serde(default)]
     force: bool,
     #[serde(default)]
@@ -63,8 +63,9 @@ impl Api {
         is_forced: bool,
     ) -> Result<Vec<String>, ApiError> {
         let (in_effect, mut warnings) = (self.target_summaries(), Vec::new());
+        let state = self.node.cluster_state().get();
         for target in targets {
-            warnings.extend(target.review(&in_effect, self.node.folder())?);
+            warnings.extend(target.review(&in_effect, &state, self.node.folder(), is_forced)?);
         }
         Ok([try_on_members(self, targets, is_forced)?, warnings].concat())
     }

@@ -4,7 +4,7 @@
 //! The leader drives the steps with the node-to-node call `trial`. Each member first writes to the
 //! targets. For a directory target, each member then checks which other members' test files it can
 //! see, which shows whether the hosts share a disk. A failure on a voter refuses the targets,
-//! unless the request is forced.
+//! unless the request is forced. Only `same_disk` permits a directory on the disk of the data.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,6 +22,8 @@ type Trials = Vec<(Member, Option<TargetTrial>)>;
 #[derive(Default)]
 struct TrialProblems {
     refusals: Vec<String>,
+    /// Whether forcing the request does not help.
+    is_final: bool,
     warnings: Vec<String>,
 }
 
@@ -34,14 +36,23 @@ impl Api {
     }
 
     fn try_targets(&self, request: &Value) -> Option<Value> {
-        let targets = Vec::<ClusterTarget>::deserialize(&request["targets"]).ok()?;
+        let mut targets = Vec::<ClusterTarget>::deserialize(&request["targets"]).ok()?;
+        for (position, target) in targets.iter_mut().enumerate() {
+            *target = target.with_same_disk(request["same_disk"][position].as_bool());
+        }
         let (board, step) = (self.settings.backups.as_ref()?, TrialStep::read(request)?);
         let node = self.node.cluster().id;
         Some(json!(TargetTrial::run(board, &targets, &step, [request["trial"].as_str()?, &node])))
     }
 
     fn ask_for_trial(&self, targets: &[ClusterTarget], name: &str, step: &TrialStep) -> Trials {
-        let request = json!({ "targets": targets, "trial": name, "step": step.to_json() });
+        // As in the cluster state, `same_disk` is kept apart from the fields that 0.7.0 knows.
+        let (targets, same_disk): (Vec<_>, Vec<_>) = (targets.iter())
+            .map(|target| (target.with_same_disk(None), target.with_default_disk().same_disk()))
+            .unzip();
+        let request = json!({
+            "targets": targets, "same_disk": same_disk, "trial": name, "step": step.to_json(),
+        });
         let responses = self.with_ticket(request, |request| {
             let local_response = || self.try_targets(request).unwrap_or_default();
             self.ask_all("trial", request, step.time_max() + SETTINGS_ANSWER_MAX, &local_response)
@@ -66,6 +77,7 @@ pub(super) fn try_on_members(
         nodes.extend(trial.as_ref().map(|_| member.id.clone()));
         problems.add(&member, trial);
     }
+    let is_forced = is_forced && !problems.is_final;
     if targets.iter().any(ClusterTarget::is_directory) {
         let trials = api.ask_for_trial(targets, &name, &TrialStep::FindProbes(nodes));
         let mut separate = Vec::new();
@@ -83,9 +95,10 @@ pub(super) fn try_on_members(
         return Ok([problems.refusals, problems.warnings].concat());
     }
     let reasons = problems.refusals.join("\n");
-    let advice = "Backups would fail while such a node is the leader. Fix the problem, or override \
-                  this check with --force";
-    Err(ApiError::Text(409, format!("nothing was changed: {reasons}\n{advice}")))
+    let advice = "\nBackups would fail while such a node is the leader. Fix the problem, or \
+                  override this check with --force";
+    let advice = if problems.is_final { "" } else { advice };
+    Err(ApiError::Text(409, format!("nothing was changed: {reasons}{advice}")))
 }
 
 impl TrialProblems {
@@ -96,6 +109,7 @@ impl TrialProblems {
                        target when it is back: repeat the command then";
             return self.warnings.push(name(off.to_owned()));
         };
+        self.is_final |= member.is_voter && trial.needs_same_disk;
         // A failure on a read replica is only a warning, because a replica takes no backups.
         let failures = if member.is_voter { &mut self.refusals } else { &mut self.warnings };
         failures.extend(trial.failures.into_iter().map(name));

@@ -91,6 +91,7 @@ kinds! {
     ArchiveStarting = "archive-starting", "starting", Warn, [Doctor], Fix;
     HeartbeatFailed = "heartbeat-failed", "warning", Warn, [Doctor], Fix;
     TargetWarning = "target-warning", "warning", Warn, [Doctor], Fix;
+    SameDisk = "same-disk", "same disk", Warn, [Doctor], Fix;
     OutOfReach = "out-of-reach", "target out of reach", Warn, [Doctor], Accept;
     OtherDisk = "other-disk", "other disk", Warn, [Doctor], Accept;
     PinnedDisk = "pinned-disk", "unmounted disk", Bad, [Doctor], Accept;
@@ -105,7 +106,6 @@ kinds! {
     KeptVersions = "kept-versions", "old versions", Neutral, [], Accept;
     ColdStorage = "cold-storage", "cold storage", Neutral, [], Accept;
     SeparateDisks = "separate-disks", "separate disks", Neutral, [], Accept;
-    SameDisk = "same-disk", "same disk", Neutral, [], Accept;
     FolderNotSynced = "folder-not-synced", "not synced", Neutral, [], Accept;
     // The cluster.
     Superseded = "superseded", "left out", Bad, [Doctor Ready BackupAge], Fix;

@@ -45,7 +45,7 @@ const RESTORE_PARAMS: [&str; 5] = ["at", "before", "timeline", "settings", "cont
 const READER_PARAMS: [&str; 2] = ["name", "identity_file"];
 
 /// The parameters that control how backups are taken and stored.
-const WRITER_PARAMS: [&str; 10] = [
+const WRITER_PARAMS: [&str; 11] = [
     "keep",
     "recipient",
     "encrypt",
@@ -56,6 +56,7 @@ const WRITER_PARAMS: [&str; 10] = [
     "log",
     "interval",
     "schedule",
+    "same_disk",
 ];
 
 const PARAMETERS: [&[&str]; 5] =

@@ -28,7 +28,7 @@ use crate::common::util::advice::advice;
 use crate::common::util::hex;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
-use crate::recovery::backends::{BackendKind, BackupDisk};
+use crate::recovery::backends::{BackendKind, BackupDisk, record_leaders_disk};
 use crate::recovery::restore::Archive;
 use crate::recovery::restore::index::ArchiveIndex;
 use crate::recovery::restore::log_file::FileDefect;
@@ -60,6 +60,8 @@ pub(super) struct TimelineLookup {
     /// disk.
     on_disk: Option<(String, TargetFacts)>,
     data_dir: PathBuf,
+    /// The target's directory, if it is one.
+    dir: Option<PathBuf>,
     /// The target's label, used in suggested commands.
     label: String,
     acceptance: Option<Acceptance>,
@@ -85,6 +87,7 @@ impl TimelineLookup {
             facts: TargetFacts::new(data_dir, key.clone()),
             on_disk: None,
             data_dir: data_dir.to_owned(),
+            dir: settings.address.directory(),
             key,
             label: String::new(),
             acceptance: None,
@@ -137,6 +140,7 @@ impl TimelineLookup {
         if let Some((_, facts)) = &mut self.on_disk {
             facts.record(TargetFact::Timeline, timeline);
             self.facts.record(TargetFact::OwnDisk, "yes");
+            self.dir.iter().for_each(|dir| record_leaders_disk(dir, &self.data_dir));
         }
         self.facts.record(TargetFact::Timeline, timeline);
         self.missed_since = None;

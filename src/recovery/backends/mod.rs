@@ -46,12 +46,15 @@ pub(crate) use backend::{
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
 pub(crate) use folder::disk::BackupDisk;
-pub(crate) use folder::{METADATA, check_mounted, create_log_dir};
+pub(crate) use folder::mount::{
+    DiskError, check_disk, check_mounted, is_on_data_disk, record_leaders_disk,
+};
+pub(crate) use folder::{METADATA, create_log_dir};
 pub(crate) use link::{Link, LinkState, Waiter};
 pub(crate) use s3::{S3_REGION_DEFAULT, long_term_s3_keys, s3_region_in_environment};
 
 use self::versions::VersionedBackend;
-use crate::common::fields::{ConfigError, Fields};
+use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::util::stop::Stop;
 
 /// The settings of one backend. Each thread opens its own backend from them, so that threads do not
@@ -64,6 +67,8 @@ pub(crate) struct BackendConfig {
     pub(crate) sub: Fields,
     /// Whether no file may be replaced or removed.
     pub(crate) is_append_only: bool,
+    /// Whether a directory may be on the file system of the data directory, if that is stated.
+    pub(crate) same_disk: Option<bool>,
     /// If set, an append-only target is read as it was at this time, in milliseconds since 1970:
     /// later versions of its catalogue and indexes are ignored (see `versions`).
     pub(crate) as_of: Option<i64>,
@@ -77,14 +82,20 @@ impl BackendConfig {
             kind: kind.to_owned(),
             sub,
             is_append_only: false,
+            same_disk: None,
             as_of: None,
             link: Link::default(),
         }
     }
 
-    /// Removes the fields `type` and `sub` from `fields` and builds a configuration from them.
+    /// Removes the fields `type`, `sub` and `same_disk` from `fields`, and builds a configuration
+    /// from them.
     pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
-        Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
+        let config = Self::new(&fields.word("type")?, fields.object("sub", "in sub")?);
+        let same_disk = fields.flag("same_disk")?;
+        let rule = "same_disk applies only to a directory: leave it out";
+        forbid(same_disk.is_some() && config.kind != "file", rule)?;
+        Ok(Self { same_disk, ..config })
     }
 
     /// Builds the backend, without connecting to it.
@@ -95,7 +106,10 @@ impl BackendConfig {
     ) -> Result<Box<dyn StorageBackend>, ConfigError> {
         let (sub, link) = (self.sub.clone(), self.link.clone());
         let backend: Box<dyn StorageBackend> = match self.kind.as_str() {
-            "file" => Box::new(folder::DirectoryBackend::new(sub, purpose, stop)?.with_link(link)),
+            "file" => {
+                let backend = folder::DirectoryBackend::new(sub, purpose, stop)?;
+                Box::new(backend.with_link(link).with_same_disk(self.same_disk))
+            }
             "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?.with_link(link)),
             "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?.with_link(link)),
             "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?.with_link(link)),

@@ -102,12 +102,12 @@ impl BackupPlan {
                 // These settings cannot run append-only, but they can at least avoid removing
                 // backups.
                 Lapse::AppendOnly => self.keep = None,
-                Lapse::DefaultRetention | Lapse::Minutes(_) if self.stated.shortens(old) => {
+                Lapse::DefaultRetention | Lapse::Minutes(_) => {
                     self.keep = self.keep.and(self.stated.keep_with(old));
                 }
                 // A dropped encryption needs no action here: the catalogue records that the last
                 // backup was encrypted, and an unencrypted one is then refused.
-                Lapse::DefaultRetention | Lapse::Minutes(_) | Lapse::Encryption => continue,
+                Lapse::Encryption => continue,
             }
             self.held = Some(format!(
                 "a change of -auto-backup is not in effect, because the target at {place} {lapse}"

@@ -1,8 +1,8 @@
 //! Checks this host's access to a backup target, and reports problems as findings (the problems
 //! that `quorlite doctor` lists).
 //!
-//! `backups add` warns once about such problems, for example a backup directory on the same disk as
-//! the data. These checks keep the warning visible for as long as it is true, on followers too.
+//! `backups add` tests a target only once. These checks keep a problem visible for as long as it
+//! exists, on followers too, and also cover the targets of an `-auto-backup` file.
 //!
 //! Any call to a target may hang, so the checks run on the target's `backup` thread, and no HTTP
 //! request depends on their completion.
@@ -14,12 +14,18 @@ use super::shared::access;
 use super::shared::destination::{TargetDestination, real_path};
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::MountTable;
-use crate::recovery::backends::BackupDisk;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
+use crate::recovery::backends::{BackupDisk, is_on_data_disk};
 use crate::replication::storage::copies;
 
 const OTHER_DISK_FIX: &str =
     "mount another disk there, or replace this target: quorlite help targets";
+
+const SAME_DISK_FIX: &str = "mount another disk there. To keep the backups on this disk, repeat the \
+    target's URL with same_disk=true: quorlite backups add URL";
+
+const SAME_DISK_FILE_FIX: &str = "mount another disk there. To keep the backups on this disk, give \
+    -auto-backup same_disk=true in its URL, or \"same_disk\": true in its file";
 
 const BIND_MOUNT_FIX: &str = "delete the lines with ReadWritePaths=, BindPaths= or ProtectSystem= from the \
     drop-ins in /etc/systemd/system/quorlite.service.d; then: sudo systemctl daemon-reload && \
@@ -64,21 +70,20 @@ impl BackupRunner {
     }
 
     /// Records the directory's disk in the status, and reports a directory that is on the data
-    /// disk.
+    /// disk without `same_disk`.
     fn check_same_disk(&self) {
-        let disk = BackupDisk::for_target(&self.plan.address, &self.target.context.folder);
-        let dir_on_data_disk =
-            if disk.as_ref().is_some_and(|disk| disk.has_data) { self.target_dir() } else { None };
+        let (address, data_dir) = (&self.plan.address, &self.target.context.folder);
+        let disk = BackupDisk::for_target(address, data_dir);
         self.check_known_disk(disk.as_ref());
         self.status.with(|state| state.disk = disk);
-        let finding = dir_on_data_disk.map(|dir| {
+        let is_misplaced =
+            |dir: &PathBuf| address.same_disk != Some(true) && is_on_data_disk(dir, data_dir);
+        let finding = self.target_dir().filter(is_misplaced).map(|dir| {
             let shown = dir.display();
             let text =
                 format!("{shown} is on the same disk as the data, so one failure destroys both");
-            // The text of release 0.6.0, which keeps the id stable.
-            let essence =
-                format!("{shown} is on the disk of the data, so one failure destroys both");
-            Finding::new(FindingKind::SameDisk, &text, OTHER_DISK_FIX).identified_by(essence)
+            let fix = if self.plan.is_from_cluster { SAME_DISK_FIX } else { SAME_DISK_FILE_FIX };
+            Finding::new(FindingKind::SameDisk, &text, fix)
         });
         self.status.replace_finding(FindingKind::SameDisk, finding);
     }

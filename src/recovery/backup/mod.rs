@@ -114,7 +114,6 @@ pub(crate) use pinning::{PinRefusal, remove_pin};
 pub(crate) use prune::{PruneOptions, prune};
 pub(crate) use reload::ReloadingBackups;
 pub use restore::{Installing, Restore};
-pub(crate) use safeguards::Safeguards;
 pub(crate) use shared::file::FileTargets;
 pub(crate) use shared::inherited::InheritedTargets;
 pub(crate) use shared::record::{ClusterTarget, TargetChange, TargetError};

@@ -63,7 +63,7 @@ struct ReloaderState {
     guard: FileGuard,
     /// All targets in the cluster state, as last applied.
     cluster: Vec<ClusterTarget>,
-    /// The targets in `cluster` that have their own threads on this node.
+    /// The targets in `cluster` that affect the threads of this node.
     added: Vec<ClusterTarget>,
     threads: BackupThreads,
     /// Started together with the first target.

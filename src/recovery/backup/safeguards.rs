@@ -4,6 +4,7 @@
 //! New settings replace the earlier ones as a whole, so simply omitting a field could drop a
 //! safeguard. A safeguard may therefore be dropped only explicitly, for example with
 //! `"append_only": false`. Every way of changing a target checks this with [`Safeguards::lapses`].
+//! A command that [shortens](Safeguards::shortens) the retention must also be forced.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::config;
 use super::policy::RetentionPolicy;
 use super::shared::summary::TargetSummary;
+use crate::common::duration;
 use crate::common::fields::{ConfigError, Fields};
 use crate::common::util::target_url::{KEEP_DEFAULT, bare_minutes};
 
@@ -44,8 +46,8 @@ pub(crate) enum Lapse {
     )]
     Encryption,
     #[error(
-        "has another retention than {KEEP_DEFAULT}. Give --keep or ?keep=, and repeat any other \
-         rule in the URL, such as ?monthly=12"
+        "has a longer retention than {KEEP_DEFAULT}. Give ?keep=, and repeat any other rule in the \
+         URL, such as ?monthly=12"
     )]
     DefaultRetention,
     /// `keep` is a number with the unit `m`, which means minutes but may have been meant as months.
@@ -78,9 +80,16 @@ impl Safeguards {
         Self { keep, append_only: Some(summary.append_only), ..Self::default() }
     }
 
-    /// Whether the retention and `append_only` are both stated unambiguously.
-    pub(crate) fn is_explicit(&self) -> bool {
-        self.doubt.is_none() && self.append_only.is_some()
+    /// Describes the retention in the notation of a URL, such as `keep=30d&monthly=12`.
+    pub(super) fn describe_keep(&self) -> String {
+        let Some(RetentionPolicy { within, count, daily, weekly, monthly }) = self.keep else {
+            return "\"keep everything\"".to_owned();
+        };
+        let counts = [("count", count), ("daily", daily), ("weekly", weekly), ("monthly", monthly)];
+        let counts = counts.into_iter().filter(|(_, number)| *number > 0);
+        let span = within.map(|span| format!("keep={}", duration::print_days(span)));
+        let rules = span.into_iter().chain(counts.map(|(name, number)| format!("{name}={number}")));
+        rules.collect::<Vec<_>>().join("&")
     }
 
     /// Returns the safeguards of `old` that these settings would drop implicitly.
@@ -89,10 +98,7 @@ impl Safeguards {
         let mut lapses = Vec::new();
         lapses.extend(is_dropped(old.append_only, self.append_only).then_some(Lapse::AppendOnly));
         lapses.extend(is_dropped(old.encrypts, self.encrypts).then_some(Lapse::Encryption));
-        lapses.extend(self.doubt.filter(|concern| match concern {
-            Lapse::DefaultRetention => self.keep != old.keep,
-            _ => self.shortens(old),
-        }));
+        lapses.extend(self.doubt.filter(|_| self.shortens(old)));
         lapses
     }
 

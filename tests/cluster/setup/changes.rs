@@ -74,7 +74,7 @@ fn keys_configured_only_on_a_follower_cause_no_unencrypted_backup() {
     let [leader_file, follower_file] =
         [&leader, &follower].map(|node| node.temp_dir.path().join("backup.json"));
     let sub = json!({ "dir": leader.temp_dir.path().join("target"), "name": "b.gz" });
-    let mut config = json!({ "type": "file", "interval": "1000h", "timestamp": true, "sub": sub });
+    let mut config = json!({ "type": "file", "same_disk": true, "interval": "1000h", "timestamp": true, "sub": sub });
     for file in [&leader_file, &follower_file] {
         fs::write(file, config.to_string()).unwrap();
     }
@@ -119,8 +119,11 @@ fn a_joining_host_inherits_the_flags_and_targets_of_init() {
     let (mut first, mut second) = (SetupNode::new(), SetupNode::new());
     let file = first.temp_dir.path().join("backup.json");
     let sub = json!({ "dir": first.temp_dir.path().join("copies"), "name": "b.gz" });
-    fs::write(&file, json!({ "type": "file", "interval": "1000h", "sub": sub }).to_string())
-        .unwrap();
+    fs::write(
+        &file,
+        json!({ "type": "file", "same_disk": true, "interval": "1000h", "sub": sub }).to_string(),
+    )
+    .unwrap();
     let flags = ["-auto-backup", file.to_str().unwrap(), "-tx-idle-timeout", "77s"];
     let token = expect_success(run_command(&mut first.set_up("init", &flags)));
     first.start();
@@ -150,7 +153,7 @@ fn targets_in(node: &SetupNode, name: &str, dirs: &[&str]) -> String {
     let path = |name: &str| node.temp_dir.path().join(name);
     let target = |dir: &&str| {
         let sub = json!({ "dir": path(dir), "name": "b.gz" });
-        json!({ "type": "file", "interval": "1000h", "min_free": 0, "sub": sub })
+        json!({ "type": "file", "same_disk": true, "interval": "1000h", "min_free": 0, "sub": sub })
     };
     let all: Vec<_> = dirs.iter().map(target).collect();
     fs::write(path("draft"), json!(all).to_string()).expect("a scratch folder");

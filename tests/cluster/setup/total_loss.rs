@@ -39,7 +39,7 @@ impl Offsite {
     fn production(&self, query: &str) -> (SetupNode, String) {
         let node = plain_node();
         node.client(&["execute", "CREATE TABLE t AS SELECT 77 AS v"]);
-        node.client(&["backups", "add", &format!("{}?{query}", self.url)]);
+        node.client(&["backups", "add", &format!("{}?same_disk=true&{query}", self.url)]);
         node.client(&["settings", "set", "fk", "true"]);
         node.client(&["settings", "set", "past-keep", "3h"]);
         let login = add_user(&node, "app");
@@ -184,7 +184,7 @@ fn an_append_only_target_gets_a_file_for_each_change_and_serves_auto_restore() {
     }
 
     let empty = plain_node();
-    try_run(&empty, &["backups", "add", &format!("{}?{query}", site.url)]);
+    try_run(&empty, &["backups", "add", &format!("{}?same_disk=true&{query}", site.url)]);
     drop(empty);
     let mut new = SetupNode::new();
     new.init();

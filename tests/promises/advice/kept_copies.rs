@@ -62,8 +62,8 @@ fn client_dump_with_encryption() {
 fn client_backups_with_an_image_from_within_a_term() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t(v)"]);
-    let add =
-        "quorlite backups add file://$HOME/nas && quorlite backups add file://$HOME/usb?log=off";
+    let add = "quorlite backups add file://$HOME/nas?same_disk=true && \
+               quorlite backups add file://$HOME/usb'?log=off&same_disk=true'";
     enter(&server, add).expect();
     server.signal(Signal::STOP);
     images::take(server.directory(), &server.temp_dir().join("image"));

@@ -86,7 +86,7 @@ fn client_repair() {
 
 #[test]
 fn client_repair_with_the_target_of_the_cluster() {
-    let add = "quorlite backups add file://$HOME/nas --recipient $(quorlite keygen -o key)";
+    let add = "quorlite backups add file://$HOME/nas?same_disk=true --recipient $(quorlite keygen -o key)";
     repair_by(&with_lost_page(add), "quorlite repair --identity key");
 }
 
@@ -94,7 +94,8 @@ fn client_repair_with_the_target_of_the_cluster() {
 fn client_verify_with_a_missing_disk() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(v)"]);
-    enter(&server, "quorlite backups add file://$HOME/nas?log=off && mv nas away").expect();
+    enter(&server, "quorlite backups add file://$HOME/nas'?log=off&same_disk=true' && mv nas away")
+        .expect();
     for line in ["quorlite verify --from file://$HOME/nas?log=off", "quorlite verify"] {
         enter(&server, line).fails(7, "mount");
     }
@@ -144,7 +145,7 @@ fn client_doctor_with_a_lost_member() {
 fn client_doctor_with_no_backups() {
     let (old, new) = (Server::fresh(), Server::fresh());
     old.execute(&["CREATE TABLE t(v); INSERT INTO t VALUES(1)"]);
-    let url = format!("'file://{}/my nas'", old.temp_dir().display());
+    let url = format!("'file://{}/my nas?same_disk=true'", old.temp_dir().display());
     let add = await_advice(&old, "quorlite doctor", "quorlite backups add").replace("URL", &url);
     enter(&new, &advised(&message(&old, &add), "quorlite restore")).expect();
     assert_eq!(new.value("SELECT v FROM t"), 1);

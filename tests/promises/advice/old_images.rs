@@ -45,7 +45,7 @@ fn check_rollback(writes_after_rollback: u32) {
     let (cron, sync) = (format!("{client} -q backup -o app.db"), format!("{client} backups sync"));
     fs::create_dir(&nas).unwrap();
     cluster.node(1).execute(&["CREATE TABLE t(v)"]);
-    run(&cluster, &format!("{client} backups add file://{}", nas.display()));
+    run(&cluster, &format!("{client} backups add file://{}?same_disk=true", nas.display()));
     write(&cluster, 0..3);
     run(&cluster, &cron);
     while_all_are_off(&mut cluster, images::take);

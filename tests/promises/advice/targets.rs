@@ -17,6 +17,7 @@ fn node_with(more: Value) -> (Server, Value) {
     node.execute(&["CREATE TABLE t AS SELECT 'kept' AS v"]);
     enter(&node, "quorlite keygen -q -o KEY_FILE > public").expect();
     (target["type"], target["timestamp"]) = (json!("file"), json!(true));
+    target["same_disk"] = json!(true);
     target["sub"] = json!({ "dir": node.temp_dir().join("my disk"), "name": "app.db.gz" });
     fs::write(node.temp_dir().join("my target.json"), target.to_string()).unwrap();
     (node, target)
@@ -63,12 +64,12 @@ fn lists_the_labels(remove: fn(&Server) -> String) {
 
 #[test]
 fn client_backups() {
-    restores_a_lost_cluster("file://$HOME/my%20disk --recipient public", json!({}));
+    restores_a_lost_cluster("file://$HOME/my%20disk?same_disk=true --recipient public", json!({}));
 }
 
 #[test]
 fn client_backups_with_a_url_without_log() {
-    restores_a_lost_cluster("file://$HOME/usb?log=off", json!({}));
+    restores_a_lost_cluster("file://$HOME/usb'?log=off&same_disk=true'", json!({}));
 }
 
 #[test]

@@ -25,7 +25,7 @@ const SET_UP: &str = "set -e; mkdir work nas usb; cd work
     echo 'INSERT INTO t(v) VALUES(2);' >insert.sql
     quorlite users add admin --perms all
     quorlite settings set past-keep 48h
-    quorlite backups add --force \"file://$HOME/nas\"";
+    quorlite backups add --force \"file://$HOME/nas?same_disk=true\"";
 
 /// Returns each call in a section of `calls.txt`, with the parts of the state that it should
 /// change.

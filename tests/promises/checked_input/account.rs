@@ -53,6 +53,7 @@ pub(super) fn run(server: &Server, line: &str) -> RunOutput {
 /// Writes `target.json`, which configures backups named `app.db` in `dir`. Returns its path.
 pub(super) fn write_target(server: &Server, dir: &Path, mut fields: Value) -> String {
     fields["type"] = json!("file");
+    fields["same_disk"] = json!(true);
     fields["sub"] = json!({"dir": dir, "name": "app.db"});
     let path = server.temp_dir().join("target.json");
     fs::write(&path, fields.to_string()).expect("a file can be written");

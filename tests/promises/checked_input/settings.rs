@@ -11,7 +11,7 @@ fn client_settings() {
     let (old, new) = (Server::fresh(), Server::fresh());
     let set_up = "exec 2>&1; set -e; quorlite users add bob --perms all
         quorlite execute 'CREATE TABLE t(v)'
-        quorlite backups add file://$HOME/nas --recipient $(quorlite keygen -o key)
+        quorlite backups add file://$HOME/nas?same_disk=true --recipient $(quorlite keygen -o key)
         quorlite backups sync";
     enter(&old, set_up).expect();
     new.execute(&["CREATE TABLE in_use(v)"]);

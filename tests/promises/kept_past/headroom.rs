@@ -34,7 +34,8 @@ fn a_scheduled_backup_takes_only_the_room_that_it_lacks() {
     leave_free(server, disk, MIB);
     assert_eq!(overwrites_before(server, entries[0]), "0");
     let target = server.temp_dir().join("nas").display().to_string();
-    enter(server, &format!("mkdir nas && quorlite backups add file://{target}")).expect();
+    enter(server, &format!("mkdir nas && quorlite backups add file://{target}?same_disk=true"))
+        .expect();
     assert!((entries[0]..entries[6]).contains(&oldest(server)), "{}", server.log());
 }
 
@@ -76,6 +77,7 @@ fn a_backup_does_not_take_a_fresh_large_change() {
     let mistake = write(server, OVERWRITE);
     leave_free(server, &disk, 2 * MIB);
     let target = server.temp_dir().join("nas").display().to_string();
-    let output = enter(server, &format!("mkdir nas && quorlite backups add file://{target}"));
+    let output =
+        enter(server, &format!("mkdir nas && quorlite backups add file://{target}?same_disk=true"));
     assert_eq!(overwrites_before(server, mistake), "0", "{output:?}");
 }

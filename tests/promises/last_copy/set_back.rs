@@ -139,7 +139,7 @@ fn client_backup_with_keep_and_old_sidecars() {
 /// lost cluster. Returns the result of `counts`.
 fn backups_after(line: &str) -> (usize, usize) {
     let mut server = ahead_of_its_image(Server::fresh());
-    cron(&server, &format!("{BACKUP} && quorlite backups add file://$HOME/nas"));
+    cron(&server, &format!("{BACKUP} && quorlite backups add file://$HOME/nas?same_disk=true"));
     server.kill9();
     fs::remove_dir_all(server.directory()).unwrap();
     server.start();
@@ -177,7 +177,7 @@ fn client_prune_with_minutes() {
     let sub = json!({"dir": server.temp_dir().join("nas"), "name": "app.gz"});
     let target = json!({"type": "file", "timestamp": true, "log": "10s", "keep": "6m", "sub": sub});
     fs::write(server.temp_dir().join("nas.json"), target.to_string()).unwrap();
-    enter(&server, "quorlite backups add file://$HOME/nas/app.gz").expect();
+    enter(&server, "quorlite backups add file://$HOME/nas/app.gz?same_disk=true").expect();
     enter(&server, "quorlite prune --from nas.json").fails(2, "minutes");
 }
 

@@ -94,9 +94,9 @@ fn minutes_shorten_nothing(begin: EntryPoint, change: EntryPoint) {
 }
 
 fn a_default_shortens_nothing(entry_point: EntryPoint) {
-    let (target, queries) = (TestTarget::new(), ["?keep=90d", "", "?keep=0h6m"]);
+    let (target, queries) = (TestTarget::new(), ["&keep=90d", "", "&keep=0h6m"]);
     retention_stays(entry_point, entry_point, |at| {
-        format!("file://{}{}", target.dir().display(), queries[at])
+        format!("file://{}?same_disk=true{}", target.dir().display(), queries[at])
     });
 }
 
@@ -130,7 +130,10 @@ fn client_backups_with_minutes() {
 
 #[test]
 fn client_backups_with_url() {
-    a_default_shortens_nothing(add);
+    a_default_shortens_nothing(|node, url| {
+        let force = url.contains("keep=").then_some("--force");
+        quorlite(node, &Vec::from_iter(["backups", "add", url].into_iter().chain(force))).run();
+    });
 }
 
 #[test]
@@ -143,7 +146,7 @@ fn client_backups_with_resume() {
     let (target, mut lost) = (TestTarget::new(), Server::fresh());
     let [key, vault] = ["key", "vault"].map(|name| target.sibling(name).display().to_string());
     let recipient = quorlite(&lost, &["keygen", "-q", "-o", &key]).run().expect();
-    let url = format!("file://{vault}?recipient={}", recipient.trim());
+    let url = format!("file://{vault}?same_disk=true&recipient={}", recipient.trim());
     add(&mut lost, &keeping_one(&target, None));
     add(&mut lost, &url);
     let cluster = eventually("the stored settings", WAIT_MAX, || {

@@ -68,9 +68,21 @@ fn client_doctor_with_a_box_that_lacks_the_shared_disk() {
 
 #[test]
 fn client_doctor_with_a_takeover_by_a_box_that_lacks_the_shared_disk() {
-    let (site, Some(shared)) = (Site::new("&log=100ms"), Disk::mount(16)) else { return };
+    take_over_without_the_disk(&Site::new("&log=100ms"));
+}
+
+#[test]
+fn client_doctor_with_such_a_takeover_and_without_same_disk() {
+    let mut site = Site::new("&log=100ms");
+    site.url = site.url.replace("same_disk=true&", "");
+    take_over_without_the_disk(&site);
+    assert_eq!(site.enter("find target -type f").expect(), "");
+}
+
+fn take_over_without_the_disk(site: &Site) {
+    let Some(shared) = Disk::mount(16) else { return };
     let mut all =
-        start_hosts(&site, [shared.path(), shared.path(), &site.dir.path().join("target")]);
+        start_hosts(site, [shared.path(), shared.path(), &site.dir.path().join("target")]);
     let last = all.pop().unwrap();
     eventually("it knows the archive", WAIT_MAX, || {
         (last.get("/status?key=auto_backups.log").json()["last_entry"] != 0).then_some(())

@@ -197,7 +197,8 @@ fn severity_of_a_member_finding_depends_on_its_kind() {
         ("/members/a/backups/0/findings", finding("not-restorable"), "bad", "Backups: so: thus"),
         ("/members/a/backups/0/findings", finding("lost-moments"), "bad", "Archive: so"),
         ("/members/c/findings", finding("other-disk"), "warn", "Node c: so"),
-        ("/members/c/findings", finding("same-disk"), "good", ""),
+        ("/members/c/findings", finding("same-disk"), "warn", "Node c: so"),
+        ("/members/c/findings", finding("folder-not-synced"), "good", ""),
         ("/members/c/findings", finding("of-a-later-release"), "warn", "Node c: so"),
         ("/members/c/disk", json!("of another type"), "warn", "does not report its health"),
     ];

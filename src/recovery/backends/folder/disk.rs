@@ -40,9 +40,13 @@ impl BackupDisk {
         }
         let dir = PathBuf::from(config.sub.clone().required_text("dir").ok()?);
         let has_data = fs::metadata(&dir).ok()?.dev() == fs::metadata(data_dir).ok()?.dev();
+        Some(Self { id: Self::id(&dir), has_data })
+    }
+
+    pub(super) fn id(dir: &Path) -> Option<String> {
         let file = super::open(&dir.join(FILE));
         let id = file.and_then(|file| io::read_to_string(file.take(ID_BYTES_MAX)));
-        Some(Self { id: id.ok().filter(|id| !id.is_empty()), has_data })
+        id.ok().filter(|id| !id.is_empty())
     }
 
     /// Gives the disk of a directory an id, unless it has one. Failures are ignored, because

@@ -12,7 +12,7 @@
 //! an unguessable name, so that it follows no symlink and no other process has the file open.
 
 pub(super) mod disk;
-mod mount;
+pub(crate) mod mount;
 mod rename;
 
 use std::io::{self, Read};
@@ -25,7 +25,6 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use self::mount::MountCheck;
-pub(crate) use self::mount::check_mounted;
 use super::backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy, FileMetadata,
     FileRole, MayReplace, PutRequest, Seen, StorageBackend, VERSIONS, optional,
@@ -96,6 +95,12 @@ impl DirectoryBackend {
     /// Makes the backend use the upload rate limit of `link`.
     pub(super) fn with_link(self, link: Link) -> Self {
         Self { link, ..self }
+    }
+
+    /// Sets whether the directory may be on the file system of the data directory; see `mount`.
+    pub(super) fn with_same_disk(self, same_disk: Option<bool>) -> Self {
+        self.disk.iter().for_each(|disk| os::lock(disk).same_disk = same_disk);
+        self
     }
 
     /// Fails if the backup has a journal or WAL, which SQLite would apply to the backup's

@@ -18,7 +18,7 @@ use crate::recovery::backup::needs::BackupNeeds;
 pub(in crate::recovery::backup) struct CombinedTargets {
     /// The settings of the targets to run. The file's targets come first.
     pub(in crate::recovery::backup) plans: Vec<BackupPlan>,
-    /// The cluster's targets among the plans.
+    /// The cluster's targets that affect the plans.
     pub(in crate::recovery::backup) added: Vec<ClusterTarget>,
     /// One for each plan, and then one for each target that this node cannot run.
     pub(in crate::recovery::backup) summaries: Vec<TargetSummary>,
@@ -74,6 +74,13 @@ impl CombinedTargets {
             }
             (same.source, same.id) = (TargetSource::Both, target.id());
             same.cluster_label = cluster_label;
+            // A file that is silent about the disk must not undo what the cluster has recorded.
+            let plan = &mut self.plans[position];
+            if plan.address.same_disk.is_none() && target.same_disk().is_some() {
+                plan.address.same_disk = target.same_disk();
+                plan.log.iter_mut().for_each(|log| log.address.same_disk = target.same_disk());
+                self.added.push(target.clone());
+            }
             return Ok(());
         }
         let plan = BackupPlan { label: self.free_label(target), ..target.plan(data_dir)? };

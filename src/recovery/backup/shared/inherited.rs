@@ -52,7 +52,7 @@ impl InheritedTargets {
                 new.retain(|target| target.id() != old.id());
                 continue;
             }
-            state.remove::<ClusterTarget>(old.label());
+            old.delete(state);
             for same in new.iter_mut().filter(|target| target.id() == old.id()) {
                 if same.check_replaces(&old).is_err() {
                     same.clone_from(&old);
@@ -67,7 +67,7 @@ impl InheritedTargets {
         let (unlabelled, labelled): (Vec<_>, _) =
             new.iter().partition(|target| target.label().is_empty());
         for target in labelled.into_iter().chain(unlabelled) {
-            if target.add_to(state).is_ok() {
+            if target.store(state).is_ok() {
                 self.following.insert(target.id());
             }
         }

@@ -38,6 +38,15 @@ impl Record for ClusterTarget {
     const KIND: &'static str = "target";
 }
 
+/// The field `same_disk` of a directory target, stored by the id of its destination. It has its own
+/// record because a member of release 0.7.0 does not run a target that has an unknown field.
+#[derive(Serialize, Deserialize)]
+struct SameDisk(bool);
+
+impl Record for SameDisk {
+    const KIND: &'static str = "same-disk";
+}
+
 /// The effect of adding a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TargetChange {
@@ -69,6 +78,11 @@ pub(crate) enum TargetError {
     LabelTaken { label: String, place: String },
     #[error("the target at {0} {1}")]
     Weakened(String, Lapse),
+    #[error(
+        "the target at {0} has the retention {1}, and the new one would delete backups that it \
+         keeps. Repeat those rules, or override this with --force"
+    )]
+    Shortened(String, String),
     #[error(
         "another cluster still writes to {place}, last at {time}. For a recovery drill, use a \
          separate target. If that cluster is gone now, restore its last writes first, or override \
@@ -139,7 +153,29 @@ fn with_plain_names(value: Value) -> Value {
 impl ClusterTarget {
     /// Returns the cluster's targets, ordered by label.
     pub(crate) fn all_in(state: &ClusterState) -> Vec<Self> {
-        state.all().into_values().collect()
+        let complete = |target: Self| match state.get(&target.id()) {
+            Some(SameDisk(is_allowed)) => target.with_same_disk(Some(is_allowed)),
+            None => target,
+        };
+        state.all().into_values().map(complete).collect()
+    }
+
+    /// Whether the directory may be on the file system of the data, if that is stated.
+    pub(crate) fn same_disk(&self) -> Option<bool> {
+        self.address().ok()?.same_disk
+    }
+
+    pub(crate) fn with_same_disk(&self, same_disk: Option<bool>) -> Self {
+        let mut target = self.0.clone();
+        if let Some(fields) = target.as_object_mut() {
+            fields.insert("same_disk".to_owned(), json!(same_disk));
+        }
+        Self::from(target)
+    }
+
+    /// Returns the target as a command adds it, which requires another disk by default.
+    pub(crate) fn with_default_disk(&self) -> Self {
+        self.with_same_disk(self.is_directory().then(|| self.same_disk() == Some(true)))
     }
 
     /// The label, or an empty string if the target has none yet.
@@ -200,18 +236,27 @@ impl ClusterTarget {
         lapse.map_or(Ok(()), |lapse| Err(TargetError::Weakened(self.place(), lapse)))
     }
 
-    /// Validates a new target on the leader, against the targets `in_effect` there. Returns the
-    /// warnings.
+    /// Validates a new target on the leader, against the targets `in_effect` there and those in
+    /// `state`. Returns the warnings.
     pub(crate) fn review(
         &self,
         in_effect: &[TargetSummary],
+        state: &ClusterState,
         data_dir: &Path,
+        is_forced: bool,
     ) -> Result<Vec<String>, TargetError> {
         let (plan, place) = (self.plan(data_dir)?, self.place());
         let old =
             in_effect.iter().find(|summary| summary.id == self.id()).map(Safeguards::from_summary);
         old.iter().try_for_each(|old| self.check_keeps(old))?;
-        let mut warnings = plan.stated.warnings(old.as_ref(), &place);
+        // The leader's file may override the stored target, which the other members run.
+        let stored = Self::all_in(state).into_iter().find(|stored| stored.id() == self.id());
+        let stored = stored.and_then(|stored| stored.safeguards().ok());
+        let longer = stored.into_iter().chain(old).find(|old| plan.stated.shortens(old));
+        if let Some(longer) = longer.filter(|_| !is_forced) {
+            return Err(TargetError::Shortened(place, longer.describe_keep()));
+        }
+        let mut warnings = plan.stated.warnings(longer.as_ref(), &place);
         warnings.extend(plan.is_append_only.then(|| lifecycle_advice(&plan, &place)));
         Ok(warnings)
     }
@@ -284,8 +329,19 @@ impl ClusterTarget {
         state: &mut ClusterState,
     ) -> Result<(String, TargetChange), TargetError> {
         self.check_rules()?;
+        let added = self.with_default_disk().store(state)?;
+        InheritedTargets::release(self, state);
+        Ok(added)
+    }
+
+    /// Like [`Self::add_to`], but `same_disk` may stay unstated, as in an `-auto-backup` file.
+    pub(super) fn store(
+        &self,
+        state: &mut ClusterState,
+    ) -> Result<(String, TargetChange), TargetError> {
+        self.check_rules()?;
         let mut others = state.all::<Self>();
-        let old = others.values().find(|other| other.id() == self.id()).cloned();
+        let old = Self::all_in(state).into_iter().find(|other| other.id() == self.id());
         let old_label = old.as_ref().map(|old| old.label().to_owned());
         others.retain(|label, _| Some(label) != old_label.as_ref());
         if others.len() >= TARGETS_MAX {
@@ -306,23 +362,32 @@ impl ClusterTarget {
         new.0["label"] = json!(label);
         let change = match old {
             None => TargetChange::Added,
-            Some(old) if old == new => TargetChange::Unchanged,
+            Some(old) if old.with_default_disk() == new.with_default_disk() => {
+                TargetChange::Unchanged
+            }
             Some(old) => {
                 new.check_replaces(&old)?;
-                state.remove::<Self>(old.label());
+                old.delete(state);
                 TargetChange::Changed
             }
         };
-        state.put(&label, &new);
-        InheritedTargets::release(self, state);
+        state.put(&label, &new.with_same_disk(None));
+        if let Some(is_allowed) = new.same_disk() {
+            state.put(&new.id(), &SameDisk(is_allowed));
+        }
         Ok((label, change))
+    }
+
+    pub(super) fn delete(&self, state: &mut ClusterState) {
+        state.remove::<Self>(self.label());
+        state.remove::<SameDisk>(&self.id());
     }
 
     /// Removes the target with this label, and returns it.
     pub(crate) fn remove_from(state: &mut ClusterState, label: &str) -> Result<Self, TargetError> {
         let stored = state.get(label).or_else(|| state.get(label.trim_start_matches(LABEL_PREFIX)));
         let target: Self = stored.ok_or_else(|| TargetError::Unknown(label.to_owned()))?;
-        state.remove::<Self>(target.label());
+        target.delete(state);
         InheritedTargets::release(&target, state);
         Ok(target)
     }

@@ -6,11 +6,9 @@
 //! The same path can be a shared directory, or a different disk on each host. To find out which,
 //! each node creates an empty *probe file* in the directory, and then looks for the probe files of
 //! the others. A directory that only some of the voters share is refused, and so is the service's
-//! private `/tmp`. A directory on the same file system as the data gets a warning, because its disk
-//! may not be mounted.
+//! private `/tmp`. A directory on the same file system as the data needs `same_disk`, because it
+//! may be the mount point of a missing disk.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -26,8 +24,8 @@ use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::BackupDisk;
 use crate::recovery::backends::{
-    BackendError, FileRole, LOG, MayReplace, PutRequest, StorageBackend, check_mounted,
-    create_log_dir,
+    BackendError, DiskError, FileRole, LOG, MayReplace, PutRequest, StorageBackend, check_disk,
+    check_mounted, create_log_dir,
 };
 use crate::recovery::backup::status::{Board, ReloadError};
 use crate::recovery::backup::target::Context;
@@ -80,6 +78,9 @@ impl TrialStep {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TargetTrial {
     pub(crate) failures: Vec<String>,
+    /// Whether a failure needs `same_disk`, for which `--force` is no substitute.
+    #[serde(default)]
+    pub(crate) needs_same_disk: bool,
     pub(crate) notices: Vec<String>,
     /// For each target, the nodes whose probe files are present, joined into a phrase.
     pub(crate) seen: Vec<String>,
@@ -95,6 +96,8 @@ enum TrialError {
     Node(#[from] ReloadError),
     #[error(transparent)]
     Access(#[from] DirAccessError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
     #[error("{0}")]
     NotRun(String),
     #[error("it does not answer within {} seconds", TRIAL_MAX.as_secs())]
@@ -132,6 +135,8 @@ impl TargetTrial {
                     trial.seen.push(seen);
                 }
                 Err(error) => {
+                    trial.needs_same_disk |=
+                        matches!(error, TrialError::Disk(DiskError::SameDisk(_)));
                     trial.failures.push(format!("cannot use {}: {error}", target.place()));
                     trial.seen.push(String::new());
                 }
@@ -219,6 +224,7 @@ fn try_one(
         // Check the mount first, or the advice about access would create the directory below an
         // empty mount point.
         check_mounted(dir)?;
+        check_disk(dir, data_dir, plan.address.same_disk)?;
         access::check(dir, name)?;
     }
     let target =
@@ -227,11 +233,6 @@ fn try_one(
     target.backend.probe()?;
     target.backend.check()?;
     if let TargetDestination::Directory { dir, .. } = destination {
-        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
-        if device(&dir) == device(data_dir) {
-            let shown = dir.display();
-            notices.push(format!("has {shown} on the file system of its data: is a disk missing?"));
-        }
         if copies::is_in_memory(&dir) {
             notices.push(format!("has {} {}", dir.display(), copies::IN_MEMORY));
         }
