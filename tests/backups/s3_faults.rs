@@ -51,7 +51,11 @@ fn a_failed_upload_leaves_no_parts_and_keeps_the_old_backup() {
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     put(&sub, &copy("db", None), b"old").unwrap();
     for (words, fault, expected) in [
-        (&["PUT", "partNumber=2"][..], Fault::Answer(400, error("BadDigest", "x")), "BadDigest"),
+        (
+            &["PUT", "partNumber=2"][..],
+            Fault::Answer(400, error("InvalidArgument", "x")),
+            "InvalidArgument",
+        ),
         (&["PUT", "partNumber=2"], slow_down(), "tried 5 times"),
         (&["POST", "uploadId"], Fault::Answer(200, error("InvalidPart", "x")), "InvalidPart"),
         (&["POST", "uploads"], Fault::Answer(403, error("RequestTimeTooSkewed", "x")), "clock"),

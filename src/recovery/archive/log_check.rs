@@ -237,7 +237,13 @@ impl LogCheck {
                 continue;
             }
             let name = run.file(number);
-            let file = self.check_file(run, number, by_name.get(name.as_str()).copied())?;
+            let known = by_name.get(name.as_str()).copied();
+            let file = match self.check_file(run, number, known) {
+                Err(_) if self.store.is_cold_file(&name) => {
+                    Ok(self.accept_cold(&name, known, &files))
+                }
+                checked => checked?,
+            };
             let is_oldest =
                 name == oldest || file.as_ref().is_ok_and(|checked| checked.0.first <= first);
             files.push(file);
@@ -246,6 +252,22 @@ impl LogCheck {
             }
         }
         Ok(self.losses_in(files, base))
+    }
+
+    /// Accepts a log file that cannot be read because it is in cold storage. Without a receipt, its
+    /// entries are taken to be the latest ones that the `later` files allow.
+    fn accept_cold(
+        &mut self,
+        name: &str,
+        known: Option<&LogReceipt>,
+        later: &[LogFileCheck],
+    ) -> (LogReceipt, Vec<u64>) {
+        let next = later.iter().rev().flatten().next();
+        let last = next.map_or(self.archived, |(next, _)| next.first.saturating_sub(1));
+        let receipt =
+            known.cloned().unwrap_or(LogReceipt { first: last, last, ..LogReceipt::default() });
+        self.cold_files.insert((receipt.last, self.store.path(name)));
+        (receipt, Vec::new())
     }
 
     /// Checks one log file and its detached bodies, and updates its receipt.

@@ -3,7 +3,8 @@
 //!
 //! The receipts are a cache in the data directory, because storing them at the target would make
 //! the archive's index large. Followers copy them from the leader. If a receipt is lost, the check
-//! downloads that file once. A new leader needs a receipt only if the last file is in cold storage.
+//! downloads that file once. If the last file is in cold storage, a new leader needs its receipt to
+//! continue the timeline, and otherwise begins a new one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -498,7 +498,7 @@ fn last_time(
     Ok(base.map_or(0, |base| base.start.standing.clock))
 }
 
-/// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
+/// Returns a timeline's index and last entry, or `None` unless the node's log is known to continue it.
 fn resume(
     store: &ArchiveStore,
     node: &Handle,
@@ -517,8 +517,14 @@ fn resume(
             }
             // Retrieving a file from cold storage takes hours, but its receipt has its last entry.
             Err(error) if store.is_cold(&index, position) => {
-                let name = index.file(position);
-                archived = name.and_then(|name| receipts.last_entry_of(&name)).ok_or(error)?;
+                let Some(last) =
+                    index.file(position).and_then(|name| receipts.last_entry_of(&name))
+                else {
+                    // Continuing could overlap that file with other entries of the same numbers.
+                    log::warn!("{error}. The end of the log is unknown, so a new timeline begins");
+                    return Ok(None);
+                };
+                archived = last;
                 break;
             }
             Err(error) => return Err(error.into()),

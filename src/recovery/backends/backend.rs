@@ -39,6 +39,11 @@ pub(crate) trait StorageBackend: Send + Sync {
         self.locate(self.name())
     }
 
+    /// The host and port of a bucket's service. Two services may have buckets of the same name.
+    fn endpoint(&self) -> Option<&str> {
+        None
+    }
+
     fn can_remove(&self) -> bool {
         true
     }
@@ -129,6 +134,12 @@ pub(crate) trait StorageBackend: Send + Sync {
 
     /// Removes the leftovers of an interrupted upload of this name, but never a complete file.
     fn discard(&self, _name: &str) -> Result<(), BackendError> {
+        Ok(())
+    }
+
+    /// Removes the temporary files that killed processes have left. Only a leader may call this,
+    /// because a follower cannot always tell them from the leader's running uploads.
+    fn discard_abandoned(&self) -> Result<(), BackendError> {
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use std::sync::Mutex;
 
 use serde_json::{Map, Value, json};
 
+use super::backend::StorageBackend;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::replication::storage::durable;
@@ -71,6 +72,25 @@ impl TargetFacts {
         stored
     }
 
+    /// Loads the facts about a backend's target. `prefix` separates the facts of different users.
+    ///
+    /// Up to release 0.7.0, the key of a bucket had no endpoint. The first target that asks for
+    /// such facts takes them over, so that a bucket of the same name elsewhere starts without them.
+    pub(crate) fn for_backend(data_dir: &Path, prefix: &str, backend: &dyn StorageBackend) -> Self {
+        let name = format!("{prefix}{}", backend.describe());
+        let Some(endpoint) = backend.endpoint() else { return Self::new(data_dir, name) };
+        let _writing = os::lock(&WRITING);
+        let mut stored = Self::new(data_dir, format!("{name} at {endpoint}"));
+        let mut all = stored.read();
+        if stored.known.is_empty()
+            && let Some(earlier) = all.remove(&name)
+        {
+            stored.known = facts(earlier);
+            stored.save(all);
+        }
+        stored
+    }
+
     pub(crate) fn get(&self, fact: TargetFact) -> Option<&str> {
         self.known.get(fact.name())?.as_str()
     }
@@ -82,7 +102,11 @@ impl TargetFacts {
         }
         self.known.insert(fact.name().to_owned(), json!(value));
         let _writing = os::lock(&WRITING);
-        let mut all = self.read();
+        self.save(self.read());
+    }
+
+    /// Stores this target's facts together with those of `all` other targets.
+    fn save(&self, mut all: Map<String, Value>) {
         all.insert(self.target.clone(), Value::Object(self.known.clone()));
         let text = format!("{:#}\n", Value::Object(all));
         if let Err(error) = durable::replace(&self.file, text.as_bytes()) {

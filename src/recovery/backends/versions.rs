@@ -223,6 +223,10 @@ impl StorageBackend for VersionedBackend {
         self.backend.describe()
     }
 
+    fn endpoint(&self) -> Option<&str> {
+        self.backend.endpoint()
+    }
+
     fn can_remove(&self) -> bool {
         !self.is_append_only && self.backend.can_remove()
     }
@@ -322,6 +326,10 @@ impl StorageBackend for VersionedBackend {
 
     fn discard(&self, name: &str) -> Result<(), BackendError> {
         self.backend.discard(name)
+    }
+
+    fn discard_abandoned(&self) -> Result<(), BackendError> {
+        self.backend.discard_abandoned()
     }
 
     fn remove_all(&self, names: &[String]) -> Result<(), BackendError> {

@@ -56,9 +56,9 @@ impl BackupRunner {
         );
         self.damaged = damaged;
         if self.check_keys(&catalogue).is_ok()
-            && let Err(error) = self.record_broken(&mut catalogue)
+            && let Err(error) = self.record_findings(&mut catalogue)
         {
-            log::warn!("the catalogue may not say that a backup is broken: {error}");
+            log::warn!("the catalogue may not say which backups are intact: {error}");
         }
         self.check_facts.record(TargetFact::Checked, &os::unix_milliseconds().to_string());
         Ok(())

@@ -46,8 +46,8 @@ const CHECK_RETRY: Duration = Duration::from_mins(10);
 /// checked by size and time.
 pub(super) const BACKUPS_READ_MAX: usize = 4;
 
-/// Stands in for the last entry of a log whose last file is lost. It is the largest integer that
-/// all JSON readers represent exactly.
+/// Stands in for the last entry of a log whose last file is lost or cold. It is the largest integer
+/// that all JSON readers represent exactly.
 const UNKNOWN_END: u64 = (1 << 53) - 1;
 
 #[derive(Debug, thiserror::Error)]
@@ -286,10 +286,15 @@ impl BackupRunner {
         let is_old =
             |base: &BaseBackup| self.is_before_span(record(base).map_or(since(base.time), age_of));
         let bases = &index.bases[index.bases.iter().rposition(is_old).unwrap_or(0)..];
-        let last = index.file_count().checked_sub(1).map(|at| check.store.summary(index, at));
-        let last = last
-            .transpose()?
-            .map_or(Some((0, None)), |read| read.ok().map(|file| (file.last, file.time)));
+        let last = match index
+            .file_count()
+            .checked_sub(1)
+            .map(|at| (at, check.store.summary(index, at)))
+        {
+            None => Some((0, None)),
+            Some((at, Err(_))) if check.store.is_cold(index, at) => None,
+            Some((_, read)) => read?.ok().map(|file| (file.last, file.time)),
+        };
         // At an append-only target something else removes old files, so a missing last file may
         // simply have expired.
         let has_ended = last.and_then(|end| end.1).is_none_or(|at| self.is_before_span(since(at)));

@@ -31,6 +31,7 @@
 //! | `reconcile` | keeping the catalogue consistent with the files at the target |
 //! | `daily_check` | detecting lost or changed files that restores depend on |
 //! | `backup_check` | the same for a target without an archive |
+//! | `stored_backups` | deciding whether a stored backup is intact |
 //! | `cold_storage` | replacing a newest backup that was moved to cold storage |
 //! | `acceptance` | starting at a new, emptied or swapped target |
 //! | `restorable` | whether a default restore would return this cluster's data |
@@ -85,6 +86,7 @@ mod spec;
 mod stage;
 mod startup;
 mod status;
+mod stored_backups;
 mod sync;
 pub(crate) mod target;
 mod target_findings;

@@ -2,9 +2,8 @@
 //! the target.
 //!
 //! A backup is recorded as *begun* before its upload and as *taken* afterwards. After a crash, the
-//! next leader completes or cleans up the begun records. A listed backup may also have been removed
-//! or changed, or may no longer match the configuration, so this module checks it before the leader
-//! relies on it.
+//! next leader completes or cleans up the begun records. A listed backup may also no longer match the
+//! configuration, so this module checks it before the leader relies on it.
 //!
 //! Several clusters may share a catalogue. A cluster restored from this one *claims* to be its
 //! successor. If this cluster is in fact still running, it cancels the claim by recording a *sign
@@ -292,68 +291,5 @@ impl BackupRunner {
         self.status
             .newest()
             .is_some_and(|backup| backup.encrypted_to != self.plan.keys.short_names())
-    }
-
-    /// Whether the target still holds exactly the file that was uploaded. Also true if the target
-    /// cannot determine that.
-    pub(super) fn is_stored(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
-        if self.status.archive(|log| log.has_lost(&backup.name)) || self.is_damaged(backup) {
-            return Ok(false);
-        }
-        self.matches_record(backup)
-            .inspect(|is_stored| self.status.record_lookup(backup, *is_stored))
-    }
-
-    /// Flags the backups that were found changed in the catalogue, so that the next leader knows
-    /// about them too. A missing file is not flagged, because its disk may be mounted again.
-    pub(super) fn record_broken(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
-        let mut broken = Vec::new();
-        for backup in catalogue.taken().filter(|backup| !backup.is_broken) {
-            if self.status.has_missed(backup)
-                && !self.is_stored(backup)?
-                && matches!(self.target.find(&backup.name)?, Found::Bytes(_))
-            {
-                broken.push(backup.clone());
-            }
-        }
-        if broken.is_empty() {
-            return Ok(());
-        }
-        self.update(catalogue, |latest| {
-            for backup in &mut latest.records {
-                backup.is_broken |= broken.contains(backup);
-            }
-        })
-    }
-
-    /// Whether the stored file matches the record by size and version, or else by digest.
-    pub(super) fn matches_record(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
-        let file = match self.target.backend.stat(&backup.name) {
-            Err(BackendError::Missing(_)) => return Ok(false),
-            // Write-only credentials have never been able to see this backup.
-            Err(BackendError::Denied(_))
-                if backup.version.is_none() || self.target.has_never_read() =>
-            {
-                return Ok(true);
-            }
-            file => file?,
-        };
-        self.status.record_cold(backup, file.is_cold);
-        if file.bytes.is_some_and(|bytes| bytes != backup.stored_bytes) {
-            return Ok(false);
-        }
-        let (Some(version), Some(_)) = (file.version, &backup.version) else { return Ok(true) };
-        if backup.version.as_ref() == Some(&version)
-            || self.verified_versions.get(&backup.name) == Some(&version)
-        {
-            return Ok(true);
-        }
-        // Some file systems shift modification times when the time zone changes.
-        let digest = self.target.backend.digest(&backup.name)?;
-        let is_same = digest.is_some() && digest == backup.stored_sha256;
-        if is_same {
-            self.verified_versions.insert(backup.name.clone(), version);
-        }
-        Ok(is_same)
     }
 }

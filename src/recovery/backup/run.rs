@@ -24,6 +24,7 @@ use super::error::BackupError;
 use super::host::BackupHost;
 use super::shared::directory::check_no_foreign_file;
 use super::stage::{self, StagedBackup};
+use super::stored_backups::ComparedFile;
 use super::target::{BackupTarget, Found};
 use super::target_status::TargetStatus;
 use super::timetable::civil;
@@ -47,8 +48,9 @@ pub(super) struct BackupRunner {
     pub(super) status: TargetStatus,
     /// The catalogue as last read or saved, for targets that cannot return it.
     pub(super) cached_catalogue: Option<Catalogue>,
-    /// New versions, by name, of backups whose version changed but whose digest still matches.
-    pub(super) verified_versions: BTreeMap<String, String>,
+    /// The files that were read because their version had changed, by name. An entry is dropped
+    /// once the catalogue has the new version.
+    pub(super) compared: BTreeMap<String, ComparedFile>,
     /// The term in which leadership was confirmed at the start of this run.
     pub(super) term: u64,
     /// The content tag of this process's last upload. Equal tags mean equal content.
@@ -102,12 +104,12 @@ impl BackupRunner {
         status: TargetStatus,
     ) -> Self {
         let stop = target.context.stop.clone();
-        let (cached_catalogue, verified_versions, sent_tag, staged) =
-            (None, BTreeMap::new(), None, None);
+        let (cached_catalogue, compared, sent_tag, staged) = (None, BTreeMap::new(), None, None);
         Self {
-            check_facts: TargetFacts::new(
+            check_facts: TargetFacts::for_backend(
                 &target.context.folder,
-                format!("check of {}", target.describe()),
+                "check of ",
+                &*target.backend,
             ),
             plan,
             target,
@@ -115,7 +117,7 @@ impl BackupRunner {
             stop,
             status,
             cached_catalogue,
-            verified_versions,
+            compared,
             term: 0,
             measured: Cell::default(),
             rules_read_at: None,
@@ -157,10 +159,10 @@ impl BackupRunner {
         if let Err(error) = self.forget_others(&mut catalogue) {
             log::warn!("the catalogue may name backups of others that are gone: {error}");
         }
-        if let Err(error) = self.record_broken(&mut catalogue) {
-            log::warn!("the catalogue may not say that a backup is broken: {error}");
+        if let Err(error) = self.record_findings(&mut catalogue) {
+            log::warn!("the catalogue may not say which backups are intact: {error}");
         }
-        self.status.record_kept(&catalogue);
+        self.status.record_catalogue(&catalogue);
         Ok(outcome)
     }
 

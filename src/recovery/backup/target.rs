@@ -78,7 +78,7 @@ impl BackupTarget {
             BackendKind::Command if address.is_append_only => CatalogueHome::Directory,
             BackendKind::Folder => CatalogueHome::Directory,
             BackendKind::Bucket => {
-                CatalogueHome::Bucket(TargetFacts::new(&context.folder, backend.describe()))
+                CatalogueHome::Bucket(TargetFacts::for_backend(&context.folder, "", &*backend))
             }
             BackendKind::Command => CatalogueHome::Nodes(ReplicatedCatalogue::new(
                 Keeper::new(&context.folder),

@@ -342,6 +342,9 @@ impl BackupScheduler {
         self.status.set_finding(FindingKind::OutOfReach, None);
         match self.runner.load() {
             Ok(catalogue) => {
+                if let Err(error) = self.runner.target.backend.discard_abandoned() {
+                    log::warn!("cannot remove the leftovers of earlier uploads: {error}");
+                }
                 self.resume(&catalogue);
                 self.restore_watch.renew();
                 if self.runner.has_broken_backup(&catalogue) {
@@ -483,8 +486,9 @@ impl BackupScheduler {
 
 /// The time at which this node first started with the runner's target, which may be `now`.
 fn since(runner: &BackupRunner, now: i64) -> i64 {
-    let destination = format!("schedule of {}", runner.target.describe());
-    let mut facts = TargetFacts::new(&runner.target.context.folder, destination);
+    let target = &runner.target;
+    let mut facts =
+        TargetFacts::for_backend(&target.context.folder, "schedule of ", &*target.backend);
     let known = facts.get(TargetFact::Since).and_then(|since| since.parse().ok());
     // A time in the future is from a wrong clock.
     let since = known.unwrap_or(now).min(now);

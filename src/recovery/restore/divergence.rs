@@ -131,7 +131,12 @@ fn read(
 /// The last entry of the last log file that contains a request. Other entries change no data.
 fn last_request(archive: &Archive) -> Result<u64, ArchiveError> {
     for position in (0..archive.index.file_count()).rev() {
-        if let Ok(file) = archive.store.summary(&archive.index, position)?
+        let summary = match archive.store.summary(&archive.index, position) {
+            // The index and the backups are then all that is known of this timeline.
+            Err(_) if archive.store.is_cold(&archive.index, position) => break,
+            summary => summary?,
+        };
+        if let Ok(file) = summary
             && file.time.is_some()
         {
             return Ok(file.last);

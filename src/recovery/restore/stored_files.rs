@@ -80,9 +80,12 @@ impl ArchiveStore {
     /// Whether the log file at this position is known to be in cold storage. This costs requests,
     /// so call it only after the download has failed.
     pub(crate) fn is_cold(&self, index: &ArchiveIndex, position: usize) -> bool {
-        let is_cold =
-            |name: String| self.storage.stat(&self.path(&name)).is_ok_and(|file| file.is_cold);
-        self.is_bucket() && index.file(position).is_some_and(is_cold)
+        index.file(position).is_some_and(|name| self.is_cold_file(&name))
+    }
+
+    /// Like [`Self::is_cold`], for the log file with this name.
+    pub(crate) fn is_cold_file(&self, name: &str) -> bool {
+        self.is_bucket() && self.storage.stat(&self.path(name)).is_ok_and(|file| file.is_cold)
     }
 
     /// The entries whose detached body (a separate file with the entry's content) exists; `None` if

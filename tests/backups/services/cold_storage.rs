@@ -77,6 +77,38 @@ fn archiving_continues_after_a_restart_although_the_last_log_file_is_cold() {
 }
 
 #[test]
+fn a_cold_last_log_file_without_a_receipt_begins_a_new_timeline() {
+    for options in ["", "&append_only=true"] {
+        let bucket = ModelBucket::start();
+        let url = format!("{}{options}", bucket.url);
+        let mut node = filled(&url);
+        client(&node, &[], "backups sync", 0);
+        let timeline = status(&node)["log"]["timeline"].clone();
+        node.terminate(Signal::TERM);
+        for file in std::fs::read_dir(node.directory()).unwrap().flatten() {
+            if file.file_name().to_string_lossy().starts_with("log-receipts-") {
+                std::fs::remove_file(file.path()).unwrap();
+            }
+        }
+        transition(&bucket, LOG_FILES, "GLACIER", true);
+        let cold = bucket.service().classes.clone();
+        node.start();
+        for rows in 3..=4 {
+            node.execute(&["INSERT INTO t VALUES(3)"]);
+            client(&node, &[], "backups sync", 0);
+            restore(&node, &url, rows);
+            client(&node, &[], "backups now", 0);
+            assert_eq!(node.get("/readyz?backup_max_age=26h").status(), 200, "{}", node.log());
+            assert!(!node.log().contains("cannot check the files"), "{}", node.log());
+            node.restart();
+        }
+        client(&node, &[], "backups sync", 0);
+        assert_ne!(status(&node)["log"]["timeline"], timeline);
+        assert!(cold.keys().all(|key| bucket.service().objects.contains_key(key)));
+    }
+}
+
+#[test]
 fn a_restore_that_needs_a_cold_log_file_fails_and_names_the_remedy() {
     let (bucket, other) = (ModelBucket::start(), Server::fresh());
     drop(filled(&bucket.url));

@@ -4,6 +4,8 @@
 #[cfg(test)]
 mod cold_storage;
 mod model;
+#[cfg(test)]
+mod providers;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

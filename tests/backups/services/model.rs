@@ -26,6 +26,12 @@ pub(super) struct Service {
     pub(super) seconds_ahead: i64,
     /// Whether to refuse conditional writes and keep old versions, as Backblaze B2 does.
     pub(super) is_b2: bool,
+    /// Whether to ignore `If-None-Match`, as Garage does.
+    pub(super) ignores_conditions: bool,
+    /// Changes all ETags, as a move to another provider does.
+    pub(super) etag_seed: u32,
+    /// An object that another writer creates as soon as its name has been looked up once.
+    pub(super) contested: Option<&'static str>,
     /// A request whose head contains one of these strings gets a 403.
     pub(super) denied: Vec<&'static str>,
     pub(super) expiry_days: Option<i64>,
@@ -114,6 +120,8 @@ impl Service {
         let (path, query) = request.url.split_once('?').expect("it is signed");
         let has = |name| query.split('&').any(|pair| pair.split('=').next() == Some(name));
         let (key, done) = (path.trim_start_matches("/copies/"), |text: &str| Reply::new(200, text));
+        let is_taken =
+            request.headers.contains_key("if-none-match") && self.objects.contains_key(key);
         match request.method.as_str() {
             "GET" if has("list-type") => {
                 self.list(pairs(query).get("prefix").map_or("", String::as_str))
@@ -127,6 +135,7 @@ impl Service {
                 done("").with("etag: part")
             }
             "POST" => self.complete_upload(key),
+            "PUT" if is_taken && !self.ignores_conditions => self.fail(412, "PreconditionFailed"),
             "PUT" => {
                 self.classes.remove(key);
                 self.objects.insert(key.to_owned(), request.body.clone());
@@ -156,9 +165,14 @@ impl Service {
     }
 
     fn read(&mut self, key: &str) -> Reply {
-        let Some(bytes) = self.objects.get(key) else { return self.fail(404, "NoSuchKey") };
+        let Some(bytes) = self.objects.get(key) else {
+            if self.contested.take_if(|end| key.ends_with(*end)).is_some() {
+                self.objects.insert(key.to_owned(), b"theirs".to_vec());
+            }
+            return self.fail(404, "NoSuchKey");
+        };
         let reply = Reply::new(200, &bytes[..])
-            .with(&format!("etag: \"{}\"", crc32c::crc32c(bytes)))
+            .with(&format!("etag: \"{}\"", crc32c::crc32c_append(self.etag_seed, bytes)))
             .with(&format!("last-modified: {}", self.date(0)))
             .with(&format!("x-amz-storage-class: {}", self.class(key)))
             .with("x-amz-version-id: 1");

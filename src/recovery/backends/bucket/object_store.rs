@@ -103,11 +103,19 @@ pub(in crate::recovery::backends) trait ObjectStore:
 pub(in crate::recovery::backends) struct ObjectKeys {
     /// The bucket as it appears in messages, such as `s3://bucket`.
     pub(in crate::recovery::backends) bucket: String,
+    /// The host and port of the service.
+    pub(in crate::recovery::backends) endpoint: String,
     /// The configured key of the backup.
     pub(in crate::recovery::backends) path: String,
 }
 
 impl ObjectKeys {
+    /// `url` is any URL of the service.
+    pub(in crate::recovery::backends) fn new(bucket: String, url: &str, path: String) -> Self {
+        let endpoint = url.split('/').nth(2).unwrap_or(url).to_owned();
+        Self { bucket, endpoint, path }
+    }
+
     fn key(&self, name: &str) -> String {
         match self.path.rsplit_once('/') {
             Some((dir, _)) => format!("{dir}/{name}"),
@@ -178,6 +186,10 @@ impl<S: ObjectStore> StorageBackend for S {
 
     fn locate(&self, name: &str) -> String {
         self.keys().locate(&self.keys().key(name))
+    }
+
+    fn endpoint(&self) -> Option<&str> {
+        Some(&self.keys().endpoint)
     }
 
     fn check(&self) -> Result<(), BackendError> {

@@ -2,8 +2,9 @@
 //! is its released name.
 //!
 //! A backup is written to a temporary file, synced and renamed, so a file with the final name is
-//! always complete. The temporary file is locked, because another cluster may use the same backup
-//! name and would otherwise delete the file as a leftover.
+//! always complete. The temporary file is marked as in use (see `os::in_use`), because another
+//! process that shares the directory would otherwise delete it as a leftover. Only a leader deletes
+//! leftovers, since a mount with `nolock` or `nobrl` does not show the marks of other hosts.
 //!
 //! `METADATA.json` describes the newest backup in rqlite's format. A reader can protect a backup
 //! from removal with a shared `flock`.
@@ -33,6 +34,7 @@ use super::{ListedFile, hashing};
 use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File, OpenOptions};
+use crate::common::os::in_use::{self, Claim};
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::Link;
@@ -47,6 +49,9 @@ const PROBE: &str = "touch";
 
 /// rqlite's name for the file that describes the newest backup.
 pub(crate) const METADATA: &str = "METADATA.json";
+
+/// Attempts to create a temporary file. A new leader may claim it before it is marked as in use.
+const CREATE_ATTEMPTS: u32 = 3;
 
 /// Permissions of backups, which are as sensitive as the database.
 const MODE: u32 = 0o600;
@@ -139,9 +144,14 @@ impl DirectoryBackend {
         };
         let entries = entries.map_err(|error| durable::at(&self.dir, &error))?;
         for path in entries.iter().filter(is_match).map(fs::DirEntry::path) {
-            match lock(&path) {
-                Ok(_lock) => copies::remove(&path)?,
-                Err(error) => log::debug!("skipping an upload that is still running: {error}"),
+            match in_use::claim(&path) {
+                Claim::Abandoned(_lock) => copies::remove(&path)?,
+                Claim::InUse | Claim::Gone => {}
+                Claim::Unknown(error) => log::warn!(
+                    "cannot tell whether {} is still being written ({error}): remove it if no \
+                     backup is running",
+                    path.display()
+                ),
             }
         }
         Ok(())
@@ -163,13 +173,8 @@ impl DirectoryBackend {
 
     /// Copies `source` to a new file and syncs it. The file is locked until the result is dropped.
     fn write(&self, path: &Path, source: &mut dyn Read) -> io::Result<File> {
-        // An earlier attempt of this process may have left the file.
-        fs::remove_file(path).ok();
-        let created = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path);
-        let mut file = created.map_err(|error| durable::at(path, &error))?;
+        let mut file = create(path).map_err(|error| durable::at(path, &error))?;
         copies::share(&file, &self.dir);
-        // Some file systems have no locks. There, only its unique name protects the file.
-        flock(&file, FlockOperation::NonBlockingLockExclusive).ok();
         let copied = self.link.write_file(source, &mut file, &self.stop);
         stats::add(Stat::WrittenBackups, file.metadata().map_or(0, |metadata| metadata.len()));
         copied.map_err(|error| durable::at(path, &error))?;
@@ -204,8 +209,8 @@ impl DirectoryBackend {
         if let Some(dir) = self.path(put.name).parent().filter(|dir| !dir.exists()) {
             create_log_dir(dir, &self.dir)?;
         }
-        // The temporary name ends with the backup's name, so that `probe` removes the file at the
-        // next start if a crash leaves it behind.
+        // The temporary name ends with the backup's name, so that the next leader removes the file
+        // if a crash leaves it behind.
         self.replace(self.path(&format!("{TEMP_PREFIX}{}-{}", os::random_name(), self.name)), put)
     }
 
@@ -285,16 +290,11 @@ impl StorageBackend for DirectoryBackend {
         let Some(mut disk) = self.disk.as_ref().map(os::lock) else { return Ok(()) };
         disk.create_dir()?;
         disk.check()?;
-        let catalogue = format!("{}{CATALOGUE}", self.name);
-        self.discard_where(|name| {
-            name.ends_with(&self.name) || [METADATA, PROBE, &catalogue].contains(&name)
-        })?;
         let probe = self.temp_path(PROBE);
-        let file = self.write(&probe, &mut io::empty())?;
-        // Another node that probes the same directory may already have removed the file as a
-        // leftover.
+        // Close the file first, because a network file system keeps a removed file while it is open.
+        drop(self.write(&probe, &mut io::empty())?);
+        // The leader may already have removed the file as a leftover.
         durable::unlink(&probe)?;
-        drop(file);
         disk.warn_if_unsafe();
         Ok(())
     }
@@ -330,13 +330,13 @@ impl StorageBackend for DirectoryBackend {
     /// Takes a shared lock, which keeps retention from removing a backup.
     fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
         let file = self.open_file(name)?;
-        if matches!(self.purpose, BackendPurpose::Restore(_)) {
-            flock(&file, FlockOperation::LockShared)
-                .map_err(|error| BackendError::Temporary(self.unreadable(name, &error.into())))?;
+        let lock = if matches!(self.purpose, BackendPurpose::Restore(_)) {
+            FlockOperation::LockShared
         } else {
-            // Not every file system has locks.
-            flock(&file, FlockOperation::NonBlockingLockShared).ok();
-        }
+            FlockOperation::NonBlockingLockShared
+        };
+        // A file system without locks accepts backups, so it must allow their restore too.
+        flock(&file, lock).ok();
         Ok(Box::new(file))
     }
 
@@ -396,6 +396,13 @@ impl StorageBackend for DirectoryBackend {
         self.discard_where(|final_name| final_name == name)
     }
 
+    fn discard_abandoned(&self) -> Result<(), BackendError> {
+        let catalogue = format!("{}{CATALOGUE}", self.name);
+        self.discard_where(|name| {
+            name.ends_with(&self.name) || [METADATA, PROBE, &catalogue].contains(&name)
+        })
+    }
+
     fn remove(&self, name: &str) -> Result<(), BackendError> {
         let path = self.path(name);
         if self.purpose == BackendPurpose::Archive {
@@ -447,10 +454,28 @@ pub(super) fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
     Ok(path)
 }
 
+/// Creates a temporary file, and marks it as in use.
+fn create(path: &Path) -> io::Result<File> {
+    // An earlier attempt of this process may have left the file.
+    fs::remove_file(path).ok();
+    for _ in 0..CREATE_ATTEMPTS {
+        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path)?;
+        if in_use::mark(&file, path) {
+            return Ok(file);
+        }
+        fs::remove_file(path).ok();
+    }
+    Err(io::Error::other("another program removes it each time it is created"))
+}
+
 /// Opens a regular file for reading, without following a symlink or blocking on a FIFO.
 fn open(path: &Path) -> io::Result<File> {
+    open_with(OpenOptions::new().read(true), path)
+}
+
+fn open_with(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
-    let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
+    let file = options.custom_flags(flags).open(path)?;
     // This wording is part of the ids of the findings `out-of-reach` and `not-proven`.
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }
 }
@@ -458,13 +483,23 @@ fn open(path: &Path) -> io::Result<File> {
 /// Locks a file before its removal, so that no reader can start on it. Returns `None` if the file
 /// does not exist, and fails if another process holds a lock on it.
 fn lock(path: &Path) -> Result<Option<File>, BackendError> {
-    let Some(file) = durable::optional(path, open(path))? else { return Ok(None) };
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Err(Errno::WOULDBLOCK) => {
+    let try_lock = |file: &File| flock(file, FlockOperation::NonBlockingLockExclusive);
+    let Some(mut file) = durable::optional(path, open(path))? else { return Ok(None) };
+    let mut locked = try_lock(&file);
+    // NFS grants an exclusive lock only to a descriptor that is open for writing.
+    if locked == Err(Errno::BADF) {
+        file = open_with(OpenOptions::new().write(true), path)
+            .map_err(|error| durable::at(path, &error))?;
+        locked = try_lock(&file);
+    }
+    match locked {
+        // The last three mean that the file system has no locks, so no reader holds one either.
+        Ok(()) | Err(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(Some(file)),
+        // SMB reports a conflict as `EACCES`.
+        Err(Errno::WOULDBLOCK | Errno::ACCESS) => {
             Err(BackendError::Temporary(format!("{} is being read", path.display())))
         }
-        // Some file systems have no locks, so no reader can hold one either.
-        Ok(()) | Err(_) => Ok(Some(file)),
+        Err(error) => Err(durable::at(path, &error.into()).into()),
     }
 }
 

@@ -83,11 +83,15 @@ fn a_backup_is_written_atomically_and_not_removed_while_read() {
     for name in [".upload-x-b.gz", ".upload-y-b.gz", ".upload-x-a-b.gz"] {
         fs::write(path.join(name), "rest").unwrap();
     }
-    let running = File::open(path.join(".upload-y-b.gz")).unwrap();
-    flock(&running, FlockOperation::LockExclusive).unwrap();
+    let running = create(&path.join(".upload-y-b.gz")).unwrap();
+    target.probe().unwrap();
+    assert!(path.join(".upload-x-b.gz").exists(), "a follower probes too");
     target.discard("b.gz").unwrap();
     assert!(!path.join(".upload-x-b.gz").exists());
     assert_eq!(fs::read_dir(&path).unwrap().count(), 3, "METADATA.json and what is another's");
+    target.discard_abandoned().unwrap();
+    assert!(!running.is_gone_from(&path.join(".upload-y-b.gz")));
+    assert!(!path.join(".upload-x-a-b.gz").exists());
     assert!(open_backend(Path::new("relative")).is_err());
 }
 

@@ -57,7 +57,7 @@ impl GcsSettings {
         let rule = "bucket must be a plain name: omit gs://, and put directories in name";
         forbid(bucket.contains('/'), rule)?;
         forbid(path.ends_with('/'), "name must end with the name of the backup, not with a slash")?;
-        let keys = ObjectKeys { bucket: format!("gs://{bucket}"), path };
+        let keys = ObjectKeys::new(format!("gs://{bucket}"), &endpoint, path);
         Ok(Self { endpoint, project, bucket, keys, credentials, authorities, storage_class })
     }
 

@@ -232,6 +232,9 @@ fn kind(status: u16, code: &str, message: &str) -> BucketErrorKind {
             BucketErrorKind::Transient
         }
         (_, CONFLICT | "OperationAborted" | "IncompleteBody") => BucketErrorKind::Transient,
+        // The body was corrupted in transit, and is still intact in our memory.
+        (_, "BadDigest" | "XAmzContentSHA256Mismatch") => BucketErrorKind::Transient,
+        _ if is_throttling(code) => BucketErrorKind::Transient,
         // Retrying cannot help, even though the status is 5xx.
         (501, _) | (_, "NotImplemented" | "NotSupported" | "UnsupportedHeader") => {
             BucketErrorKind::Unsupported
@@ -244,6 +247,14 @@ fn kind(status: u16, code: &str, message: &str) -> BucketErrorKind {
         (412, _) | (_, "PreconditionFailed") => BucketErrorKind::Changed,
         _ => BucketErrorKind::Permanent,
     }
+}
+
+/// Whether the code asks for fewer requests. Some of these come with status 400, such as
+/// `KMS.ThrottlingException` from a bucket with SSE-KMS.
+fn is_throttling(code: &str) -> bool {
+    code.contains("Throttl")
+        || code.starts_with("TooManyRequests")
+        || matches!(code, "RequestLimitExceeded" | "BandwidthLimitExceeded")
 }
 
 /// Whether a message reports that conditional writes are unsupported. Not every service has an
@@ -334,6 +345,11 @@ mod tests {
                 "region to eu-west-1",
             ),
             (400, "RequestTimeout", "", BucketErrorKind::Transient, "(400)"),
+            (400, "BadDigest", "", BucketErrorKind::Transient, "in transit"),
+            (400, "KMS.ThrottlingException", "", BucketErrorKind::Transient, "(400)"),
+            (400, "RequestThrottled", "", BucketErrorKind::Transient, "(400)"),
+            (400, "TooManyRequests", "", BucketErrorKind::Transient, "(400)"),
+            (400, "TooManyBuckets", "", BucketErrorKind::Permanent, "(400)"),
             (503, "SlowDown", "", BucketErrorKind::Transient, "Why"),
             (501, "NotImplemented", "", BucketErrorKind::Unsupported, "Why"),
             (409, CONFLICT, "", BucketErrorKind::Transient, "Why"),

@@ -174,7 +174,7 @@ impl ObjectStore for S3Client {
         headers.extend(
             self.settings.storage_class.as_deref().map(|class| ("x-amz-storage-class", class)),
         );
-        (upload.headers, upload.bytes) = (&headers, copy.bytes);
+        (upload.headers, upload.bytes, upload.rechecks) = (&headers, copy.bytes, true);
         let bytes = upload.run(from)?;
         // If the object cannot be inspected, as with create-only credentials, trust the successful
         // upload, because the service has verified its checksums.

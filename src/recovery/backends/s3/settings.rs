@@ -61,7 +61,8 @@ impl S3Settings {
             .or_else(s3_region_in_environment)
             .unwrap_or_else(|| S3_REGION_DEFAULT.to_owned());
         let bucket = bucket(&endpoint, region, name, wants_path_style)?;
-        let keys = ObjectKeys { bucket: format!("s3://{}", bucket.name()), path };
+        let keys =
+            ObjectKeys::new(format!("s3://{}", bucket.name()), bucket.base_url().as_str(), path);
         Ok(Self { bucket, keys, credentials, authorities, storage_class })
     }
 

@@ -109,12 +109,12 @@ fn shutdown_neither_awaits_nor_aborts_a_completing_upload() {
 fn a_condition_is_dropped_only_if_it_is_unsupported_and_the_name_is_free() {
     let worded = ("400 Bad", "<Error><Message>If-None-Match is not supported</Message></Error>");
     let coded = ("501 No", "<Error><Code>NotImplemented</Code></Error>");
-    let corrupt = ("400 Bad", "<Error><Code>BadDigest</Code></Error>");
+    let invalid = ("400 Bad", "<Error><Code>InvalidArgument</Code></Error>");
     for (responses, expected) in [
         (&[worded, ABSENT, DONE][..], Ok(())),
         (&[coded, DENIED, DONE], Ok(())),
         (&[coded, OTHER], Err(BucketErrorKind::Changed)),
-        (&[corrupt], Err(BucketErrorKind::Permanent)),
+        (&[invalid], Err(BucketErrorKind::Permanent)),
     ] {
         let (whole, parts) =
             (ScriptedStore::new(responses), begun(&[&[ABSENT], responses].concat()));

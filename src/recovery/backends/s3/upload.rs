@@ -11,8 +11,10 @@
 //!
 //! An upload must not replace another writer's object, so it sends `If-Match` or `If-None-Match`.
 //! Support for these varies: Ceph and DigitalOcean Spaces match an ETag only without its quotes,
-//! and other services reject the conditions, or ignore them when completing a multipart upload. The
-//! client therefore also checks the object with a HEAD request.
+//! and other services reject the conditions, or ignore them: Garage always, and some when
+//! completing a multipart upload. The client therefore also checks a backup's key with a HEAD
+//! request immediately before it creates the object. The other conditional writes need no such
+//! check: a log file has a random name, and a version of a list is numbered after a fresh listing.
 
 use std::io::Read;
 use std::time::Instant;
@@ -76,12 +78,23 @@ pub(super) struct S3Upload<'a> {
     pub(super) token: String,
     /// The length, if known in advance.
     pub(super) bytes: Option<u64>,
+    /// Whether `seen` may be minutes old, so that even a single PUT must check it again.
+    pub(super) rechecks: bool,
 }
 
 impl<'a> S3Upload<'a> {
     pub(super) fn new(client: &'a S3Client, key: &'a str, context: &'a str) -> Self {
         let token = os::random_name();
-        Self { client, key, headers: &[], seen: &Seen::Unknown, context, token, bytes: None }
+        Self {
+            client,
+            key,
+            headers: &[],
+            seen: &Seen::Unknown,
+            context,
+            token,
+            bytes: None,
+            rechecks: false,
+        }
     }
 
     /// Uploads all of `source` and returns the number of bytes.
@@ -156,7 +169,9 @@ impl<'a> S3Upload<'a> {
         let Some((name, _)) = self.condition() else { return self.put(body, None) };
         let unsupported = &self.client.http.link.service.unsupported_conditions;
         let is_unsupported = os::lock(unsupported).contains(name);
-        if is_unsupported && self.check_unchanged()? == ObjectState::Same {
+        let state =
+            (is_unsupported || self.rechecks).then(|| self.check_unchanged()).transpose()?;
+        if is_unsupported && state == Some(ObjectState::Same) {
             return self.put(body, None);
         }
         self.commit(|condition| {

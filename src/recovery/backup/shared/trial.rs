@@ -246,14 +246,27 @@ fn try_one(
 }
 
 /// Writes a test file, because only a write distinguishes wrong credentials from write-only ones.
-/// Returns a notice if the file cannot be removed.
+/// Returns notices if a bucket ignores conditional writes, or if the file cannot be removed.
 fn try_write(
     backend: &dyn StorageBackend,
     is_append_only: bool,
-) -> Result<Option<String>, BackendError> {
+) -> Result<Vec<String>, BackendError> {
     let name = &format!("{}.trial-{}", backend.name(), os::random_name());
-    let (source, may_replace): (_, MayReplace<'_>) = (&mut b"{}".as_slice(), &mut || Ok(()));
-    backend.put(PutRequest { name, content: FileRole::Appended, source, may_replace })?;
-    let stays = is_append_only || backend.remove(name).is_err();
-    Ok(stays.then(|| format!("may not remove files, and has left {}", backend.locate(name))))
+    let create = || {
+        let (source, may_replace): (_, MayReplace<'_>) = (&mut b"{}".as_slice(), &mut || Ok(()));
+        backend.put(PutRequest { name, content: FileRole::Appended, source, may_replace })
+    };
+    create()?;
+    let mut notices = Vec::new();
+    if backend.endpoint().is_some() && create().is_ok() {
+        notices.push(format!(
+            "has found that {} ignores conditional writes, and checks each name before an upload \
+             instead. Let no other cluster or program write to that path",
+            backend.describe()
+        ));
+    }
+    if is_append_only || backend.remove(name).is_err() {
+        notices.push(format!("may not remove files, and has left {}", backend.locate(name)));
+    }
+    Ok(notices)
 }
