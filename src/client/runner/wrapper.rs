@@ -23,6 +23,9 @@ pub(super) struct Wrapper {
     /// The input's own transaction, and the line on which it began.
     nesting: TransactionNesting,
     line: u64,
+    /// The further BEGINs inside it. Each needs a COMMIT, because a dump that was cut short may be
+    /// followed by another one.
+    inner_begins: usize,
     /// Whether that transaction began with a BEGIN for which no savepoint has been sent yet.
     lacks_savepoint: bool,
     has_savepoint: bool,
@@ -40,6 +43,11 @@ impl Wrapper {
         let InputStatement { ref sql, class, line, .. } = *statement;
         if !self.nesting.is_open() {
             (self.line, self.lacks_savepoint) = (line, class.is_begin());
+        } else if class.is_begin() {
+            self.inner_begins += 1;
+        } else if class == StatementClass::Commit && self.inner_begins > 0 {
+            self.inner_begins -= 1;
+            return None;
         }
         self.nesting.follow(class, sql);
         self.last_line = line;

@@ -27,8 +27,14 @@ use crate::common::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STE
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::db::class::StatementClass;
 
+/// A shorter run of INSERTs gets one step each, so that `ps` shows the one that is running.
+const SHARED_STATEMENTS_MIN: usize = 16;
+
 /// The most SQL in a step that INSERTs share. It is limited because both sides copy the text.
 const SHARED_BYTES_MAX: u32 = 64 << 10;
+
+const NO_SESSIONS: &str = "this needs a session, and the server has none: is it a Quorlite node? \
+                           Nothing of this request was run";
 
 /// The client's view of a session. The server opens the session with the first request.
 #[derive(Default)]
@@ -239,6 +245,9 @@ impl HranaStream {
 
     /// Returns the body of a successful response, or classifies the error.
     fn accept(&mut self, response: ServerResponse) -> Result<Vec<u8>, SendError> {
+        if response.lacks_route() {
+            return Err(SendError::SessionFailed(Failure::refused(NO_SESSIONS)));
+        }
         let (status, error_code) = (response.status, response.error_code());
         let checked = match self.format_error {
             Some(format) => response.successful_with(format),
@@ -320,7 +329,8 @@ fn group_into_steps(mut rest: &[PendingStatement], may_share: bool) -> Vec<&[Pen
             bytes += next.bytes;
             may_share && next.kind == StatementKind::PlainInsert && bytes <= SHARED_BYTES_MAX
         };
-        let (group, tail) = rest.split_at(rest.iter().take_while(shares).count().max(1));
+        let count = rest.iter().take_while(shares).count();
+        let (group, tail) = rest.split_at(if count < SHARED_STATEMENTS_MIN { 1 } else { count });
         groups.push(group);
         rest = tail;
     }

@@ -102,6 +102,7 @@ fn files() -> Vec<(String, Ending)> {
         ),
         (format!("{ORDERS}BEGIN;\nDELETE FROM orders;\n"), Ending::InTransaction),
         (format!("{ORDERS}SAVEPOINT s;\nDELETE FROM orders;"), Ending::InTransaction),
+        (format!("BEGIN;\n{ORDERS}BEGIN;\n{FAMILY}COMMIT;\n"), Ending::Fails),
         (format!("{ORDERS}{counters}"), Ending::Succeeds),
         (format!("{FAMILY}INSERT INTO c VALUES(7);\n"), Ending::Fails),
         (format!("{FAMILY}{rebuild}INSERT INTO c VALUES(7);\n"), Ending::Succeeds),
