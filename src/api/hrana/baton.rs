@@ -129,11 +129,13 @@ impl UsedBatons {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::db::session::SessionKind;
 
     #[test]
     fn baton_decodes_only_if_intact_and_for_its_owner() {
         let text =
-            Baton { nonce: 7, context: SessionContext::default(), kept: None }.encode("c ann");
+            Baton { nonce: 7, context: SessionContext::new(SessionKind::LibSql, true), kept: None }
+                .encode("c ann");
         assert!(Baton::decode(&text, "c ann").unwrap().context.foreign_keys);
         assert!(Baton::decode(&text, "c bob").is_none());
         for position in 0..text.len() {

@@ -117,7 +117,9 @@ fn a_script_has_all_its_events_or_none() {
     let fill = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000)
         INSERT INTO t SELECT hex(zeroblob(500)) FROM n;";
     let path = leader.dir.path().join("script");
-    for (end, count) in [("nonsense;", 0), ("SAVEPOINT a; DELETE FROM t; ROLLBACK TO a;", 5000)] {
+    for (end, count) in
+        [("nonsense;", 0), ("SAVEPOINT a; DELETE FROM t; ROLLBACK TO a; RELEASE a;", 5000)]
+    {
         std::fs::write(&path, format!("{fill}{end}")).unwrap();
         let drafted = leader.machine.draft_script(Stamp::default(), &path).unwrap();
         assert_eq!(events(&drafted).len(), count);

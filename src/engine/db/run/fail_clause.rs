@@ -85,10 +85,7 @@ impl FailedWrite<'_> {
         // SQLite does not count the rows of a trigger step that fails midway, which happens through
         // a constraint, or through a RAISE in a nested trigger.
         let may_end_step = self.code != ffi::SQLITE_CONSTRAINT_TRIGGER || has_nested_trigger;
-        // A cascade that has failed midway leaves orphans, and that error replaces the first one.
-        let hides_code = self.code == ffi::SQLITE_CONSTRAINT_FOREIGNKEY && has_nested_trigger;
-        let mut possible =
-            exits.iter().filter(|exit| hides_code || exit.code == i64::from(self.code));
+        let mut possible = exits.iter().filter(|exit| exit.code == i64::from(self.code));
         // An earlier trigger step counts as kept work even if it matched no row, like any other
         // committed write.
         Ok(possible.any(|exit| {
@@ -141,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_cascade_and_a_step_that_matched_no_row_are_kept_work() {
+    fn a_step_that_matched_no_row_is_kept_work_and_a_failed_cascade_is_not() {
         let connection = Connection::open_in_memory().unwrap();
         let schema = "PRAGMA foreign_keys=ON; CREATE TABLE parent(id INTEGER PRIMARY KEY);
             CREATE TABLE child(id REFERENCES parent ON DELETE CASCADE); CREATE TABLE jobs(id);
@@ -156,13 +153,13 @@ mod tests {
             ("INSERT INTO child VALUES(2)", false),
             ("DELETE FROM child", false),
             ("INSERT INTO jobs VALUES(1)", true),
-            ("DELETE FROM parent", true),
+            ("DELETE FROM parent", false),
         ] {
             let error = connection.execute(sql, []).unwrap_err();
             let code = error.sqlite_extended_error_code().unwrap();
             let failed = FailedWrite { sql, code, has_counted: false, has_temporary: false };
             assert_eq!(failed.may_have_kept_work(&connection), Ok(is_kept), "{sql}");
         }
-        assert!(!connection.prepare("SELECT 1 FROM parent").unwrap().exists([]).unwrap());
+        assert!(connection.prepare("SELECT 1 FROM parent").unwrap().exists([]).unwrap());
     }
 }
