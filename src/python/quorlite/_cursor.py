@@ -23,7 +23,7 @@ _END = object()
 
 # This many rows of an iterator are sent one by one, so that after an error it has all its remaining
 # rows, as with `sqlite3`. A longer iterator is a bulk load, for which that would be far too slow.
-_SINGLE_ROWS = 100
+_SINGLE_ROWS = 16
 
 
 class Cursor(Described):
