@@ -252,7 +252,7 @@ impl RouteCall<'_, '_> {
         }
     }
 
-    fn without_results(&self, error: &str, form: ResultOptions) -> Reply {
+    pub(super) fn without_results(&self, error: &str, form: ResultOptions) -> Reply {
         let envelope = ResponseEnvelope { error: Some(error), ..ResponseEnvelope::default() };
         self.served(reply::bytes(results::encode(&[], envelope, form)))
     }

@@ -18,7 +18,7 @@ use super::guards::memory::{FILE_BYTES, refusal};
 use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
 use super::sql::keys;
-use super::{Api, RQLITE_VERSION, VERSION, hrana, mangled, remote};
+use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::common::auth::{Credentials, Denial, Needed, Permission, Verdict};
 use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::memory;
@@ -372,8 +372,11 @@ fn only_lacks_permission(refusal: &Reply) -> bool {
 /// PUT), whose user would mistake empty output for success.
 fn wrong_method(request: &Request<'_>, route: &Route) -> Reply {
     let is_upload = request.method == Method::Put && route.method == Method::Post;
-    if is_upload && mangled::is_from_curl(request) {
-        reply::text(405, mangled::USE_POST)
+    if is_upload && request.header("User-Agent").is_some_and(|agent| agent.starts_with("curl/")) {
+        reply::text(
+            405,
+            "this route does not accept PUT, so nothing was done. With curl -T, add -X POST",
+        )
     } else {
         reply::empty(405)
     }

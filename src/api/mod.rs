@@ -12,7 +12,6 @@
 //! | `call` | the context that a handler receives: memory, body and error responses |
 //! | `audit` | the log line of each administrative request |
 //! | `params`, `body` | request parsing |
-//! | `mangled` | warnings about SQL text that curl has altered in transit |
 //! | `guards` | limits, the memory budget, CSRF and DNS rebinding |
 //! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql` |
 //! | `hrana` | libSQL's protocol, with sessions: `/v2/pipeline` and related routes |
@@ -45,7 +44,6 @@ pub mod forward;
 pub(crate) mod fuzz;
 mod guards;
 mod hrana;
-mod mangled;
 mod monitoring;
 mod offline;
 mod params;

@@ -51,6 +51,10 @@ pub(super) enum QueryFlag {
     /// Accepts the write even when disk space is low.
     UseReserve,
     KeepUndoLog,
+    /// `/db/load` refuses SQL text if the database has tables.
+    NoAppend,
+    /// The SQL text of `/db/load` is not a restore.
+    PlainWrite,
     Force,
     SkipStatements,
     SkipRows,
@@ -298,6 +302,8 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "redirect" => QueryFlag::Redirect,
         "noleader" => QueryFlag::NoLeader,
         "keep_past" => QueryFlag::KeepUndoLog,
+        "no_append" => QueryFlag::NoAppend,
+        "plain_write" => QueryFlag::PlainWrite,
         "no_archive" => QueryFlag::NoArchive,
         "associative" => QueryFlag::Associative,
         "blob_array" => QueryFlag::BlobArray,

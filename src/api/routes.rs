@@ -8,7 +8,7 @@ use Method::{Delete, Get, Head, Post};
 use PathPattern::{Exact, Prefix};
 
 use super::archive::{diff, history, keys, revert, states};
-use super::backups::{backup, delta, inspect, load, scheduled};
+use super::backups::{backup, delta, inspect, load, scheduled, undo};
 use super::call::{RouteCall, RouteResult};
 use super::cluster::{members, scrub};
 use super::console;
@@ -202,8 +202,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/patch"), All(&[Load]), delta::patch, Some(Stat::Loads), Some(JSON)),
     route(Get, Prefix("/db/digest"), All(&[Backup]), scrub::digest, Some(Stat::Digests), Some(JSON)),
     route(Post, Prefix("/db/load"), All(&[Load]), load::load, Some(Stat::Loads), Some(PLAIN)),
-    route(Get, Exact("/db/undo"), All(&[Load]), load::undo, None, Some(JSON)),
-    route(Post, Exact("/db/undo"), All(&[Load]), load::undo, None, Some(JSON)),
+    route(Get, Exact("/db/undo"), All(&[Load]), undo::undo, None, Some(JSON)),
+    route(Post, Exact("/db/undo"), All(&[Load]), undo::undo, None, Some(JSON)),
     route(Post, Exact("/boot"), All(&[Load]), load::boot, Some(Stat::Boots), None),
     route(Post, Exact("/snapshot"), All(&[Snapshot]), members::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), All(&[Snapshot]), scrub::scrub, None, Some(JSON)),

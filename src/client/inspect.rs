@@ -8,15 +8,15 @@
 //! grow with its size.
 
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
 use super::terminal::Terminal;
-use super::{private_dir, statement_limit};
+use super::{private_dir, statement_limit, temp_files};
 use crate::common::os;
-use crate::common::os::fs::{self, File, OpenOptions};
+use crate::common::os::fs::{self, File};
 use crate::common::util::sql_cause::SqlCause;
 use crate::common::util::streams;
 use crate::engine::db::inventory::{self, Element, Form};
@@ -124,28 +124,6 @@ pub(super) fn examine_few_rows(
     FileCheck { name, path, disk_space, depth: CheckDepth::FewRows, terminal }.run().ok()
 }
 
-/// Runs the SQL text at `path` in `copy`, a temporary copy of a database. Returns the error of the
-/// first statement that fails, if any.
-pub(super) fn first_sql_error(
-    (name, path): (&str, &Path),
-    copy: &Path,
-    foreign_keys: bool,
-    terminal: Terminal,
-) -> Result<Option<String>, Failure> {
-    let [_, companions @ ..] = rehearse::files(copy);
-    let _companions = companions.map(|path| TempPath::new(&path));
-    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
-    let file = File::open(path).map_err(|error| Failure::unreadable(name, &error))?;
-    let upload =
-        Upload::new(file, disk_space.clone()).map_err(|error| load_failure(name, error))?;
-    let check = FileCheck { name, path, disk_space, depth: CheckDepth::Whole, terminal };
-    match check.run_sql(upload, copy, foreign_keys) {
-        Ok(()) => Ok(None),
-        Err(FileCheckError::Text(message)) => Ok(Some(message)),
-        Err(error) => Err(explain(name, error, &check.disk_space.folder)),
-    }
-}
-
 /// Returns the directory for temporary files: `TMPDIR`, or else preferably `/var/tmp` as in SQLite,
 /// because `/tmp` may be in memory. Once the process handles the plaintext of an encrypted backup,
 /// it is a private subdirectory of that directory.
@@ -160,12 +138,8 @@ pub(super) fn temp_file_dir() -> PathBuf {
 
 /// Creates a private temporary file in `dir`.
 pub(super) fn make_temp_file(dir: &Path) -> Result<(File, TempPath), Failure> {
-    let path = dir.join(format!(".quorlite-{}.tmp", os::random_name()));
-    let mut options = OpenOptions::new();
-    options.create_new(true).read(true).write(true).mode(0o600);
-    let created = TempPath::create(&path, || options.open(&path));
-    let (temp_path, file) = created
-        .map_err(|error| Failure::local(format!("cannot make {}", path.display()), &error))?;
+    let (temp_path, file) = temp_files::file_in(dir)
+        .map_err(|error| Failure::local(format!("cannot write in {}", dir.display()), &error))?;
     Ok((file, temp_path))
 }
 
@@ -211,6 +185,7 @@ fn explain(name: &str, error: FileCheckError, dir: &Path) -> Failure {
         FileCheckError::File(LoadError::NoSpace { .. }) => {
             (Status::LocalFile, space_advice.as_str())
         }
+        FileCheckError::File(LoadError::ZstdWindow) => (Status::Refused, ""),
         FileCheckError::File(LoadError::Read(_)) => (Status::LocalFile, ""),
         FileCheckError::Text(ref text)
             if SqlCause::classify(None, text) == Some(SqlCause::NoExtension) =>
@@ -309,16 +284,11 @@ impl FileCheck<'_> {
         let mut temp_files = vec![temp_path];
         temp_files.extend(rehearse::files(&path).iter().skip(1).map(|path| TempPath::new(path)));
         // Foreign keys are off (`false`).
-        self.run_sql(upload, &path, false).map(|()| temp_files)
+        self.run_sql(upload, &path).map(|()| temp_files)
     }
 
     /// Runs SQL text in the temporary database at `path`.
-    fn run_sql(
-        &self,
-        mut upload: Upload<'_>,
-        path: &Path,
-        foreign_keys: bool,
-    ) -> Result<(), FileCheckError> {
+    fn run_sql(&self, mut upload: Upload<'_>, path: &Path) -> Result<(), FileCheckError> {
         // The upload's read error is more specific than the SQL runner's.
         let mut read_error = None;
         let read = |to: &mut [u8]| {
@@ -326,8 +296,7 @@ impl FileCheck<'_> {
         };
         let mut text = streams::from_fn(read);
         let limit = statement_limit::check_dumped_length;
-        let run =
-            |text: &mut dyn io::Read| rehearse::rehearse_limited(text, path, foreign_keys, limit);
+        let run = |text: &mut dyn io::Read| rehearse::rehearse_limited(text, path, limit);
         let rehearsed = if self.depth == CheckDepth::FewRows {
             run(&mut rehearse::with_few_rows(&mut text, limit))
         } else {

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 use super::connection::{self, ServerResponse, SideEffect};
 use super::failure::{Failure, Status};
-use crate::common::util::error_code::{leaves_outcome_unknown, means_not_ready};
+use crate::common::util::error_code::{ErrorCode, leaves_outcome_unknown, means_not_ready};
 use crate::common::util::sql_cause::SqlCause;
 
 /// Appended to the message of a failure that occurs after part of the response was printed.
@@ -68,6 +68,16 @@ impl ResponseBody {
         effect: SideEffect,
     ) -> Result<ResponseBody, Failure> {
         ResponseBody::from_success(response.successful()?, effect)
+    }
+
+    /// Like `from_response`, for `/db/load`. That route reports a failed statement with an error
+    /// status, and the caller finds the error in the results.
+    pub(super) fn from_load(response: ServerResponse) -> Result<ResponseBody, Failure> {
+        if response.error_code() == Some(ErrorCode::ScriptFailed) {
+            ResponseBody::from_success(response, SideEffect::Some)
+        } else {
+            ResponseBody::from_response(response, SideEffect::Some)
+        }
     }
 
     /// Reads the body of a response whose status was already checked.

@@ -5,7 +5,7 @@
 //! other writes continue. An upload that fails validation changes nothing.
 
 use std::convert::identity;
-use std::io::{self, Read, Write as _};
+use std::io::{self, BufReader, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use crate::engine::db::lineage::Ancestor;
 use crate::engine::db::load::{self, LoadError as FileError};
 use crate::engine::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::engine::db::running;
+use crate::engine::db::splitter::Splitter;
 use crate::engine::db::upload::{Kind, Room, Upload};
 use crate::replication::command::Work;
 use crate::replication::raft::EntryId;
@@ -110,7 +111,8 @@ impl StagedBody {
 }
 
 impl UploadStore {
-    /// Stores and validates a whole upload. Returns `None` if it is empty.
+    /// Stores and validates a whole upload. Returns `None` if it is empty, or is text without a
+    /// statement.
     pub(super) fn stage(
         &self,
         upload: &mut dyn Read,
@@ -162,6 +164,9 @@ impl UploadStore {
         };
         let staged =
             StagedBody { body_refs: Arc::clone(&self.body_refs), body, kind, follows: None };
+        if kind == Kind::Script && !has_statement(staged.path()).map_err(disk_error)? {
+            return Ok(None);
+        }
         if kind == Kind::Database {
             for warning in
                 load::check(&staged.body.path, running::not_killed_check()).map_err(upload_error)?
@@ -174,6 +179,18 @@ impl UploadStore {
         }
         Ok(Some(staged))
     }
+}
+
+/// Whether the SQL text in a file has more than whitespace and comments.
+fn has_statement(path: &Path) -> io::Result<bool> {
+    let mut splitter = Splitter::new();
+    for byte in BufReader::new(File::open(path)?).bytes() {
+        splitter.ends_at(byte?);
+        if splitter.is_in_statement() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Copies `source` into a staged body. `read_error` and `write_error` convert the errors of each
@@ -203,6 +220,7 @@ fn upload_error(error: FileError) -> LoadError {
         FileError::Stopped
         | FileError::PackShort(_)
         | FileError::PackDamaged(..)
+        | FileError::ZstdWindow
         | FileError::Archive(_)
         | FileError::Text(_)
         | FileError::Unknown { .. }

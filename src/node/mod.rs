@@ -141,6 +141,7 @@ pub(crate) use handle::cluster_state::StateError;
 pub use handle::liveness::{Dead, Pulse};
 pub(crate) use handle::mirror::MirrorSteps;
 pub(crate) use handle::routes::PeerContact;
+pub(crate) use handle::undo::RestoreLog;
 pub use handle::writes::Restored;
 pub use handle::{digest::Digest, reads::Reading};
 pub(crate) use identity::{RecoveryCommand, RecoveryProgress, monitor::ProcessHooks};

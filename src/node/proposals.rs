@@ -24,7 +24,9 @@ use crate::common::memory::{self, Reservation};
 use crate::common::os::{self, UndoTrimming};
 use crate::common::settings::StateChange;
 use crate::common::stats::{self, Stat};
+use crate::engine::db::drafting::ExistingTables;
 use crate::engine::db::idempotency::IdempotencyKey;
+use crate::engine::db::mark::Restores;
 use crate::engine::db::outcome::Outcome;
 use crate::engine::db::readers::Gone;
 use crate::engine::db::report::RequestReport;
@@ -33,7 +35,7 @@ use crate::replication::command::sender::WriteSender;
 use crate::replication::command::{
     Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user,
 };
-use crate::replication::raft::{EntryId, Term};
+use crate::replication::raft::{EntryId, Index, Term};
 use crate::replication::storage::Entry;
 
 /// A command to append to the log, with its reply channel.
@@ -128,6 +130,12 @@ const ABANDONED_AFTER: Duration = Duration::from_millis(100);
 pub(crate) struct WriteOptions {
     /// The sender of a script or a database file. A batch has its sender in its payload instead.
     pub(crate) upload_sender: Option<WriteSender>,
+    /// What a script does if the database has tables.
+    pub(crate) existing_tables: ExistingTables,
+    /// Whether a script is an ordinary write, which `undo` must not mistake for a restore.
+    pub(crate) is_plain_write: bool,
+    /// What must still hold when a database file is loaded as an undo.
+    pub(crate) undo_basis: Option<UndoBasis>,
     /// Whether the write is a batch of the write queue, which may hold several requests.
     pub(crate) is_queued: bool,
     /// The request is dropped if it has not begun to run by this time.
@@ -148,6 +156,18 @@ pub(crate) struct WriteOptions {
     /// Whether the request applies the flag `-fk`, which `settings set fk` overrides.
     pub(crate) is_from_flag: bool,
 }
+
+/// The facts on which an undo was planned. Its file takes time to check and replicate, so they are
+/// compared again when its entry is appended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UndoBasis {
+    pub(super) restores: Restores,
+    /// The last entry that changed data, or `None` if the user accepts the loss of later writes.
+    pub(super) changed: Option<Index>,
+}
+
+/// The refusal of a proposal that no longer directly follows its entry.
+pub(super) const LOG_HAS_GROWN: &str = "the log has grown meanwhile";
 
 /// The SQL of a request that changes the cluster's setting `fk`.
 pub(super) fn foreign_keys_pragma(is_on: bool) -> &'static str {

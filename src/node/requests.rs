@@ -226,6 +226,8 @@ pub enum LoadError {
     NoSpace(String),
     /// This node's disk has failed.
     Failed(String),
+    /// The load is an undo, and a write or another restore has come in between.
+    Overtaken,
     /// Proposing the load's entry failed.
     Propose(ProposeError),
 }

@@ -253,7 +253,8 @@ fn an_undone_restore_does_not_block_a_revert() {
     run(&server, &["restore", "--before", &entry]).expect();
     server.execute(&["DELETE FROM o"]);
     run(&server, &["revert", &entry]).fails(1, "replaced the whole database");
-    run(&server, &["undo"]).expect();
+    let restore = server.get("/db/undo").json()["entry"].to_string();
+    run(&server, &["undo", "--entry", &restore]).expect();
     run(&server, &["revert", &entry]).expect();
     assert_eq!(server.value(STATE), "a8,b3,c4 a1,a2,b3,c4,a5 x,y");
 }

@@ -364,7 +364,7 @@ fn no_data_is_lost_without_a_warning() {
         browser.press("Cancel");
         browser.view("Restore");
         for (name, content, words) in [
-            ("drop.sql", b"DROP TABLE IF EXISTS PA;".to_vec(), "pa removed"),
+            ("drop.sql", b"DROP TABLE IF EXISTS PA;".to_vec(), "The database has tables"),
             ("same.gz", server.get("/db/backup?compress").body, "Undo can reverse that"),
         ] {
             let file = server.temp_dir().join(name);

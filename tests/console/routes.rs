@@ -215,24 +215,6 @@ fn a_restore_that_was_abandoned_while_it_waited_does_nothing() {
 }
 
 #[test]
-fn a_dry_run_lists_what_sql_would_destroy() {
-    let script = br#"/* c */ drop table if exists main."k""v"; CREATE TABLE IF NOT EXISTS t (a);
-        INSERT OR IGNORE INTO t VALUES ('; DROP TABLE no'); INSERT OR REPLACE INTO t VALUES (1);
-        WITH n AS (SELECT 1) DELETE FROM [t]; UPDATE OR FAIL t SET a = 1; UPDATE t SET a = 2;
-        ALTER TABLE t RENAME TO u; DROP TABLE u;"#;
-    let wanted = [
-        ("ALTER", "t"),
-        ("DELETE", "t"),
-        ("DROP", "k\"v"),
-        ("DROP", "u"),
-        ("REPLACE", "t"),
-        ("UPDATE", "t"),
-    ];
-    let wanted = wanted.map(|(verb, name)| json!({"verb": verb, "name": name}));
-    assert_eq!(Server::fresh().post_bytes("/db/inspect", script).json()["risks"], json!(wanted));
-}
-
-#[test]
 fn a_revert_keeps_later_writes_and_runs_once() {
     let (leader, entry) = after_an_accident(Options::default());
     let follower = replica_of(&leader);

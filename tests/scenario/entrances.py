@@ -49,7 +49,9 @@ def load(box: Box, file: str) -> list[str]:
 
 
 def undo(box: Box) -> list[str]:
-    return ["quorlite undo", curl(box, "/db/undo", "-X POST")]
+    # The logger may have written since the restore, so a script must name its entry.
+    entry = json.loads(box.must("quorlite undo --dry-run --json").out)["entry"]
+    return [f"quorlite undo --entry {entry}", curl(box, f"/db/undo?index={entry}", "-X POST")]
 
 
 def back_up_now(box: Box) -> list[str]:

@@ -123,10 +123,11 @@ fn assert_no_leftovers(server: &Server) {
 }
 
 #[test]
-fn an_empty_load_does_nothing_and_an_empty_boot_is_refused() {
+fn an_empty_load_and_an_empty_boot_are_refused() {
     let server = server();
     let reply = server.request("POST", "/db/load", &[], b"");
-    assert_eq!((reply.status(), reply.text().as_str()), (200, "{\"results\":[]}"));
+    let error = "nothing was loaded: the file has no data or statements";
+    assert_eq!((reply.status(), reply.json()), (400, json!({ "results": [], "error": error })));
     let reply = server.request("POST", "/boot", &[], b"");
     assert_eq!((reply.status(), reply.text().as_str()), (503, "EOF\n"));
     assert_eq!(original_rows(&server), json!([["kept"]]));

@@ -66,7 +66,8 @@ fn a_new_page_size_survives_a_kill_and_keeps_the_undo_point() {
     assert_eq!(layout(&server), [65536, 0]);
     assert_eq!(server.value("SELECT hex(substr(a, -9)) FROM t WHERE rowid = 1"), end);
     assert_eq!(server.value("SELECT count(*) FROM t"), 2);
-    assert_eq!(server.post_bytes("/db/undo", b"").status(), 200);
+    let entry = server.get("/db/undo").json()["entry"].take();
+    assert_eq!(server.post_bytes(&format!("/db/undo?index={entry}"), b"").status(), 200);
     assert_eq!(server.value("SELECT name FROM sqlite_schema"), "first");
 }
 

@@ -80,12 +80,14 @@ fn fail_changes_only_the_status() {
         ("/db/execute?", r#"["PRAGMA journal_mode=off"]"#),
         ("/db/request?", r#"["SELECT * FROM missing"]"#),
         ("/db/query?", r#"["SELECT * FROM missing"]"#),
-        ("/db/load?", "DELETE FROM missing;"),
     ] {
         let plain = server.post_bytes(target, body.as_bytes());
         let failed = server.post_bytes(&format!("{target}fail"), body.as_bytes());
         assert_eq!((plain.status(), failed.status()), (200, 400), "{target} {body}");
         assert_eq!(plain.text(), failed.text());
+    }
+    for target in ["/db/load", "/db/load?fail"] {
+        assert_eq!(server.post_bytes(target, b"DELETE FROM missing;").status(), 400, "{target}");
     }
     let queued = server.post("/db/execute?queue&wait&fail", &json!(["DELETE FROM missing"]));
     assert_eq!(queued.status(), 400);

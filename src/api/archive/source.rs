@@ -123,7 +123,10 @@ pub(super) fn find_local(call: &RouteCall<'_, '_>, at: Moment) -> Result<LocalMo
 }
 
 /// Opens the state at `moment`. Fails with `NotLeader` if only the leader can determine that state.
-pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState, ApiError> {
+pub(in crate::api) fn open(
+    call: &RouteCall<'_, '_>,
+    moment: Moment,
+) -> Result<OpenState, ApiError> {
     let (timeline, point, virtual_database, temp_guard) = match plan(call, moment, archives(call))?
     {
         ChosenSource::Local(LocalMoment { point, pages, .. }) => {

@@ -24,7 +24,7 @@ use crate::api::{Api, body, temp_db};
 use crate::common::util::streams;
 use crate::engine::db::pages::{Journal, Pages};
 use crate::engine::db::snapshot::Snapshot;
-use crate::node::Accept;
+use crate::node::{Accept, Answer, WriteOptions};
 use crate::recovery::restore::MOMENT_HEADER;
 
 const STATE_CHANGED: &str = "this is not the state that was shown, because the history has changed; \
@@ -65,16 +65,15 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
-    let state = requested_state(call)?;
-    let (header, OpenState { database, point, virtual_database, temp_guard }) =
-        (state.header(), state);
+    let mut state = requested_state(call)?;
+    let header = state.header();
     // Restores run one at a time, because a second restore would replace the saved database that is
     // needed to undo the first.
     let _temp_guard =
-        temp_guard.map_or_else(|| call.api.temp_db.lock(call.params.timeout()), Ok)?;
+        state.temp_guard.take().map_or_else(|| call.api.temp_db.lock(call.params.timeout()), Ok)?;
     let live = live_tag(call.api)?;
     if !conditions::passes_if_match_with(call.request, |tag| {
-        split_tag(tag) == (&database.tag, &live)
+        split_tag(tag) == (&state.database.tag, &live)
     }) {
         return Err(ApiError::Text(412, LIVE_DATABASE_REPLACED.to_owned()).into());
     }
@@ -83,6 +82,17 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.request.client.is_gone() {
         return Err(ApiError::NotDone(CLIENT_DISCONNECTED.to_owned()).into());
     }
+    let answer = load_state(call, state, &upload_options(call))?;
+    Ok(load::load_reply(call, &answer, started).with(MOMENT_HEADER, header))
+}
+
+/// Replaces the live database with a historical state.
+pub(in crate::api) fn load_state(
+    call: &RouteCall<'_, '_>,
+    state: OpenState,
+    options: &WriteOptions,
+) -> Result<Answer, ApiError> {
+    let OpenState { database, point, virtual_database, temp_guard: _temp_guard } = state;
     call.log_field("state_after", point);
     let pages = Snapshot::open_immutable(&database.path, point.entry)
         .and_then(|snapshot| Pages::new(snapshot, Journal::Wal));
@@ -99,16 +109,15 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     let wait_max = call.api.settings.apply_timeout;
     let sources = call.node.sources_at(point.entry);
-    let options = upload_options(call);
     let answer = call.node.load_from(
         &mut streams::from_fn(read),
         Accept::File,
         wait_max,
         sources.as_ref(),
-        &options,
+        options,
     );
     remaining.iter().try_for_each(|(_, virtual_database)| source::check(virtual_database))?;
-    Ok(load::load_reply(call, &answer?, started).with(MOMENT_HEADER, header))
+    Ok(answer?)
 }
 
 fn requested_state(call: &RouteCall<'_, '_>) -> Result<OpenState, ApiError> {

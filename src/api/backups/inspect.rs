@@ -7,8 +7,7 @@
 //! This is a separate route rather than a parameter of `/db/load`, because an older leader would
 //! ignore the parameter and load the file.
 
-use std::collections::BTreeSet;
-use std::io::{self, BufWriter, Read, Seek as _, Write as _};
+use std::io::{self, BufWriter, Read, Write as _};
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -20,16 +19,10 @@ use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
 use crate::engine::db::inventory::{self, Element};
-use crate::engine::db::lexer::{self, Token, Tokens};
 use crate::engine::db::load::{self, LoadError};
 use crate::engine::db::rehearse::{self, RehearsalError};
-use crate::engine::db::splitter::Statements;
 use crate::engine::db::upload::{Kind, Room, Upload};
 use crate::engine::db::work::Interrupter;
-
-/// The limit on the total length of the names that a script drops or rewrites, which are held in
-/// memory. No real schema comes close to it.
-const NAMES_BYTES_MAX: usize = 256 << 10;
 
 pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (gone, stop, interrupter) = (call.gone(), Stop::default(), Interrupter::default());
@@ -85,12 +78,7 @@ fn describe_script(
     let (path, bytes_max) =
         (temp_space.folder.join("database"), free.saturating_sub(temp_space.reserve));
     match rehearse::rehearse_within(&mut script, &path, Some(bytes_max), interrupter) {
-        Ok(()) => {
-            let mut described = describe_upload(&path)?;
-            script.rewind().map_err(temp_db::failed)?;
-            described["risks"] = list_destructive(&mut script)?;
-            Ok(described)
-        }
+        Ok(()) => describe_upload(&path),
         Err(error) if error.is_full() => Err(temp_db::too_large(temp_space.reserve)),
         Err(RehearsalError::Failed(error)) => {
             Err(ApiError::Text(400, format!("the SQL fails in an empty database: {error}")))
@@ -106,58 +94,6 @@ fn describe_upload(path: &Path) -> Result<Value, ApiError> {
         Some(large) => Err(ApiError::MemoryLimit(large.to_string())),
         None => describe(path),
     }
-}
-
-/// Lists the objects that a script drops or rewrites, since running it in an empty database does
-/// not reveal them.
-fn list_destructive(script: &mut dyn Read) -> Result<Value, ApiError> {
-    let (mut statements, mut targets, mut bytes) = (Statements::new(script), BTreeSet::new(), 0);
-    while let Some(sql) = statements.next().map_err(temp_db::failed)? {
-        let Some(risk) = destructive_target(&sql).filter(|risk| !targets.contains(risk)) else {
-            continue;
-        };
-        bytes += risk.1.len();
-        if bytes > NAMES_BYTES_MAX {
-            let message = "the SQL drops or changes too many tables to list: check it in parts";
-            return Err(ApiError::Text(400, message.to_owned()));
-        }
-        targets.insert(risk);
-    }
-    Ok(targets.iter().map(|(verb, name)| json!({ "verb": verb, "name": name })).collect())
-}
-
-/// Returns the verb and the object name of a statement that can destroy data, or `None` for other
-/// statements. `sql` must be valid.
-fn destructive_target(sql: &str) -> Option<(&'static str, String)> {
-    let is_in = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
-    let mut depth = 0;
-    let outside_brackets = Tokens::of(sql).filter(|token| {
-        depth += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
-        depth == 0 && token.kind != lexer::Kind::Blank
-    });
-    let mut tokens = outside_brackets.peekable();
-    if tokens.peek()?.is_word("WITH") {
-        let verbs = ["SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE"];
-        while tokens.next_if(|token| !is_in(token, &verbs)).is_some() {}
-    }
-    let first = tokens.find(|token| !is_in(token, &["INSERT", "OR"]))?;
-    let verbs = ["ALTER", "DELETE", "DROP", "REPLACE", "UPDATE"];
-    let verb = verbs.into_iter().find(|verb| first.is_word(verb))?;
-    if verb != "UPDATE" {
-        tokens.next();
-    }
-    if tokens.next_if(|token| is_in(token, &["IF", "OR"])).is_some() {
-        tokens.next();
-    }
-    let mut object = tokens.next()?;
-    if tokens.next_if(|token| token.is_sign(".")).is_some() {
-        object = tokens.next()?;
-    }
-    let name = match object.text.get(..1) {
-        Some(quote @ ("\"" | "'" | "`")) => object.name()?.replace(&quote.repeat(2), quote),
-        _ => object.name()?.to_owned(),
-    };
-    Some((verb, name))
 }
 
 /// Lists the header fields, the schema and the row counts of a database file.

@@ -1,39 +1,39 @@
-//! The routes that replace the database: `/db/load`, `/boot` and `/db/undo`.
+//! The routes that load an upload: `/db/load` and `/boot`.
 //!
 //! `/db/load` imports a database file or SQL text, and `/boot` imports a file into a single-node
 //! cluster. The body is streamed. This module peeks at its first bytes to reject obvious errors
 //! early. The node then validates the upload before loading it, so an invalid file changes nothing.
 //!
-//! `/db/undo` describes or reloads the database that the last load replaced. The leader loads its
-//! saved copy like an upload, so the other nodes need no such copy, and a second undo reverts the
-//! first.
+//! A load that fails or has nothing to load gets an error status, unlike in rqlite, so that
+//! `curl -f` fails. Its body keeps rqlite's format.
+//!
+//! `curl -d @FILE` removes all line breaks, and the result is often still valid SQL: a `--` comment
+//! hides the rest of the file, and a value of several lines becomes one line. Such a request is
+//! declared as a form, so a form without any line break is refused.
 
 use std::io::{self, Read, sink};
 use std::time::Instant;
 
-use serde_json::json;
-
-use super::conditions;
 use crate::api::call::{RouteCall, RouteResult};
-use crate::api::encode::reply;
+use crate::api::encode::reply::{self, SQL_FAILED};
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
-use crate::api::mangled::{self, SEND_FILE, TextInspector};
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
 use crate::common::encrypt::is_encrypted;
-use crate::common::http::{Method, Reply, Request};
+use crate::common::http::{Reply, Request};
 use crate::common::stats::{self, Stat};
 use crate::common::text::Utf8;
-use crate::common::util::error_code::{NOTHING_LOADED, WARNING_HEADER};
+use crate::common::util::error_code::{ErrorCode, NOTHING_LOADED, WARNING_HEADER};
 use crate::common::util::streams;
+use crate::engine::db::drafting::{ExistingTables, HAS_TABLES};
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::outcome::StatementResult;
 use crate::engine::db::running;
 use crate::engine::db::scan::disallowed_pragma;
 use crate::engine::db::splitter::Splitter;
 use crate::engine::db::upload::{judge_length, may_be_file};
-use crate::node::{Accept, Answer, LoadError, ProposeError};
+use crate::node::{Accept, Answer, LoadError, ProposeError, WriteOptions};
 use crate::recovery::restore::FOREIGN_KEYS_ARE_OFF;
 
 /// Bytes to peek at, enough for the pragmas at the start of a script.
@@ -45,52 +45,45 @@ const REST_BYTES_MAX: u64 = 16 << 20;
 /// A body shorter than this cannot be booted from.
 const BOOT_BYTES_MIN: usize = 32;
 
-const NOTHING_KEPT: &str = "there is nothing to undo: the leader keeps no previous database. \
-    A node keeps one only if a SQLite file replaced its data while it was a member; restore a \
-    backup instead";
+const SEND_FILE: &str = "With curl, send a file with --data-binary @FILE";
 
-const PREVIOUS_CHANGED: &str = "the previous database is not the one that was shown, because of another \
-    load or a new leader; nothing was changed, so look at it again";
+const FORM: &str = "application/x-www-form-urlencoded";
+
+const NO_LINE_BREAK: &str = "nothing was loaded: the SQL text was sent as a form and has no line \
+    break, as if curl -d had removed them. With curl, send a file with --data-binary @FILE. If the \
+    text really is one line, send it with Content-Type: text/plain";
 
 /// Replaces the database with an uploaded file, or runs uploaded SQL text.
 pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
     let start = peek(call.request)?;
+    if has_type(call.request, "multipart/") && start.starts_with(b"--") {
+        let text = format!("nothing was loaded: the body is a multipart form. {SEND_FILE}");
+        return Ok(reply::text(400, &text));
+    }
     if !may_be_file(&start) && has_only_refused_pragmas(&start) {
-        return Ok(call.disallowed(ResultOptions::new(SqlEndpoint::Execute, call.params)));
+        return Ok(refusal(call, "disallowed pragma"));
     }
-    let mut watch =
-        (!may_be_file(&start)).then(|| TextInspector::new(mangled::is_from_curl(call.request)));
-    let answer = if start.is_empty() {
-        Answer { index: 0, outcomes: Vec::new() }
-    } else {
-        load_upload(call, &start, Accept::FileOrText, watch.as_mut())?
-    };
-    let mut reply = load_reply(call, &answer, started);
-    let is_blank = watch.as_ref().is_some_and(|watch| !watch.has_statement());
-    // Only warn, because the status and the body must match those of rqlite, which accepts an empty
-    // file.
-    if was_empty(&answer) || is_blank && !has_failed(&answer) {
-        log::warn!("/db/load: {NOTHING_LOADED}");
-        reply = reply.with(WARNING_HEADER, NOTHING_LOADED);
+    if start.is_empty() {
+        return Ok(refusal(call, NOTHING_LOADED));
     }
-    let Some(watch) = watch else { return Ok(reply) };
-    if has_failed(&answer)
-        && mangled::may_be_mangled(call.request, &start)
-        && mangled::is_not_sql(&start)
-    {
-        return Ok(mangled::with_visible_warning(reply, SEND_FILE));
+    let answer = load_upload(call, &start, Accept::FileOrText)?;
+    if was_empty(&answer) {
+        return Ok(refusal(call, NOTHING_LOADED));
     }
-    if let Some(warning) = watch.warning() {
-        log::warn!("/db/load: {warning}");
-    }
-    Ok(watch.annotate(reply))
+    Ok(load_reply(call, &answer, started))
 }
 
-/// Whether the upload was empty, possibly after decompression. Such an upload gets no log entry.
-fn was_empty(answer: &Answer) -> bool {
-    answer.index == 0
+/// Builds the response to an upload that was not run.
+fn refusal(call: &RouteCall<'_, '_>, error: &str) -> Reply {
+    let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
+    Reply { status: 400, ..call.without_results(error, form) }
+}
+
+/// Whether the upload had no data or statements. Such an upload gets no log entry.
+pub(super) fn was_empty(answer: &Answer) -> bool {
+    answer.index == 0 && answer.outcomes.is_empty()
 }
 
 /// Counts a finished load and builds its response.
@@ -106,11 +99,28 @@ pub(in crate::api) fn load_reply(
     };
     let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
     let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
-    if has_failed(answer) { form.failed(reply) } else { with_foreign_key_warning(call, reply) }
+    match error_of(answer) {
+        None => with_foreign_key_warning(call, reply),
+        Some(HAS_TABLES) => Reply { status: 409, ..reply }.with_code(ErrorCode::HasTables),
+        Some(_) => Reply { status: SQL_FAILED, ..reply }.with_code(ErrorCode::ScriptFailed),
+    }
 }
 
-fn has_failed(answer: &Answer) -> bool {
-    answer.outcomes.iter().any(|outcome| matches!(outcome.result, StatementResult::Failed(_)))
+/// The error with which a load's entry has failed, if any.
+pub(super) fn error_of(answer: &Answer) -> Option<&str> {
+    answer.outcomes.iter().find_map(|outcome| match &outcome.result {
+        StatementResult::Failed(error) => Some(error.as_str()),
+        StatementResult::Rows(_) | StatementResult::Written { .. } => None,
+    })
+}
+
+fn has_type(request: &Request<'_>, prefix: &str) -> bool {
+    request.header("Content-Type").is_some_and(|kind| kind.to_ascii_lowercase().starts_with(prefix))
+}
+
+/// Whether `bytes` include one of those that `curl -d` removes.
+fn has_break(bytes: &[u8]) -> bool {
+    memchr::memchr3(0, b'\r', b'\n', bytes).is_some()
 }
 
 /// Adds a warning if this cluster ignores foreign keys, because a loaded file does not record
@@ -140,7 +150,7 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !may_be_file(&start) && !is_encrypted(&start) {
         return Ok(reply::text(400, "invalid SQLite data"));
     }
-    let answer = match load_upload(call, &start, Accept::File, None) {
+    let answer = match load_upload(call, &start, Accept::File) {
         Err(LoadError::Propose(ProposeError::NotLeader)) => {
             return Ok(reply::text(503, "not leader"));
         }
@@ -153,21 +163,27 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(with_foreign_key_warning(call, reply::empty(200)))
 }
 
-/// Streams the upload to the node, feeding it to `watch` on the way. Adds a hint to the error if
-/// the client may have mangled a binary file.
+/// Streams the upload to the node. Adds a hint to the error if `curl -d` may have altered a binary
+/// file.
 fn load_upload(
     call: &mut RouteCall<'_, '_>,
     start: &[u8],
     accept: Accept,
-    watch: Option<&mut TextInspector>,
 ) -> Result<Answer, LoadError> {
-    transfer(call, start, accept, watch).map_err(|error| match error {
+    transfer(call, start, accept).map_err(|error| match error {
         // Without the hint, the user would conclude that the backup itself is damaged.
-        LoadError::BadFile(problem) if mangled::may_be_mangled(call.request, start) => {
+        LoadError::BadFile(problem) if !has_break(start) => {
             LoadError::BadFile(format!("{problem}. {SEND_FILE}"))
         }
         error => error,
     })
+}
+
+fn load_options(call: &RouteCall<'_, '_>) -> WriteOptions {
+    let existing_tables =
+        if call.has(QueryFlag::NoAppend) { ExistingTables::Refuse } else { ExistingTables::Keep };
+    let is_plain_write = call.has(QueryFlag::PlainWrite);
+    WriteOptions { existing_tables, is_plain_write, ..upload_options(call) }
 }
 
 /// Streams the upload to the node. A file that is shorter than its header claims is reported as
@@ -176,21 +192,25 @@ fn transfer(
     call: &mut RouteCall<'_, '_>,
     start: &[u8],
     accept: Accept,
-    mut watch: Option<&mut TextInspector>,
 ) -> Result<Answer, LoadError> {
     let (announced, origin) = (call.request.body.length(), origin(call));
-    let (options, wait_max) = (upload_options(call), call.api.settings.apply_timeout);
+    let (options, wait_max) = (load_options(call), call.api.settings.apply_timeout);
+    let mut needs_break = has_type(call.request, FORM) && !may_be_file(start);
+    let mut lacks_break = false;
     // The limit only counts: `u64::MAX - rest.limit()` is the number of bytes read.
     let mut rest = (&mut call.request.body).take(u64::MAX);
     let mut whole = start.chain(&mut rest);
     let mut upload = streams::FnReader(|buffer: &mut [u8]| {
         let count = whole.read(buffer)?;
-        if let Some(watch) = &mut watch {
-            watch.feed(&buffer[..count]);
-        }
-        Ok(count)
+        needs_break = needs_break && !has_break(&buffer[..count]);
+        // Only the end of the body shows this, and a failed read keeps the text from running.
+        lacks_break |= needs_break && count == 0 && !buffer.is_empty();
+        if lacks_break { Err(io::ErrorKind::InvalidInput.into()) } else { Ok(count) }
     });
     let answer = call.node.load_from(&mut upload, accept, wait_max, origin, &options);
+    if lacks_break {
+        return Err(LoadError::Upload(NO_LINE_BREAK.to_owned()));
+    }
     if !matches!(answer, Err(LoadError::NoSpace(_))) {
         return answer;
     }
@@ -227,47 +247,4 @@ fn has_only_refused_pragmas(start: &[u8]) -> bool {
 fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
     let start = streams::read_prefix(running::receiving(&mut request.body), PEEK_BYTES as u64);
     start.map_err(|error| reply::text(400, &format!("cannot read the request body: {error}")))
-}
-
-/// GET describes the database that the last load replaced. POST also loads that database.
-pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
-    let wait_max = call.api.settings.apply_timeout;
-    let previous = call.node.previous(wait_max)?;
-    let mut previous = previous.ok_or_else(|| reply::text(409, NOTHING_KEPT))?;
-    let stamp = previous.stamp;
-    let tag = format!("\"{}-{:x}-{:x}\"", previous.name, stamp.modified, stamp.bytes);
-    if !conditions::passes_if_match(call.request, &tag) {
-        return Ok(reply::text(412, PREVIOUS_CHANGED));
-    }
-    let (counted_to, mut later) = call.node.writes_since_load();
-    if call.request.method == Method::Post {
-        let (file, options) = (&mut previous.file, upload_options(call));
-        let loaded = match call.node.load_from(file, Accept::File, wait_max, None, &options) {
-            Err(LoadError::BadFile(reason) | LoadError::Upload(reason)) => {
-                return Ok(unusable_reply(&reason));
-            }
-            loaded => loaded?,
-        };
-        // Writes continue while the file is checked and sent, so the count may be out of date.
-        later.is_exact &= loaded.index == counted_to + 1;
-        match loaded.outcomes.first().map(|outcome| &outcome.result) {
-            Some(StatementResult::Failed(reason)) => return Ok(unusable_reply(reason)),
-            None if stamp.bytes == 0 => return Ok(unusable_reply("its file is empty")),
-            Some(_) | None => {}
-        }
-    }
-    let written = jiff::Timestamp::from_nanosecond(stamp.modified).unwrap_or_default();
-    let described = json!({
-        "bytes": stamp.bytes,
-        "last_written": format!("{written:.0}"),
-        "later_writes": later,
-        "warning": later.warning(),
-    });
-    Ok(call.served(call.json(&described).with("ETag", tag)))
-}
-
-fn unusable_reply(reason: &str) -> Reply {
-    let remedy = "nothing was changed; make another node the leader, or restore a backup";
-    reply::text(500, &format!("the leader's previous database is unusable: {reason}; {remedy}"))
 }

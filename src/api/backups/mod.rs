@@ -1,6 +1,6 @@
-//! The HTTP routes that download the database (`backup`, `delta`), replace it (`load`), describe a
-//! database file (`inspect`) and manage scheduled backups (`scheduled`). `conditions` evaluates
-//! their conditional request headers.
+//! The HTTP routes that download the database (`backup`, `delta`), replace it (`load`), reverse a
+//! restore (`undo`), describe a database file (`inspect`) and manage scheduled backups
+//! (`scheduled`). `conditions` evaluates their conditional request headers.
 
 pub(super) mod backup;
 pub(super) mod conditions;
@@ -8,3 +8,4 @@ pub(super) mod delta;
 pub(super) mod inspect;
 pub(super) mod load;
 pub(super) mod scheduled;
+pub(super) mod undo;

@@ -69,7 +69,8 @@ async function judge(response, { writes }) {
   if (ok && !isUnknown) return response;
   let text = await response.text().catch(() => "");
   try {
-    text = JSON.parse(text).error ?? text;
+    const { error, results } = JSON.parse(text);
+    text = error ?? results?.[0]?.error ?? text;
   } catch {
     // Most errors are plain text.
   }
@@ -195,10 +196,6 @@ export async function upload(path, file, tell, options) {
   if (status === 0) throw lost(options);
   const headers = { "X-QUORLITE-OUTCOME": request.getResponseHeader("X-QUORLITE-OUTCOME") ?? "" };
   await judge(new Response(responseText, { status, headers }), options);
-  // The API answers an empty file with 200, as rqlite does.
-  if (request.getResponseHeader("X-QUORLITE-WARNING")?.includes("nothing was loaded")) {
-    throw new Failure("Nothing was loaded: the file has no data or statements");
-  }
   return JSON.parse(responseText || "{}");
 }
 

@@ -1,23 +1,14 @@
 // Compares a file or historical state with the live database, like `quorlite restore --dry-run`.
 
 import { explain, may } from "./api.js";
-import {
-  cascades,
-  countSql,
-  isTable,
-  readNumbers,
-  readSchema,
-  readTexts,
-  SHADOWS,
-} from "./catalog.js";
+import { countSql, isTable, readNumbers, readSchema, readTexts, SHADOWS } from "./catalog.js";
 import { badge, el, notice, table } from "./dom.js";
 import { bytes, count, number } from "./format.js";
 
 /**
  * @import { Item } from "./catalog.js"
  * @typedef {{ elements: Item[], user_version: number | null, application_id: number | null }} Contents
- * @typedef {{ verb: string, name: string }} Risk
- * @typedef {Contents & { kind?: string, risks?: Risk[], pages: number, page_bytes: number }} Description
+ * @typedef {Contents & { kind?: string, pages: number, page_bytes: number }} Description
  * @typedef {{ item: Item, other?: Item, live?: Item }} Pair
  */
 
@@ -50,41 +41,11 @@ function pairs(others, lives) {
 }
 
 /**
- * Returns the destructive SQL verbs that affect a live item. An index is dropped with its table.
- * @type {(item: Item, risks: Risk[]) => string[]}
- */
-function harms(item, risks) {
-  const [own, parent] = [item.name.toLowerCase(), item.on?.toLowerCase()];
-  return risks
-    .filter(({ verb, name }) => [own, verb === "DROP" && parent].includes(name.toLowerCase()))
-    .map((risk) => risk.verb);
-}
-
-/** @type {(risks: Risk[], lives?: Item[]) => Promise<HTMLElement | null>} */
-async function warning(risks, lives) {
-  const names = new Set(lives?.map((item) => item.name.toLowerCase()));
-  const real = risks.filter(({ name }) => !lives || names.has(name.toLowerCase()));
-  if (real.length === 0) return null;
-  const losing = real.filter(({ verb }) => ["DROP", "DELETE", "REPLACE"].includes(verb));
-  return notice(
-    "bad",
-    "The file can destroy live data",
-    `It runs ${real.map(({ verb, name }) => `${verb} on ${name}`).join(", ")}.`,
-    lives && (await cascades(losing.map((risk) => risk.name))),
-    "Undo does not cover SQL text, so make a backup first.",
-  );
-}
-
-/**
  * Describes what a restore does to one table, index, view or trigger.
- * @type {(pair: Pair, described: Description) => HTMLElement | null}
+ * @type {(pair: Pair) => HTMLElement | null}
  */
-function effect({ other, live }, { kind, risks = [] }) {
+function effect({ other, live }) {
   if (!live) return badge("good", "added");
-  const verbs = harms(live, risks);
-  if (verbs.includes("DROP")) return badge("bad", other ? "replaced" : "removed");
-  if (verbs.length > 0) return badge("bad", "changed");
-  if (kind === "sql") return other ? badge("warn", "exists") : null;
   if (!other) return badge("bad", "removed");
   if (other.sql !== live.sql) return badge("warn", "redefined");
   if (typeof other.rows !== "number" || typeof live.rows !== "number") return null;
@@ -103,7 +64,7 @@ const rowsCell = (item) =>
 function report(described, title, live) {
   const isSql = described.kind === "sql";
   const all = pairs(described.elements, live?.elements ?? []);
-  const marked = all.map((pair) => ({ ...pair, change: live && effect(pair, described) }));
+  const marked = all.map((pair) => ({ ...pair, change: live && effect(pair) }));
   const changed = marked.filter((it) => it.change);
   const lines = [...changed, ...marked.filter((it) => !it.change && isTable(it.item))].map((it) => {
     const kind = !isTable(it.item) && el("span", "quiet", `${it.item.kind} `);
@@ -115,17 +76,11 @@ function report(described, title, live) {
     el("th", "number", title),
   ];
   if (live) heads.push(el("th", "number", "Rows now"));
-  const versions = PRAGMAS.filter(
-    (name) => live && (!isSql || described[name]) && live[name] !== described[name],
-  );
-  const clash =
-    "The restore fails unless the file says IF NOT EXISTS. It then writes to the live tables.";
+  const versions = PRAGMAS.filter((name) => live && live[name] !== described[name]);
+  const remedy = `The console restores SQL text only into a database without tables. To make the
+    changes below, run: quorlite restore --replace FILE`;
   return [
-    isSql &&
-      all.some(
-        (it) => it.other && it.live && !harms(it.live, described.risks ?? []).includes("DROP"),
-      ) &&
-      notice("warn", "Some names exist already", clash),
+    isSql && live?.elements.some(isTable) && notice("warn", "The database has tables", remedy),
     lines.length > 0 && table("Comparison", heads, el("tbody", {}, ...lines), "comparison"),
     ...versions.map((name) =>
       el("p", {}, `${name} changes from ${live?.[name]} to ${described[name]}.`),
@@ -137,10 +92,8 @@ function report(described, title, live) {
 
 /** @type {(described: Description, title: string) => Promise<import("./dom.js").Child[]>} */
 export async function comparison(described, title) {
-  const { risks = [] } = described;
   if (!may("query")) {
     return [
-      await warning(risks),
       ...report(described, title),
       el("small", {}, "A comparison with the live data needs the permission query."),
     ];
@@ -150,15 +103,8 @@ export async function comparison(described, title) {
     // The file check cannot recognise the shadow tables of an extension.
     const shadows = (await readTexts(SHADOWS)).flat();
     const elements = described.elements.filter((item) => !shadows.includes(item.name));
-    return [
-      await warning(risks, live.elements),
-      ...report({ ...described, elements }, title, live),
-    ];
+    return report({ ...described, elements }, title, live);
   } catch (error) {
-    return [
-      await warning(risks),
-      ...report(described, title),
-      explain("Cannot compare with the live data", error),
-    ];
+    return [...report(described, title), explain("Cannot compare with the live data", error)];
   }
 }

@@ -143,6 +143,12 @@ impl From<LoadError> for ApiError {
             LoadError::Upload(message) | LoadError::BadFile(message) => Self::Text(400, message),
             LoadError::NoSpace(message) => Self::Text(507, message),
             LoadError::Failed(message) => Self::Text(500, message),
+            LoadError::Overtaken => Self::Text(
+                409,
+                "a write or a restore has arrived while the undo was being prepared; nothing was \
+                 changed, so look at it again"
+                    .to_owned(),
+            ),
             LoadError::Propose(error) => error.into(),
         }
     }

@@ -17,7 +17,6 @@ use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndp
 use crate::api::encode::rows::{self, OutcomeCounts, QueryResponder};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{READ_BYTES, refusal};
-use crate::api::mangled::{self, TextInspector};
 use crate::api::params::{self, Params, QueryFlag, RequestOrigin};
 use crate::api::queue;
 use crate::api::remote::{ForwardBody, ForwardKind};
@@ -59,14 +58,7 @@ pub(in crate::api) fn execute(call: &mut RouteCall<'_, '_>) -> RouteResult {
         RequestMode::new(ResultOptions::new(SqlEndpoint::Execute, call.params), Level::Strong);
     let submission = submission(call, body::BodyFormat::JsonOrText, mode)?;
     stats::add(Stat::ExecuteStatements, submission.statements.len() as u64);
-    if !call.has_text_body() || !mangled::is_from_curl(call.request) {
-        return write(call, submission, mode);
-    }
-    let mut watch = TextInspector::new(true);
-    for statement in &submission.statements {
-        watch.feed(statement.sql.as_bytes());
-    }
-    write(call, submission, mode).map(|reply| watch.annotate(reply))
+    write(call, submission, mode)
 }
 
 /// Runs read-only statements once, without waiting for a change.

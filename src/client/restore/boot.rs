@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::upload::{self, SentUpload};
 use super::{FinishedUpload, UploadOptions};
 use crate::client::failure::Failure;
+use crate::client::input::CheckedInput;
 use crate::client::local::OnBrokenIndex;
 use crate::client::session::Session;
 use crate::engine::db::upload::Kind;
@@ -33,7 +34,7 @@ pub(in crate::client) struct BootCommand {
 
 impl BootCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let source = self.common.open(&self.file, session)?;
+        let source = CheckedInput::from_argument(&self.file, session)?;
         let verified = self.common.verify(&source, OnBrokenIndex::Refuse, session)?;
         if verified.as_ref().is_some_and(|verified| verified.kind != Kind::Database) {
             let text = format!("{}: a node boots from SQLite files only; use restore", source.name);
@@ -41,7 +42,7 @@ impl BootCommand {
         }
         let kind = self.common.confirm(&source, verified, session)?;
         let started = Instant::now();
-        let SentUpload { response, bytes, .. } = upload::send(session, "boot", &source)?;
+        let SentUpload { response, bytes } = upload::send(session, "boot", &source)?;
         let body = response.bytes()?;
         if !body.is_empty() && serde_json::from_slice::<Value>(&body).is_err() {
             return Err(Failure::not_of_this_api());

@@ -9,7 +9,7 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use super::upload::{SentUpload, check_accepted, explain, send, transfer};
+use super::upload::{RESTORE_ROUTE, SentUpload, check_accepted, explain, send, transfer};
 use crate::client::connection::{Client, ClientCall, TimeoutPolicy};
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
@@ -50,7 +50,7 @@ pub(super) fn send_delta(
         Ok(sent) => check_accepted(sent, source),
         Err(DeltaUploadError::SendWholeFile(reason)) => {
             session.terminal.remark(format_args!("{reason}, so the whole file is sent"));
-            send(session, "db/load", source)
+            send(session, RESTORE_ROUTE, source)
         }
         Err(DeltaUploadError::Failed(failure)) => Err(failure),
     }

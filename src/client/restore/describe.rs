@@ -30,8 +30,9 @@ pub(super) struct DryRunReport<'a> {
     /// The file's modification time. `None` for a stream.
     pub(super) modified: Option<String>,
     pub(super) is_encrypted: bool,
-    /// Whether the file is SQL text that runs in the live database instead of replacing it.
-    pub(super) is_added: bool,
+    /// A live table, if the restore would be refused because the file is SQL text that would add to
+    /// it.
+    pub(super) obstacle: Option<&'a str>,
     /// `None` with `--offline`, or if the live database could not be read.
     pub(super) live: Option<&'a LiveSummary>,
 }
@@ -106,17 +107,6 @@ impl DryRunReport<'_> {
     fn write_differences(&self, output: &mut dyn Write) -> io::Result<()> {
         let differences = self.differences();
         writeln!(output)?;
-        if self.is_added {
-            let text =
-                "SQL text is added to the live database: it fails if it creates an existing table";
-            writeln!(output, "{text}")?;
-            if let Some(table) = self.conflicting_table() {
-                writeln!(
-                    output,
-                    "{table} already exists: it will fail unless it drops it or says IF NOT EXISTS"
-                )?;
-            }
-        }
         if differences.is_empty() {
             return writeln!(output, "no difference in schema, numbers of rows or versions");
         }
@@ -162,7 +152,7 @@ impl DryRunReport<'_> {
                 "application_id": live.application_id,
                 "tables": tables(&live.elements),
             })),
-            "obstacle": self.conflicting_table(),
+            "obstacle": self.obstacle,
             "differences": self.live.map(|_| self.differences()),
         })
     }
@@ -200,18 +190,6 @@ impl DryRunReport<'_> {
             (self.sidecar.is_some(), "digest of the sidecar"),
         ];
         checks.into_iter().filter_map(|(is_done, check)| is_done.then_some(check)).collect()
-    }
-
-    /// Returns the first table of an SQL file if all its tables exist in the live database.
-    fn conflicting_table(&self) -> Option<&str> {
-        if !self.is_added {
-            return None;
-        }
-        let live = self.live?;
-        let is_new_table = |pair: &ElementPair<'_>| pair.kind == "table" && pair.live.is_none();
-        let all_exist = !pairs(self.elements, &live.elements).iter().any(is_new_table);
-        let first = self.elements.iter().find(|element| element.kind == "table")?;
-        all_exist.then_some(first.name.as_str())
     }
 
     /// Returns one JSON object per difference.

@@ -1,21 +1,16 @@
-//! Restores a dump over the database that it was taken from, and explains why a dump fails.
+//! Restores a dump over an existing database, and explains why a dump fails.
 //!
-//! SQL text adds to the live database, so a dump fails at the first table that exists already.
-//! `restore --replace` instead runs the dump into a local file and uploads that file, which replaces
-//! the database atomically and can be reverted with `undo`.
-//!
-//! Whether SQL text conflicts with the live database depends on `DROP`, `IF NOT EXISTS` and unique
-//! keys. A dry run therefore does not guess from the text, but runs it in a copy of that database.
+//! SQL text adds to the database that it runs in, which can double the rows of a table. `restore`
+//! therefore runs it only in a database without tables. `restore --replace` instead runs the dump
+//! into a local file and uploads that file, which replaces the database atomically.
 
 use std::path::Path;
 
-use super::live::{self, LiveSummary};
+use crate::client::connection::ConnectionSettings;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
 use crate::client::inspect::{self, VerifiedFile};
-use crate::client::local::LocalDatabase;
 use crate::client::session::Session;
-use crate::client::terminal::print_error;
 use crate::common::util::advice::{absolute, advice};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::db::inventory::Element;
@@ -47,65 +42,25 @@ pub(super) fn check_has_schema(name: &str, elements: &[Element]) -> Result<(), F
     )))
 }
 
-/// Warns if the SQL text of `source`, which creates `elements`, would fail in the live database.
-///
-/// This is not an error, because the exit status of a dry run describes the file. Scripts use it to
-/// check each night's dump, whose tables always exist already.
-pub(super) fn warn_of_conflict(
-    (file, source): (&Path, &CheckedInput),
-    elements: &[Element],
-    summary: &LiveSummary,
-    session: &mut Session,
-) {
-    let is_live = |element: &Element| {
-        summary.elements.iter().any(|live| live.name.eq_ignore_ascii_case(&element.name))
-    };
-    // The text has already run in an empty database, so only a name clash can make it fail.
-    // Download the live database only in that case.
-    if !elements.iter().any(is_live) {
-        return;
-    }
-    let name = &source.name;
-    let warning = match try_in_live_copy(source, session) {
-        Ok(None) => return,
-        Ok(Some(error)) => format!("{name} is valid, but the restore would fail: {error}."),
-        Err(failure) => format!(
-            "{name} creates names that exist already, so the restore may fail. It could not be \
-             tried in a copy of the live database: {failure}"
-        ),
-    };
-    print_error(format_args!("{warning}\n{}", replace_advice(file, session)));
+/// The refusal to restore the SQL text in `source` into a database that has tables.
+pub(super) fn has_tables(source: &CheckedInput, settings: &ConnectionSettings) -> Failure {
+    Failure::refused(format!("nothing was changed: {}", has_tables_advice(source, settings)))
 }
 
-/// Runs the SQL text in a downloaded copy of the live database. Returns the error of the first
-/// statement that fails, if any.
-fn try_in_live_copy(
-    source: &CheckedInput,
-    session: &mut Session,
-) -> Result<Option<String>, Failure> {
-    let foreign_keys = live::has_foreign_keys(&mut session.client)?;
-    let copy = LocalDatabase::live(session)?;
-    let _waiting = session.terminal.spinner("rehearsing");
-    let path = source.path().expect("a stream is spooled");
-    inspect::first_sql_error((&source.name, path), &copy.path, foreign_keys, session.terminal)
-}
-
-/// Whether this error from the server means that a table, index, view or trigger exists already.
-pub(in crate::client) fn is_name_clash(error: &str) -> bool {
-    error.contains(" already exists") || error.contains("there is already a")
-}
-
-/// Explains how to replace the database with the dump in `file`.
-pub(in crate::client) fn replace_advice(file: &Path, session: &Session) -> String {
-    let settings = session.client.settings();
+/// Explains why the SQL text in `source` is not restored into a database that has tables, and names
+/// the two commands that state what the user may have meant.
+pub(super) fn has_tables_advice(source: &CheckedInput, settings: &ConnectionSettings) -> String {
     // A pipe cannot be read again.
-    let file = if file.is_file() { absolute(file) } else { "FILE".to_owned() };
+    let path = Some(Path::new(&source.name)).filter(|path| !source.is_stdin && path.is_file());
+    let file = path.map_or("FILE".to_owned(), absolute);
     let keys = settings.identity_files.iter().map(|key| advice!("--identity {}", absolute(key)));
     format!(
-        "SQL text adds to the database. The next command replaces the whole database with it \
-         instead, so it also removes tables that the file lacks:\n  {}\nTo revert that, run: {}",
+        "the database already has tables, and {} is SQL text, which would add to them.\nTo replace \
+         the whole database with it, which also removes the tables that it lacks:\n  {}\nTo run it \
+         in the existing database:\n  {}",
+        source.name,
         settings.with_connection_options(advice!("quorlite restore --replace {}", file).and(keys)),
-        settings.with_connection_options(advice!("quorlite undo"))
+        settings.with_connection_options(advice!("quorlite script --transaction {}", file))
     )
 }
 

@@ -22,6 +22,14 @@ pub(super) struct LiveSummary {
     pub(super) elements: Vec<Element>,
 }
 
+impl LiveSummary {
+    /// The name of one of the user's tables, if there is any.
+    pub(super) fn first_table(&self) -> Option<&str> {
+        let table = self.elements.iter().find(|element| element.kind == "table");
+        table.map(|table| table.name.as_str())
+    }
+}
+
 /// Fetches the summary from the server.
 pub(super) fn fetch_summary(client: &mut Client) -> Result<LiveSummary, Failure> {
     let raft_index = index(client);
@@ -38,13 +46,6 @@ pub(super) fn fetch_summary(client: &mut Client) -> Result<LiveSummary, Failure>
     count(client, &mut elements)?;
     let node = client.node().to_owned();
     Ok(LiveSummary { node, raft_index, user_version, application_id, elements })
-}
-
-/// Whether the cluster enforces foreign keys.
-pub(super) fn has_foreign_keys(client: &mut Client) -> Result<bool, Failure> {
-    let response = query(client, &["PRAGMA foreign_keys"])?;
-    let parsed = Results::parse(&response)?;
-    Ok(number(rows_of(parsed.results.first())?) == Some(1))
 }
 
 /// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.

@@ -1,6 +1,6 @@
 //! The client's `restore`, `boot` and `undo` commands.
 //!
-//! `restore` uploads a SQLite file, which replaces the database, or SQL text, which runs in it.
+//! `restore` uploads a SQLite file, which replaces the database, or SQL text for an empty database.
 //! Instead of a local file, the input can be a scheduled backup or a historical state (the database
 //! at an earlier point in time), which is first fetched into a temporary file, or written to `-o`.
 //!
@@ -13,7 +13,7 @@
 //! | upload      | sends the file                                   |
 //! | delta       | sends only the pages that differ                 |
 //! | describe    | the report of `--dry-run`                        |
-//! | dump        | `--replace`, and the dry run of a dump           |
+//! | dump        | `--replace`, and why a dump is refused           |
 //! | live        | a summary of the live database                   |
 //! | table       | `restore --table`                                |
 //! | `same_rows` | checks with the node whether keys were reused    |
@@ -23,7 +23,7 @@
 mod boot;
 mod delta;
 mod describe;
-pub(super) mod dump;
+mod dump;
 mod live;
 mod same_rows;
 mod table;
@@ -38,17 +38,19 @@ use serde_json::{Value, json};
 
 use self::describe::DryRunReport;
 use self::dump::{diagnose_refusal, hint};
+use self::live::LiveSummary;
 use self::upload::SentUpload;
 use super::ancestry;
 use super::connection::SideEffect;
 use super::failure::{Failure, Status};
-use super::input::{CheckedInput, CompanionCheck, RawInput};
+use super::input::CheckedInput;
 use super::inspect::{self, VerifiedFile};
 use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::{self, FoundState, PointInTimeOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::stored_settings::SettingsPlan;
+use super::terminal::print_error;
 use crate::common::util::target_url::url_in;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::upload::Kind;
@@ -60,8 +62,8 @@ pub(super) use undo::UndoCommand;
 
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
-A SQLite file replaces the database of the whole cluster. A SQL dump is run in the existing database
-and adds to it, unless you specify --replace. Either way, the restore is atomic. The file may be
+A SQLite file replaces the database of the whole cluster. So does a SQL dump with --replace. Without
+that option, a dump is refused if the database has tables. The restore is atomic. The file may be
 compressed with gzip, and encrypted (--identity).
 
 Before anything is sent, the client checks every page and index, or every statement, and compares a
@@ -82,7 +84,7 @@ Example: quorlite restore --at '1 hour ago' -o earlier.db";
 pub(super) struct RestoreCommand {
     /// The file, or `-` for standard input, which only the server checks unless it is encrypted
     #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy", "pin"])]
-    #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
+    #[arg(conflicts_with_all = ["from", "at", "before", "timeline", "skipped"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     past: PointInTimeOptions,
@@ -96,7 +98,7 @@ pub(super) struct RestoreCommand {
     pin: Option<PinName>,
     /// Write the restored database to this new file, and leave the cluster unchanged
     #[arg(short, long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
+    #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta", "no_verify"])]
     output: Option<PathBuf>,
     /// Describe the file and how it differs from the live database; change nothing
     #[arg(long, conflicts_with_all = ["no_verify", "yes"])]
@@ -105,9 +107,9 @@ pub(super) struct RestoreCommand {
     #[arg(long, requires = "dry_run")]
     offline: bool,
     /// If an index is corrupt, rebuild the indexes in a temporary copy and restore that
-    #[arg(long, conflicts_with = "no_verify")]
+    #[arg(long, conflicts_with_all = ["no_verify", "newest_copy", "pin"])]
     reindex: bool,
-    /// Replace the whole database with a dump, instead of adding to it; `undo` reverts that
+    /// Replace the whole database with a dump, even if it has tables
     #[arg(long, conflicts_with_all = ["output", "tables"])]
     replace: bool,
     /// Send only the pages that differ from the live database
@@ -271,7 +273,7 @@ impl RestoreCommand {
             local.name = fetched.map_or(local.name, |fetched| fetched.name);
             return self.restore_tables(&local, moment, session);
         }
-        let mut source = self.common.open(file, session)?;
+        let mut source = CheckedInput::from_argument(file, session)?;
         if let Some(fetched) = fetched {
             (source.name, source.origin) = (fetched.name, fetched.ancestry);
             source.brings_foreign_keys = fetched.enables_foreign_keys;
@@ -302,23 +304,12 @@ impl RestoreCommand {
         let sent = if self.delta {
             delta::send_delta(session, &source)?
         } else {
-            upload::send(session, "db/load", &source)?
+            upload::send(session, upload::RESTORE_ROUTE, &source)?
         };
-        let (bytes, is_empty) = (sent.bytes, sent.is_empty);
+        let bytes = sent.bytes;
         let written = parse_upload_response(sent, &source, kind).map_err(|failure| {
-            let mut failure =
-                if lacks_rows { diagnose_refusal(failure, &source, session) } else { failure };
-            if failure.status == Status::Refused && dump::is_name_clash(&failure.text) {
-                failure.text += &format!("\n{}", dump::replace_advice(file, session));
-            }
-            failure
+            if lacks_rows { diagnose_refusal(failure, &source, session) } else { failure }
         })?;
-        if is_empty {
-            upload::warn_of_empty(&source);
-            if !self.common.json {
-                return Ok(());
-            }
-        }
         let done = FinishedUpload { verb: "restored", bytes, written, kind, started };
         self.common.report(&source, &done, session)
     }
@@ -349,8 +340,10 @@ impl RestoreCommand {
         if is_text && self.replace {
             dump::check_has_schema(name, &elements)?;
         }
-        let is_added = is_text && !self.replace;
         let live = (!self.offline).then(|| live::fetch_summary(&mut session.client)).transpose();
+        let summary = live.as_ref().ok().and_then(Option::as_ref);
+        let obstacle =
+            summary.and_then(LiveSummary::first_table).filter(|_| is_text && !self.replace);
         let description = DryRunReport {
             name,
             verified: &verified,
@@ -358,8 +351,8 @@ impl RestoreCommand {
             sidecar: source.sidecar.as_ref(),
             modified,
             is_encrypted: source.was_encrypted,
-            is_added,
-            live: live.as_ref().ok().and_then(Option::as_ref),
+            obstacle,
+            live: summary,
         };
         if self.common.json {
             writeln!(session.output, "{}", description.json())?;
@@ -367,25 +360,17 @@ impl RestoreCommand {
             description.write(&mut session.output)?;
         }
         session.output.flush()?;
-        // Free the temporary files, because the copy of the live database may need their disk
-        // space.
-        drop(verified);
-        if let Some(live) = live?
-            && is_added
-        {
-            dump::warn_of_conflict((file, source), &elements, &live, session);
+        // This is not a failure, because the exit status of a dry run describes the file. Scripts
+        // use it to check each night's dump, whose tables always exist already.
+        if obstacle.is_some() {
+            let advice = dump::has_tables_advice(source, session.client.settings());
+            print_error(format_args!("the file is valid, but restore would refuse it: {advice}"));
         }
-        Ok(())
+        live.map(drop)
     }
 }
 
 impl UploadOptions {
-    fn open(&self, file: &Path, session: &Session) -> Result<CheckedInput, Failure> {
-        let companion_files =
-            if self.no_verify { CompanionCheck::Ignore } else { CompanionCheck::Compare };
-        CheckedInput::new(RawInput::from_argument(file)?, companion_files, session)
-    }
-
     /// Verifies a file. A stream can be read only once, so only the server checks it.
     fn verify(
         &self,
@@ -457,9 +442,13 @@ fn confirm_replacement(
     session: &mut Session,
 ) -> Result<(), Failure> {
     let sizes = |elements: &[_]| format!(" ({})", describe::sizes(elements));
-    let live = live::fetch_summary(&mut session.client)
-        .map(|live| sizes(&live.elements))
-        .unwrap_or_default();
+    let live = live::fetch_summary(&mut session.client).ok();
+    let is_text = verified.is_some_and(|verified| verified.kind == Kind::Script);
+    // The server would refuse it after the user has confirmed.
+    if is_text && live.as_ref().is_some_and(|live| live.first_table().is_some()) {
+        return Err(dump::has_tables(source, session.client.settings()));
+    }
+    let live = live.map(|live| sizes(&live.elements)).unwrap_or_default();
     let contents = match verified.filter(|verified| !verified.lacks_rows) {
         Some(verified) => sizes(&verified.elements()?),
         None => String::new(),
@@ -473,7 +462,7 @@ fn confirm_replacement(
             format!("This replaces the database of {node}{live} with {name}{contents}.")
         }
         // An unverified file may be SQL or a database.
-        None => format!("This puts {name} into the database of {node}{live}, or replaces it."),
+        None => format!("This replaces the database of {node}{live} with {name}."),
     };
     super::session::confirm(&question)
 }

@@ -336,7 +336,7 @@ fn failure(error: RevertError) -> Failure {
         RevertError::File(error) => revert::file_failure(error),
         RevertError::Failed(error) if RevertError::needs_extension(&error) => refusal(&format!(
             "{error}; the client has no extensions, so pipe quorlite diff live FILE --table NAME \
-             --sql into quorlite restore -"
+             --sql into quorlite script -"
         )),
         other => refusal(&other.to_string()),
     }

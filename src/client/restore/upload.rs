@@ -8,6 +8,7 @@ use std::io::{self, Read as _};
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::dump;
 use crate::client::connection::{
     CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
 };
@@ -15,23 +16,26 @@ use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, print_error};
-use crate::common::util::error_code::{ErrorCode, NOTHING_LOADED, WARNING_HEADER};
+use crate::common::util::error_code::{ErrorCode, WARNING_HEADER};
 use crate::common::util::streams;
 
 /// Maximum time for a server to check a file and replicate it to a quorum. A terabyte takes some
 /// hours on a slow disk.
 pub(in crate::client) const LOAD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The route for a restore. The leader refuses SQL text if the database has tables when the text is
+/// about to run.
+pub(in crate::client) const RESTORE_ROUTE: &str = "db/load?no_append";
+
 /// An upload to which the server has responded.
 pub(in crate::client) struct SentUpload {
     pub(in crate::client) response: ServerResponse,
     /// Bytes sent.
     pub(super) bytes: u64,
-    /// Whether there was nothing to load. For a compressed stream, only the server can detect that.
-    pub(in crate::client) is_empty: bool,
 }
 
-/// Uploads `source` to `route` and fails on an error status.
+/// Uploads `source` to `route` and fails on an error status. A failed statement is left to the
+/// caller, who finds it in the results.
 pub(in crate::client) fn send(
     session: &mut Session,
     route: &str,
@@ -46,7 +50,7 @@ pub(super) fn check_accepted(
     source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
     let response = check_status(sent.response).map_err(|failure| explain(failure, source))?;
-    // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
+    // rqlite accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
         return Err(explain(Failure::bad_file("it is empty, nothing was changed"), source));
     }
@@ -69,8 +73,12 @@ pub(in crate::client) fn transfer(
     };
     // The lineage: the earlier database states that the backup descends from.
     let origin = &source.origin;
-    let target =
-        if origin.is_empty() { route.to_owned() } else { format!("{route}?origin={origin}") };
+    let separator = if route.contains('?') { '&' } else { '?' };
+    let target = if origin.is_empty() {
+        route.to_owned()
+    } else {
+        format!("{route}{separator}origin={origin}")
+    };
     let call = ClientCall::post(&target, CallBody::Stream(&mut open), SideEffect::Some);
     let sent = client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)));
     let UploadReadState { bytes, read_error } = tally.take();
@@ -79,21 +87,14 @@ pub(in crate::client) fn transfer(
         return Err(source.unreadable(&error));
     }
     let response = sent.map_err(|failure| explain(failure, source))?;
-    let mut is_empty = bytes == 0;
-    for warning in response.header_values(WARNING_HEADER) {
-        if warning == NOTHING_LOADED {
-            is_empty = true;
-        } else if !source.brings_foreign_keys {
-            // The warning ends with a command, so append the user's connection options to it.
-            print_error(client.settings().aim_sentence(warning));
-        }
+    if response.error_code() == Some(ErrorCode::HasTables) {
+        return Err(dump::has_tables(source, client.settings()));
     }
-    Ok(SentUpload { response, bytes, is_empty })
-}
-
-/// Reports an empty upload that is not a failure, such as the SQL of a `diff` without differences.
-pub(in crate::client) fn warn_of_empty(source: &CheckedInput) {
-    print_error(format_args!("{}: {NOTHING_LOADED}", source.name));
+    for warning in response.header_values(WARNING_HEADER).filter(|_| !source.brings_foreign_keys) {
+        // The warning ends with a command, so append the user's connection options to it.
+        print_error(client.settings().aim_sentence(warning));
+    }
+    Ok(SentUpload { response, bytes })
 }
 
 /// Extends the message of a failure with its consequences for the database.
@@ -112,6 +113,9 @@ pub(super) fn explain(failure: Failure, source: &CheckedInput) -> Failure {
 fn check_status(response: ServerResponse) -> Result<ServerResponse, Failure> {
     let code = response.status;
     let error_code = response.error_code();
+    if error_code == Some(ErrorCode::ScriptFailed) {
+        return Ok(response);
+    }
     let is_from_node = response.header("x-rqlite-version").is_some();
     response.successful().map_err(|failure| {
         match (code, failure.text.as_str()) {

@@ -66,17 +66,16 @@ impl TransactionCopy {
         let mut open = || -> io::Result<OpenedBody> {
             Ok((Box::new(SpoolReader::new(Rc::clone(&text))), Some(text.bytes())))
         };
-        let call = ClientCall::post("db/load", CallBody::Stream(&mut open), SideEffect::Some);
+        let call =
+            ClientCall::post("db/load?plain_write", CallBody::Stream(&mut open), SideEffect::Some);
         let response =
             session.client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)))?;
-        let body =
-            ResponseBody::from_response(response, SideEffect::Some).map_err(|mut failure| {
-                if failure.status == Status::Unauthorised {
-                    failure.text +=
-                        "; a dump that writes sqlite_schema needs the permission \"load\"";
-                }
-                failure
-            })?;
+        let body = ResponseBody::from_load(response).map_err(|mut failure| {
+            if failure.status == Status::Unauthorised {
+                failure.text += "; a dump that writes sqlite_schema needs the permission \"load\"";
+            }
+            failure
+        })?;
         let results = body.results()?;
         let Some((_, message)) = results.failure() else { return Ok(()) };
         // Remove the statement number, which refers to the copy and not to the user's file.

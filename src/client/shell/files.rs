@@ -8,14 +8,13 @@ use super::{Shell, ShellError, ShellResult, usage};
 use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
-use crate::client::input::{self, CheckedInput, CompanionCheck, RawInput};
-use crate::client::restore::dump::{is_name_clash, replace_advice};
-use crate::client::restore::upload::{transfer, warn_of_empty};
+use crate::client::input::{self, CheckedInput, RawInput};
+use crate::client::restore::upload::{RESTORE_ROUTE, transfer};
 use crate::client::results::{self, ResponseBody};
 use crate::client::runner::{Input, Syntax};
 use crate::client::session::Session;
-use crate::client::terminal::print_error;
 use crate::common::os::fs::File;
+use crate::common::util::error_code::ErrorCode;
 
 pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an output file for the backup")?;
@@ -60,8 +59,7 @@ pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let unreadable = |error: &io::Error| Failure::local(path.display(), error);
     let by_line = is_by_line(&path).map_err(|error| unreadable(&error))?;
     let syntax = if by_line { Syntax::Lines } else { Syntax::Shell };
-    let file = File::open(&path).map_err(|error| unreadable(&error))?;
-    input::warn_of_changed_dump(&path, shell.session.terminal);
+    let file = input::open_text(&path, shell.session.terminal)?;
     let input = Input::new(&path.display().to_string(), Box::new(file), syntax, || false);
     shell.run_file(input.inside(&shell.input)?)
 }
@@ -96,29 +94,23 @@ fn copy(shell: &mut Shell<'_>, path: &Path, dump_tables: Option<Vec<String>>) ->
 /// carries the shell's commands.
 fn source(path: &Path, session: &Session) -> Result<CheckedInput, Failure> {
     let raw = RawInput::from_path(path).map_err(|error| Failure::local(path.display(), &error))?;
-    CheckedInput::new(raw, CompanionCheck::AllowEdits, session)
+    CheckedInput::new(raw, session)
 }
 
 fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     let source = source(path, shell.session)?;
-    let sent = transfer(shell.session, "db/load", &source)?;
-    let response = sent.response.successful_with(|line, text| match text {
-        "" => format!("server responded with: {line}"),
-        text => format!("server responded with: {line}: {text}"),
-    })?;
-    if sent.is_empty {
-        warn_of_empty(&source);
+    let mut response = transfer(shell.session, RESTORE_ROUTE, &source)?.response;
+    if response.error_code() != Some(ErrorCode::ScriptFailed) {
+        response = response.successful_with(|line, text| match text {
+            "" => format!("server responded with: {line}"),
+            text => format!("server responded with: {line}: {text}"),
+        })?;
     }
     let received = ResponseBody::from_success(response, SideEffect::Some)?;
     let results = received.results().map_err(ShellError::Sql)?;
     for outcome in &results.results {
         match outcome {
             results::StatementReply::Failed(text) => {
-                // The error goes to standard output as in rqlite's shell, so print the advice
-                // separately on standard error.
-                if is_name_clash(&text.message) {
-                    print_error(replace_advice(path, shell.session));
-                }
                 return Err(ShellError::Sql(Failure::refused(text)));
             }
             results::StatementReply::WriteCounts(done) => {

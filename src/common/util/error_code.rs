@@ -17,7 +17,7 @@ pub(crate) const HEADER: &str = "X-QUORLITE-ERROR";
 /// The response header that warns about a side effect that the sender may not have intended.
 pub(crate) const WARNING_HEADER: &str = "X-QUORLITE-WARNING";
 
-/// The warning for a load of an empty file. Clients match this text, so it must not change.
+/// The error for a load of an empty file.
 pub(crate) const NOTHING_LOADED: &str = "nothing was loaded: the file has no data or statements";
 
 /// The response header for a write that could not be recorded in the undo log. Its value is a
@@ -65,13 +65,15 @@ const UNKNOWN: [&str; 3] = ["leadership lost", "timed out enqueuing", "context d
 /// Each code with its value in [`HEADER`] and its phrases, in the order of `ErrorCode`. The first
 /// match wins. Current servers send the header for a lost session, so those phrases are needed only
 /// for older servers.
-const CODES: [(ErrorCode, &str, &[&str]); 6] = [
+const CODES: [(ErrorCode, &str, &[&str]); 8] = [
     (ErrorCode::MemoryLimit, "memory-limit", &[MEMORY_LIMIT]),
     (ErrorCode::MemoryBusy, "memory-busy", &[MEMORY_BUSY]),
     (ErrorCode::NotUpgraded, "not-upgraded", &[NOT_UPGRADED]),
     (ErrorCode::TemporaryTablesLost, "temporary-tables-lost", &["temporary tables are lost"]),
     (ErrorCode::SessionLost, "session-lost", &["does not have the session", "this baton"]),
     (ErrorCode::Killed, "killed", &[KILLED]),
+    (ErrorCode::ScriptFailed, "script-failed", &[]),
+    (ErrorCode::HasTables, "has-tables", &[]),
 ];
 
 /// The cause of an error whose type or HTTP status is not specific enough.
@@ -90,6 +92,10 @@ pub(crate) enum ErrorCode {
     SessionLost,
     /// A user has killed the request, so it must not be retried.
     Killed,
+    /// A statement of uploaded SQL text has failed. The body has its error as the only result.
+    ScriptFailed,
+    /// SQL text was to be restored into a database that has tables.
+    HasTables,
 }
 
 impl ErrorCode {

@@ -119,7 +119,9 @@ impl StateMachine {
     /// Completes the recovery, and opens the database.
     pub(crate) fn open_examined(marked: Marked, options: &Options) -> Result<Self, OpenError> {
         let marked = recovery::finish(marked)?;
-        let state = marked.mark().standing.clone();
+        let mut state = marked.mark().standing.clone();
+        // Release 0.7.0 did not record its loads.
+        state.record_if_loaded();
         let database = marked.database();
         let base = BaseDatabase::open(marked.sums())
             .map_err(|fault| OpenError::Fault { database: database.clone(), fault })?;
@@ -195,6 +197,7 @@ impl StateMachine {
     ) -> Result<Result<(), LoadError>, Fault> {
         // All nodes now have identical files, so a new checksum chain can start.
         after.chain = Some(ChainChecksum::begun_by(after.applied).0);
+        after.record_if_loaded();
         let old = self.checkpoint(UNDO_TIMEOUT)?;
         self.record_load(file, &after, sender);
         let replaced = replace::replace(&mut self.marked, Some(&old), file, after.clone());

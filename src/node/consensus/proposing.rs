@@ -17,8 +17,8 @@ use super::Consensus;
 use crate::node::cluster::membership::Member;
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::{
-    NewEntry, PendingReply, Proposal, ReplyTo, WriteOptions, WriterRequest, foreign_keys_pragma,
-    internal_statement,
+    LOG_HAS_GROWN, NewEntry, PendingReply, Proposal, ReplyTo, WriteOptions, WriterRequest,
+    foreign_keys_pragma, internal_statement,
 };
 use crate::node::requests::{
     Allowance, AnswerReceiver, MemberError, ProposeError, TRANSFERRING_LEADERSHIP,
@@ -74,8 +74,7 @@ impl Consensus {
             return proposal.refuse(ProposeError::NotLeader);
         }
         if proposal.follows().is_some_and(|last| last != self.core.last()) {
-            return proposal
-                .refuse(ProposeError::NotReady("the log has grown meanwhile".to_owned()));
+            return proposal.refuse(ProposeError::NotReady(LOG_HAS_GROWN.to_owned()));
         }
         if Command::is_state_change(&proposal.body)
             && let Err(error) = self.admit_state_change()

@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::{Handle, backups};
 use crate::common::os::fs::{File, UnwatchedFile};
-use crate::engine::db::history::later_writes::LaterWrites;
 use crate::engine::db::history::{self, HistoryPage, Listing};
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::undo_log::UndoError;
@@ -28,7 +27,7 @@ const HISTORY_PAGE: usize = 100;
 
 /// Limit on the pages of history that one count or search reads, which bounds its time. Beyond a
 /// few thousand writes, the exact number affects no decision.
-const COUNTED_PAGES_MAX: usize = 100;
+pub(super) const COUNTED_PAGES_MAX: usize = 100;
 
 impl Handle {
     /// Returns consecutive applied entries with a total size of about `bytes_max`. They begin at
@@ -122,22 +121,6 @@ impl Handle {
     /// for this archive. Each archive can take it once.
     pub(crate) fn take_loaded_for(&self, archive: usize) -> Option<Content> {
         Some(backups::content(self, self.inner.shared.unarchived.take_loaded(archive)?))
-    }
-
-    /// Returns the last applied index, and a summary of the writes between the last load and that
-    /// entry.
-    pub(crate) fn writes_since_load(&self) -> (Index, LaterWrites) {
-        let applied = self.inner.shared.writer.applied();
-        let (mut last, mut writes) = (applied, LaterWrites::default());
-        for _ in 0..COUNTED_PAGES_MAX {
-            let Ok((changes, next, has_more)) = self.history_page(last) else { break };
-            writes.add(&changes);
-            if writes.is_exact || !has_more {
-                break;
-            }
-            last = next;
-        }
-        (applied, writes)
     }
 
     /// Returns the sources in the current lineage (what the database was loaded from), if the state

@@ -24,6 +24,7 @@ pub(super) mod routes;
 mod sessions;
 mod status;
 mod time_travel;
+pub(super) mod undo;
 mod write_hold;
 pub(super) mod writes;
 

@@ -22,11 +22,12 @@ use super::locks::StoredLocks;
 use super::{Handle, HandleInner, InternalQueryError};
 use crate::common::memory;
 use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::drafting::{ExistingTables, HAS_TABLES};
 use crate::engine::db::fault::{Fault, FaultKind};
 use crate::engine::db::keys::IS_EMPTY;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::locks::is_lock_request;
-use crate::engine::db::outcome::StatementResult;
+use crate::engine::db::outcome::{Outcome, StatementResult};
 use crate::engine::db::running;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
@@ -208,18 +209,30 @@ impl Handle {
         let work = staged.work(replaces);
         let is_run_here = matches!(work, Work::Script { .. }) && !self.is_legacy();
         if !is_run_here {
+            // An entry that holds SQL cannot carry this condition.
+            if matches!(work, Work::Script { .. })
+                && options.existing_tables == ExistingTables::Refuse
+                && !self.is_empty().map_err(LoadError::Failed)?
+            {
+                let result = StatementResult::Failed(HAS_TABLES.to_owned());
+                return Ok(Answer { index: 0, outcomes: vec![Outcome { result, seconds: None }] });
+            }
             replicate_body(self, &staged).map_err(LoadError::Propose)?;
         }
-        let staged = Arc::new(staged);
-        let options = (Allowance::Usual, Some(&staged), options);
         let mut origin = if matches!(work, Work::Load { .. }) { origin.cloned() } else { None };
         if let Some(unknown) = origin.as_mut().filter(|lineage| lineage.is_empty()) {
             unknown.ancestors.extend(staged.as_ancestor().ok());
         }
         let origin = origin.unwrap_or_default().to_string();
         let _under_way = Arc::clone(&self.inner.shared.writes);
-        let answer = self.propose(work, origin.as_bytes(), wait_max, options);
-        answer.map_err(LoadError::Propose)
+        let propose = |staged: &Arc<StagedBody>| {
+            let options = (Allowance::Usual, Some(staged), options);
+            self.propose(work.clone(), origin.as_bytes(), wait_max, options)
+        };
+        match options.undo_basis {
+            Some(basis) => self.propose_undo(basis, staged, wait_max, &propose),
+            None => propose(&Arc::new(staged)).map_err(LoadError::Propose),
+        }
     }
 
     /// Refuses writes until the initial restore is done, and on a member whose data directory was

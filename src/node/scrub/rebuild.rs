@@ -67,7 +67,9 @@ impl From<LoadError> for RebuildError {
     fn from(error: LoadError) -> Self {
         use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
         match error {
-            LoadError::Propose(NotLeader | NotReady(_) | Stopped) => Self::Overtaken,
+            LoadError::Propose(NotLeader | NotReady(_) | Stopped) | LoadError::Overtaken => {
+                Self::Overtaken
+            }
             LoadError::Propose(OutcomeUnknown(message) | Refused(message) | NoRoom(message))
             | LoadError::Upload(message)
             | LoadError::BadFile(message)

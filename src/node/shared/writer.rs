@@ -11,7 +11,7 @@ use crate::common::os::{self, lock};
 use crate::common::settings::{SettingValues, SharedClusterState};
 use crate::engine::db::cluster_state::state_in;
 use crate::engine::db::fault::Fault;
-use crate::engine::db::mark::Standing;
+use crate::engine::db::mark::{Restores, Standing};
 use crate::engine::db::undo_log::UndoLog;
 use crate::node::sessions::request::SessionClient;
 use crate::node::status::DiskStatus;
@@ -50,13 +50,14 @@ pub(in crate::node) struct DiskView {
     pub(in crate::node) log_start: EntryId,
     pub(in crate::node) log_bytes: u64,
     pub(in crate::node) foreign_keys: bool,
+    pub(in crate::node) restores: Restores,
 }
 
 impl DiskView {
     /// Copies the identity of the data and its settings from the applied state (`Standing`).
     pub(in crate::node) fn update_from(&mut self, standing: &Standing) {
         (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
-        self.chain = standing.chain;
+        (self.chain, self.restores) = (standing.chain, standing.restores);
         self.foreign_keys = standing.settings.foreign_keys;
         if *self.membership != standing.membership {
             self.membership = standing.membership.as_str().into();

@@ -63,6 +63,9 @@ pub(super) fn build_entry(
     };
     let mut body = entry.encode();
     Command::set_has_records(&mut body);
+    if requests.iter().any(|request| request.options.is_plain_write) {
+        Command::set_plain_write(&mut body);
+    }
     let command = Command::decode(&body).expect("it was just encoded");
     let executed = requests.into_iter().zip(applied);
     let executed = executed

@@ -386,7 +386,12 @@ impl Writer {
                 }
                 WriteJob::Script(staged) => {
                     running::write_for(work.clone());
-                    let drafted = self.machine.draft_script_with(stamp, staged.path(), callback)?;
+                    let drafted = self.machine.draft_script_with(
+                        stamp,
+                        staged.path(),
+                        options.existing_tables,
+                        callback,
+                    )?;
                     return Ok((vec![drafted], 1));
                 }
                 WriteJob::State(_) => unreachable!("it needs no draft"),

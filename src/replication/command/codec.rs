@@ -24,6 +24,8 @@ const VERSION: u8 = 1;
 const FLAG_TRANSACTION: u8 = 1;
 const FLAG_QUALIFY_COLUMNS: u8 = 2;
 const FLAG_ONLY_IF_EMPTY: u8 = 4;
+/// In a page entry: its uploaded SQL text is not a restore. Older releases ignore this flag.
+const FLAG_PLAIN_WRITE: u8 = 128;
 
 /// Entry kinds. Never reuse a number, because old logs may contain it.
 const KIND_EXECUTE: u8 = 1;
@@ -217,6 +219,26 @@ impl Command {
     /// Sets the flag that `has_records` reads, in an encoded page entry.
     pub(crate) fn set_has_records(bytes: &mut [u8]) {
         bytes[2] |= FLAG_RECORDS;
+    }
+
+    /// Whether the sender of a page entry's SQL text has declared that it is not a restore.
+    pub(crate) fn is_plain_write(bytes: &[u8]) -> bool {
+        split(bytes).is_ok_and(|(head, _)| head[2] & FLAG_PLAIN_WRITE != 0)
+    }
+
+    /// Sets the flag that `is_plain_write` reads, in an encoded page entry.
+    pub(crate) fn set_plain_write(bytes: &mut [u8]) {
+        bytes[2] |= FLAG_PLAIN_WRITE;
+    }
+
+    /// The payload of the first request in a page entry, without copying it.
+    pub(crate) fn first_request(bytes: &[u8]) -> Option<&[u8]> {
+        let (head, payload) = split(bytes).ok()?;
+        if !matches!(head[1], KIND_PAGES | KIND_PAGES_IN_BODY) {
+            return None;
+        }
+        let (_, end) = pages::decode(head, payload).ok()?;
+        pages::take_bytes(&mut &payload[end..]).ok()
     }
 
     /// The requests recorded in a page entry; empty for other entries.

@@ -68,7 +68,7 @@ fn a_server_runs_the_sql_of_a_diff() {
     ] {
         put_database(&server, "file", sql);
         let sql = quorlite(&server, &["diff", "live", "file", "--sql"]).run().expect();
-        quorlite(&server, &["restore", "-"]).input(sql).run().expect();
+        quorlite(&server, &["script", "-"]).input(sql).run().expect();
         quorlite(&server, &["diff", "live", "file"]).run().fails(0, "no differences");
     }
 }

@@ -65,9 +65,14 @@ fn only_a_yes_replaces_the_database() {
             assert!(seen.ends_with("quorlite: nothing was changed\n"), "{seen}");
         }
     }
+    let (status, seen) = at_a_terminal(&server, &["restore", "text"], "");
+    assert!(status == Some(1) && seen.contains("--replace") && !seen.contains("[y/N]"), "{seen}");
+    assert_eq!(digest(&server), before);
+    server.execute(&["DROP TABLE t"]);
+    let before = digest(&server);
     let (_, seen) = at_a_terminal(&server, &["restore", "text"], "n\n");
     let other =
-        format!("This runs text (1 table, 2 rows) in the database of {node} (1 table, 1 row). ");
+        format!("This runs text (1 table, 2 rows) in the database of {node} (0 tables, 0 rows). ");
     assert!(seen.contains(&other), "{seen}");
     assert_eq!(digest(&server), before);
     let (status, seen) = at_a_terminal(&server, &["restore", "text"], "y\n");
@@ -97,7 +102,7 @@ fn a_restore_from_a_pipe_needs_confirmation_too() {
     let writing = writer(file.clone());
     let (status, seen) = at_a_terminal(&server, &["restore", "pipe"], "n\n");
     assert_eq!(status, Some(9), "{seen}");
-    assert!(seen.contains("This puts pipe into the database of "), "{seen}");
+    assert!(seen.contains("This replaces the database of "), "{seen}");
     assert_eq!(digest(&server), before);
     writing.join().expect("it ends");
     let writing = writer(file);

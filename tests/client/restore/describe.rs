@@ -177,7 +177,6 @@ a                      2         -
 f                      1         -
 t                      -         1
 
-SQL text is added to the live database: it fails if it creates an existing table
 table a: only in the file
 table f: only in the file
 table t: only live
@@ -186,7 +185,8 @@ pragma user_version: 9 in the file, 0 live
     assert!(live.ends_with(end), "{live}");
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
     let made = quorlite(&server, &["restore", "--dry-run", "-"]).input("CREATE TABLE t(a);").run();
-    assert!(made.expect().contains("\nt already exists: it will fail unless"));
+    assert!(made.stderr.contains("the file is valid, but restore would refuse it"), "{made:?}");
+    made.expect();
     let made = quorlite(&server, &["restore", "--dry-run", "--json", "-"]);
     let json: Value =
         serde_json::from_str(&made.input("CREATE TABLE t(a);").run().expect()).unwrap();

@@ -155,6 +155,10 @@ fn every_dump_and_schema_is_restored_exactly() {
                 (with_windows_line_ends(&text), &["script", "d.sql"]),
                 (text.clone(), &["restore", "--replace", "d.sql"]),
                 (text.clone(), &["restore", "-"]),
+                (with_windows_line_ends(&text), &[]),
+                (text.clone(), &[]),
+                (text.clone(), &["execute"]),
+                (text.clone(), &["sqlite3", "a.db"]),
                 (text, &["script", "d.sql"]),
             ] {
                 clear(&server);
@@ -207,7 +211,7 @@ fn only_a_dump_may_hold_raw_bytes_and_a_bare_infinity() {
         b"CREATE TABLE t(a, Inf); -- J\xf6rg\nINSERT INTO t(a,Inf) VALUES('J\xf6''',-Inf);\n";
     quorlite(&server, &["restore", "-"]).input(body).run().fails(7, "make it a dump");
     let dump = [b"PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;", &body[..], b"COMMIT;"].concat();
-    let utf16 = "PRAGMA encoding='UTF-16be'; VACUUM; CREATE TABLE u(a)";
+    let utf16 = "PRAGMA encoding='UTF-16be'; VACUUM; CREATE TABLE u(a); DROP TABLE u";
     for (sql, expected) in [("VACUUM", "4AF627 1"), (utf16, "004AFFFD0027 1")] {
         let start = database::create(&server.temp_dir().join("start.db"), sql);
         assert!(server.post_bytes("/db/load", &start).is_success());

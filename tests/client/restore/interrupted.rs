@@ -279,7 +279,7 @@ fn a_large_restore_takes_little_memory() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_large_dump_takes_little_memory() {
-    let server = server();
+    let server = Server::fresh();
     let mut text = "BEGIN; CREATE TABLE a(id INTEGER PRIMARY KEY, b, c UNIQUE);\n".to_owned();
     for number in 0..300_000_u64 {
         text += &format!("INSERT INTO a VALUES({number},'some text','{:x}');\n", number * 7919);

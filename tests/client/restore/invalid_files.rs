@@ -115,12 +115,11 @@ fn failing_sql_text_reports_the_statement() {
     restore(&server, &["text"]).fails(7, "text: the text is cut short: it begins a transaction");
     put(&server, "text", b"");
     restore(&server, &["text"]).fails(7, "text: the file is empty");
-    restore(&server, &["--no-verify", "text"]).fails(7, "text: it is empty, nothing was changed");
+    restore(&server, &["--no-verify", "text"]).fails(7, "text: nothing was loaded");
     assert_eq!(digest(&server), before);
-    // Without verification this script succeeds, because its table exists in the live database.
     put(&server, "text", b"INSERT INTO t VALUES(1);");
-    restore(&server, &["--no-verify", "text"]).expect();
-    assert_ne!(digest(&server), before);
+    restore(&server, &["--no-verify", "text"]).fails(1, "the database already has tables");
+    assert_eq!(digest(&server), before);
 }
 
 #[test]
@@ -139,7 +138,7 @@ fn an_unreadable_file_is_a_local_failure() {
     std::fs::write(home.path().join("text"), b"CREATE TABLE a(b);").unwrap();
     let call = quorlite_alone(home.path(), &["restore", "--dry-run", "--offline", "text"]);
     let ran = call.environment("TMPDIR", "/proc").run();
-    ran.fails(8, "cannot make /proc/.quorlite-");
+    ran.fails(8, "cannot write in /proc");
 }
 
 #[test]
@@ -163,12 +162,12 @@ fn a_changed_backup_is_detected_by_its_sidecar() {
         |sha256: &str| format!("{{\"sequence\": 1, \"bytes\": 32768, \"sha256\": \"{sha256}\"}}");
     let before = digest(&server);
     put(&server, "file.json", sidecar("00").as_bytes());
-    for arguments in [&["file"][..], &["--dry-run", "--offline", "file"]] {
+    for arguments in [&["file"][..], &["--dry-run", "--offline", "file"], &["--no-verify", "file"]]
+    {
         let ran = restore(&server, arguments);
         ran.fails(7, "file is not the file that file.json describes: it has changed since");
     }
     assert_eq!(digest(&server), before);
-    restore(&server, &["--no-verify", "file"]).expect();
     // A file that is not a valid sidecar is ignored.
     for other in ["[1]", "{}", "{\"bytes\": 1}", "not JSON"] {
         put(&server, "file.json", other.as_bytes());
@@ -195,7 +194,7 @@ fn a_refusal_comes_before_the_upload() {
         let call = [&to[..], &["restore", "--no-verify", "large"]].concat();
         quorlite_alone(home.path(), &call).run().fails(status, words);
         let head = fake.heads()[0].to_ascii_lowercase();
-        assert!(head.starts_with("post /db/load http/1.1\r\n"), "{head}");
+        assert!(head.starts_with("post /db/load?no_append http/1.1\r\n"), "{head}");
         assert!(head.contains("\r\nexpect: 100-continue\r\n"), "{head}");
         assert!(head.contains("\r\ncontent-length: 1073741824\r\n"), "{head}");
     }

@@ -180,11 +180,10 @@ fn a_dump_is_restored_atomically() {
         for ending in ["-wal", "-shm"] {
             fs::remove_file(server.temp_dir().join(format!("again{ending}"))).ok();
         }
-        // A second restore fails because the tables exist, and is rolled back.
+        // A second restore is refused, because the database now has tables.
         let before = digest(&fresh);
         let again = quorlite(&fresh, &["restore", path.to_str().expect("it is UTF-8")]).run();
-        again.fails(1, "already exists (statement ");
-        again.fails(1, "; nothing of it was kept\nSQL text adds to the database.");
+        again.fails(1, "nothing was changed: the database already has tables");
         assert_eq!(digest(&fresh), before);
     }
 }
@@ -202,7 +201,10 @@ fn standard_input_is_streamed_to_the_server() {
     half.fails(7, "standard input: the file is cut short: its header promises");
     assert_eq!(digest(&server), before);
     let nothing = quorlite(&server, &["restore", "-"]).run();
-    nothing.fails(7, "standard input: it is empty, nothing was changed");
+    nothing.fails(7, "standard input: nothing was loaded");
+    assert_eq!(digest(&server), before);
+    server.execute(&["DROP TABLE new"]);
+    let before = digest(&server);
     let text = quorlite(&server, &["restore", "-"]).input("BEGIN; CREATE TABLE cut(a);").run();
     text.fails(1, "the text is cut short: it begins a transaction and does not commit it");
     assert_eq!(digest(&server), before);

@@ -3,15 +3,11 @@
 
 use std::process::{Command, Stdio};
 
-use serde_json::{Value, json};
-
 use super::{ODD_SCHEMA, digest, gzip, put, put_database, restore, server};
 use crate::client::program::{RunOutput, declare_placeholder, quorlite};
 use crate::support::database;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
-
-const WARNING: &str = "X-QUORLITE-WARNING";
 
 /// Runs a shell command in the server's temporary directory, with the client in its `PATH`.
 fn run_shell(server: &Server, line: &str) -> RunOutput {
@@ -50,7 +46,7 @@ fn a_backup_passed_as_sql_suggests_restore() {
 }
 
 #[test]
-fn an_empty_file_is_reported_and_changes_nothing() {
+fn an_empty_file_is_refused_and_changes_nothing() {
     let server = server();
     let before = digest(&server);
     // The file name in the gzip header makes this empty file long enough for `/boot`.
@@ -62,9 +58,8 @@ fn an_empty_file_is_reported_and_changes_nothing() {
     for (name, bytes) in files {
         put(&server, name, bytes);
         let reply = server.post_bytes("/db/load", bytes);
-        let body = if name == "blank" { r#"{"results":[{}]}"# } else { r#"{"results":[]}"# };
-        assert_eq!((reply.status(), reply.text().as_str()), (200, body));
-        assert!(reply.header(WARNING).starts_with("nothing was loaded"), "{name}");
+        let error = reply.json()["error"].to_string();
+        assert!(reply.status() == 400 && error.contains("nothing was loaded"), "{name}: {error}");
         assert!(server.post_bytes("/boot", bytes).status() >= 400, "{name}");
         for options in ["", "--no-verify", "--dry-run", "--delta"] {
             run_shell(&server, &format!("quorlite restore --replace {options} {name}"))
@@ -73,15 +68,12 @@ fn an_empty_file_is_reported_and_changes_nothing() {
         run_shell(&server, &format!("quorlite restore --replace - < {name}"))
             .fails(7, "standard input");
     }
-    for name in ["gzip", "zstd", "blank"] {
+    for (name, _) in files {
         for line in ["quorlite -q restore - <", "quorlite -q restore --no-verify"] {
-            run_shell(&server, &format!("{line} {name}")).fails(0, "nothing was loaded");
+            run_shell(&server, &format!("{line} {name}")).fails(7, "nothing was loaded");
         }
-    }
-    for name in ["none", "gzip", "zstd"] {
         let ran = run_shell(&server, &format!("echo .restore {name} | quorlite --batch"));
-        assert!(ran.stderr.contains("nothing was loaded"), "{name}: {}", ran.stderr);
-        assert_eq!(ran.expect(), "Database restored successfully.\n");
+        ran.fails(1, "nothing was loaded");
     }
     run_shell(&server, "quorlite boot --no-verify gzip").fails(7, "nothing was loaded");
     assert_eq!(digest(&server), before);
@@ -122,35 +114,50 @@ fn the_printed_command_replaces_the_database_with_its_dump() {
 }
 
 #[test]
-fn a_dry_run_of_valid_sql_succeeds_and_warns_if_the_run_would_fail() {
+fn sql_text_is_restored_only_into_a_database_without_tables() {
     let server = server();
-    server.execute(&["CREATE UNIQUE INDEX one ON t(a)"]);
-    quorlite(&server, &["settings", "set", "fk", "true"]).run().expect();
-    for (sql, status) in [
-        ("CREATE TABLE other(a);", 0),
-        ("CREATE TABLE new(a); CREATE TABLE T(a);", 1),
-        ("CREATE TABLE one(a);", 1),
-        ("CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES('kept');", 1),
-        ("CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES('more');", 0),
-        (
-            "CREATE TABLE IF NOT EXISTS t(a); CREATE TABLE c(a REFERENCES t(a)); INSERT INTO c VALUES(1);",
-            1,
-        ),
-        ("DROP TABLE IF EXISTS t; CREATE TABLE t(b);", 0),
+    let before = digest(&server);
+    for sql in [
+        "CREATE TABLE other(a);",
+        "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES('kept');",
+        "DROP TABLE IF EXISTS t; CREATE TABLE t(b);",
     ] {
         put(&server, "text", sql.as_bytes());
-        let before = digest(&server);
         let dry = restore(&server, &["--dry-run", "text"]);
-        assert_eq!((dry.status, digest(&server)), (Some(0), before), "{sql}: {}", dry.stderr);
-        let has_warned = dry.stderr.contains("the restore would fail");
-        assert_eq!(has_warned, status != 0, "{sql}: {}", dry.stderr);
-        assert_eq!(restore(&server, &["text"]).status, Some(status), "{sql}");
+        assert!(dry.status == Some(0) && dry.stderr.contains("would refuse it"), "{dry:?}");
+        for line in [
+            "quorlite restore --yes text",
+            "quorlite restore --delta text",
+            "gzip < text | quorlite restore -",
+            "echo .restore text | quorlite --batch",
+        ] {
+            let ran = run_shell(&server, line);
+            ran.fails(1, "quorlite restore --replace ");
+            ran.fails(1, "quorlite script --transaction ");
+        }
+        assert_eq!(server.post_bytes("/db/load?no_append", sql.as_bytes()).status(), 409, "{sql}");
+        assert_eq!(digest(&server), before, "{sql}");
     }
+    run_shell(&server, "quorlite dump | sed 's/CREATE TABLE/& IF NOT EXISTS/' > text").expect();
+    let stderr = restore(&server, &["text"]).stderr;
+    let command = stderr.lines().find(|line| line.starts_with("  quorlite script")).unwrap();
+    run_shell(&server, command).expect();
+    assert_eq!(server.value("SELECT count(*) FROM t"), 2);
+}
+
+#[test]
+fn a_table_that_appears_during_the_upload_stops_the_restore() {
+    let server = Server::fresh();
+    // The text is far larger than a pipe, so the upload is under way when the table is created.
+    let line = "(yes -- '-- padding' | head -n 100000; quorlite -q execute 'CREATE TABLE t(a)' >&2;
+        echo 'CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES(1);') | quorlite restore -";
+    run_shell(&server, line).fails(1, "the database already has tables");
+    assert_eq!(server.value("SELECT count(*) FROM t"), 0);
 }
 
 #[test]
 fn a_stray_quote_in_a_dump_is_refused_with_its_line() {
-    let server = server();
+    let server = Server::fresh();
     let start = "CREATE TABLE u(v);\n-- rows\nINSERT INTO u VALUES('cut);\n";
     let row = format!("INSERT INTO u VALUES({});\n", "1".repeat(1000));
     let local = [
@@ -205,37 +212,46 @@ fn a_value_that_looks_like_an_option_is_a_usage_error() {
 }
 
 #[test]
-fn common_curl_mistakes_get_a_warning() {
+fn common_curl_mistakes_are_refused() {
+    const FORM: &str = "application/x-www-form-urlencoded";
     let server = server();
     let curl = |method: &str, route: &str, kind: &str, body: &[u8]| {
         server.request(method, route, &[("User-Agent", "curl/8.5.0"), ("Content-Type", kind)], body)
     };
-    let is_advised =
-        |text: &Value| text.as_str().is_some_and(|text| text.contains("--data-binary"));
-    for route in ["/db/load", "/db/load?pretty", "/db/execute"] {
-        let send = |text: &str| curl("POST", route, "text/plain", text.as_bytes());
-        let commented = "DELETE FROM t;\n-- rows\nINSERT INTO t VALUES(1);\n";
-        assert!(is_advised(&send(&commented.replace('\n', "")).json()["warning"]), "{route}");
-        let whole = send(commented);
-        assert_eq!((whole.header(WARNING), whole.json().get("warning")), ("", None));
-        // This request may have been correct, so the warning is only in the header and the response
-        // body is unchanged.
-        let joined = send("DELETE FROM t;INSERT INTO t VALUES('ab');");
-        assert!(is_advised(&json!(joined.header(WARNING))), "{route}");
-        assert_eq!(joined.json().get("warning"), None);
-        let dump = "PRAGMA foreign_keys=OFF;BEGIN TRANSACTION;INSERT INTO t VALUES('ab');COMMIT;";
-        assert!(is_advised(&send(dump).json()["warning"]), "{route}");
-    }
+    let before = digest(&server);
+    let commented = "DELETE FROM t;\n-- rows\nINSERT INTO t VALUES('a\nb');\n";
+    let joined = commented.replace('\n', "");
+    let long = format!("INSERT INTO t VALUES('{}');", "a".repeat(1 << 20));
     let form = "------b\r\nContent-Disposition: form-data\r\n\r\nSELECT 1;\r\n------b--\r\n";
-    for (kind, body) in [("multipart/form-data", form), ("text/plain", "dump.sql")] {
-        assert!(is_advised(&curl("POST", "/db/load", kind, body.as_bytes()).json()["warning"]));
-    }
     let mut file = put_database(&server, "file", "CREATE TABLE a(b)");
     file.retain(|byte| !matches!(byte, 0 | b'\r' | b'\n'));
-    for route in ["/db/load", "/boot"] {
-        let stripped = curl("POST", route, "text/plain", &file);
-        assert!(stripped.status() == 400 && is_advised(&json!(stripped.text())), "{route}");
-        let put = curl("PUT", route, "text/plain", b"");
+    for (route, kind, body) in [
+        ("/db/load", FORM, joined.as_bytes()),
+        ("/db/load", FORM, long.as_bytes()),
+        ("/db/load", FORM, b"dump.sql"),
+        ("/db/load", "multipart/form-data", form.as_bytes()),
+        ("/db/load", FORM, &file),
+        ("/boot", FORM, &file),
+    ] {
+        let reply = curl("POST", route, kind, body);
+        assert!(
+            reply.status() == 400 && reply.text().contains("--data-binary"),
+            "{}",
+            reply.text()
+        );
+        let put = curl("PUT", route, kind, b"");
         assert!(put.status() == 405 && put.text().contains("-X POST"), "{route}");
     }
+    assert_eq!(curl("POST", "/db/execute", FORM, joined.as_bytes()).status(), 400);
+    assert_eq!(digest(&server), before);
+    // `--data-binary` declares a form too.
+    for (kind, body) in [
+        (FORM, commented.into()),
+        (FORM, gzip(long.as_bytes())),
+        (FORM, format!("{long}\n").into_bytes()),
+        ("text/plain", long.into_bytes()),
+    ] {
+        assert!(curl("POST", "/db/load", kind, &body).is_success(), "{kind}");
+    }
+    assert_eq!(server.value("SELECT count(*) FROM t"), 4);
 }

@@ -122,7 +122,9 @@ fn with_three_writes_since_a_restore() -> Server {
 fn client_undo_with_later_writes() {
     let server = with_three_writes_since_a_restore();
     let planned = enter(&server, "quorlite undo --dry-run").expect();
-    let stderr = enter(&server, "quorlite -q undo").stderr;
+    let refusal = enter(&server, "quorlite -q undo").stderr;
+    assert_eq!(server.value(LOST), 1);
+    let stderr = enter(&server, &advised(&refusal, "quorlite undo")).stderr;
     assert!(
         planned.contains("discards 3 later") && stderr.contains(" 3 later"),
         "{planned}{stderr}"
@@ -138,7 +140,8 @@ fn post_db_undo() {
     for (count, rows) in [(3, 0), (0, 1)] {
         let planned = server.get("/db/undo").json();
         assert_eq!(planned["later_writes"], json!({ "count": count, "exact": true }));
-        assert_eq!(server.post_bytes("/db/undo", b"").json()["later_writes"]["count"], count);
+        let done = server.post_bytes(&format!("/db/undo?index={}", planned["entry"]), b"");
+        assert_eq!(done.json()["later_writes"]["count"], count);
         assert_eq!(server.value(LOST), rows);
     }
 }

@@ -124,6 +124,10 @@ impl NodeInUse {
             let verdict = self.server.get("/doctor").json();
             call = call.replace("$FINDING", verdict[list][0]["id"].as_str().unwrap());
         }
+        if call.contains("$RESTORE") {
+            call =
+                call.replace("$RESTORE", &self.server.get("/db/undo").json()["entry"].to_string());
+        }
         if call.contains("$WORK") {
             Stream::to(self.server.http()).all(&["BEGIN", "DELETE FROM t"]);
             let list = self.server.get("/ps").json();

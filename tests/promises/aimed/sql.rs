@@ -61,6 +61,19 @@ fn client_loads(arguments: &[&str], input: &str) {
     assert_loaded(&server);
 }
 
+/// A restore refuses the dump while the database has tables, and leaves foreign keys on after it.
+fn client_restores(arguments: &[&str], input: &str) {
+    let server = with_keys();
+    let refused = quorlite(&server, arguments).input(input).run();
+    assert_eq!(refused.status, Some(1), "{refused:?}");
+    assert_rest_is_kept(&server);
+    server.execute(&["DROP TABLE c; DROP TABLE p"]);
+    quorlite(&server, arguments).input(input).run().expect();
+    assert_eq!(server.value("SELECT code + 0 FROM zip"), 501);
+    let orphan = server.post("/db/execute", &json!(["INSERT INTO zip VALUES(7)"]));
+    assert!(orphan.text().contains("FOREIGN KEY"), "{}", orphan.text());
+}
+
 fn route_loads(target: &str, body: &impl ToString) {
     let server = with_keys();
     let key = target.contains("/once/").then_some(("Idempotency-Key", "dump"));
@@ -172,12 +185,12 @@ fn client_import() {
 
 #[test]
 fn client_restore() {
-    client_loads(&["restore", "dump.sql", "--yes"], "");
+    client_restores(&["restore", "dump.sql", "--yes"], "");
 }
 
 #[test]
 fn shell_restore() {
-    client_loads(&[], ".restore dump.sql\n");
+    client_restores(&[], ".restore dump.sql\n");
 }
 
 #[test]

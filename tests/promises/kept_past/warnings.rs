@@ -74,7 +74,9 @@ fn client_import() {
 
 #[test]
 fn client_restore_of_sql() {
-    warns(&["echo 'DROP TABLE IF EXISTS t; CREATE TABLE t(a);' >a.sql; quorlite restore -y a.sql"]);
+    warns(&[
+        "quorlite execute 'DROP TABLE t' 2>/dev/null; echo 'CREATE TABLE t(a);' | quorlite restore -",
+    ]);
 }
 
 #[test]

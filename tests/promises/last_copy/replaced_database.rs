@@ -143,22 +143,22 @@ fn client_restore_with_an_output_that_exists() {
     assert_eq!(database::contents(&file), before);
 }
 
-fn undo_twice(undo: impl Fn(&Server)) {
+fn undo_twice(undo: impl Fn(&Server, String)) {
     let server = node_ahead_of_its_backup();
     enter(&server, "quorlite restore old.db").expect();
     server.execute(&["INSERT INTO t VALUES(3)"]);
     for rows in ["1,2", "1,3"] {
-        undo(&server);
+        undo(&server, server.get("/db/undo").json()["entry"].to_string());
         assert_rows(&server, rows);
     }
 }
 
 #[test]
 fn client_undo() {
-    undo_twice(|server| drop(enter(server, "quorlite undo")));
+    undo_twice(|server, entry| drop(enter(server, &format!("quorlite undo --entry {entry}"))));
 }
 
 #[test]
 fn post_db_undo() {
-    undo_twice(|server| drop(server.post_bytes("/db/undo", b"")));
+    undo_twice(|server, entry| drop(server.post_bytes(&format!("/db/undo?index={entry}"), b"")));
 }

@@ -67,7 +67,23 @@ fn client_import() {
 
 #[test]
 fn client_restore() {
-    check_kill_and_ctrl_c(&["restore", "--yes", "--no-verify", "long.sql"]);
+    // SQL text is restored only into a database without tables.
+    let server = node();
+    server.execute(&["DROP TABLE t"]);
+    let script = format!("CREATE TABLE t(v);\n{RUNAWAY};\n");
+    fs::write(server.temp_dir().join("long.sql"), script).unwrap();
+    let words = ["restore", "--yes", "--no-verify", "long.sql"];
+    let mut terminal = start(&server, &words);
+    assert_eq!(kill(&server, &runaway(&server)), 200, "the kill");
+    terminal.expect(KILLED);
+    terminal.assert_exits(1);
+    let mut terminal = start(&server, &words);
+    runaway(&server);
+    terminal.press("\x03");
+    terminal.assert_killed_by_sigint();
+    // This fails if either restore has created the table.
+    server.execute(&["CREATE TABLE t(v)"]);
+    assert_rows(&server, "");
 }
 
 #[test]

@@ -21,14 +21,13 @@ import { undoControl } from "../undo.js";
 /** @typedef {keyof typeof KINDS} Kind */
 
 const REPLACES = "A SQLite file replaces the whole database on every node. Undo can reverse that.";
-const RUNS = "SQL text runs in the live database, all of it or nothing. Undo cannot reverse that.";
+const RUNS = "SQL text runs as a whole or not at all, and only in a database without tables.";
 const KINDS = {
   database: { name: "SQLite file", effect: REPLACES },
   sql: { name: "SQL text", effect: RUNS },
   packed: {
     name: "compressed file",
-    effect:
-      "It holds a SQLite file or SQL text. Undo covers only a SQLite file. A dry run tells which it is.",
+    effect: "It holds a SQLite file or SQL text. A dry run tells which it is.",
   },
 };
 
@@ -86,7 +85,7 @@ function dryRun(file, output, learn) {
         : `The database has ${count(found.pages, "page")} in ${found.encoding}${writer}.`;
     return [
       notice(
-        found.risks?.length ? "" : "good",
+        "good",
         `${found.kind === "sql" ? "The SQL is valid" : "The file is valid"}. Nothing was changed`,
         `It holds ${totals(found)}. ${form}`,
       ),
@@ -108,7 +107,7 @@ async function restore(file, kind, output) {
     // Check first, because a browser misses an error response during a large upload.
     if (!has_leader) throw new Failure("The cluster has no leader. Nothing was sent");
     const boots = is_alone && (await sniff(file)) === "database";
-    succeeded((await send(boots ? "boot" : "db/load")).results);
+    succeeded((await send(boots ? "boot" : "db/load?no_append")).results);
     return [
       notice("good", `Restored ${file.name}`, `The cluster loaded it on ${moment(Date.now())}.`),
     ];

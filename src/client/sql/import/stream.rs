@@ -54,14 +54,14 @@ pub(super) fn send(
         let text = Rc::clone(&text);
         Ok((Box::new(chunk_reader(move |chunk| text.borrow_mut().fill(chunk))), None))
     };
-    let call = ClientCall::post("db/load", CallBody::Stream(&mut open), SideEffect::Some);
+    let call =
+        ClientCall::post("db/load?plain_write", CallBody::Stream(&mut open), SideEffect::Some);
     let sent = session.client.send(call.with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT)));
     let nothing_imported = |failure: Failure| with_effect(failure, "nothing was imported");
     if let Some(failure) = text.borrow_mut().failure.take() {
         return Err(nothing_imported(failure));
     }
-    let received =
-        ResponseBody::from_response(sent?, SideEffect::Some).map_err(nothing_imported)?;
+    let received = ResponseBody::from_load(sent?).map_err(nothing_imported)?;
     if let Some((_, message)) = received.results().map_err(nothing_imported)?.failure() {
         return Err(nothing_imported(locate_error(session, import, &text.borrow().rows, message)));
     }

@@ -70,15 +70,14 @@ pub fn rehearse_within(
     )
 }
 
-/// Runs a user's SQL text in the temporary database at `path`, which may be new or a copy of the
-/// live database. On error, discard all its [`files`].
+/// Runs a user's SQL text in a new temporary database at `path`. On error, discard all its
+/// [`files`].
 pub(crate) fn rehearse_limited(
     source: &mut dyn Read,
     path: &Path,
-    foreign_keys: bool,
     limit: LengthCheck,
 ) -> Result<(), RehearsalError> {
-    run(open_temp_database(path, foreign_keys)?, Statements::new(source).with_limit(limit), None)
+    run(open_temp_database(path, false)?, Statements::new(source).with_limit(limit), None)
 }
 
 /// Thins out a script for a quick dry run, by dropping most of the INSERTs that directly follow an

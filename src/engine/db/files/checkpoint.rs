@@ -139,6 +139,13 @@ impl Marked {
         undo_checksum::write(&self.dir, &self.mark.database, page_bytes, self.verified.checksum)
     }
 
+    /// Whether the closed database `file` has the checksum of the database that the checkpoint
+    /// record describes. False if the file cannot be read.
+    pub(super) fn has_same_pages_as(&self, file: &Path) -> bool {
+        let checksum = DatabaseChecksum::compute(file, |_, _| ());
+        checksum.is_ok_and(|checksum| checksum == Some(self.verified.checksum))
+    }
+
     /// The checkpoint record as stored on disk.
     pub fn mark(&self) -> &Mark {
         &self.mark

@@ -22,6 +22,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::checksum::DatabaseChecksum;
+pub use super::restores::Restores;
 use super::spare_mark;
 use crate::common::os::fs;
 use crate::replication::raft::EntryId;
@@ -82,6 +83,9 @@ pub struct Standing {
     /// log must restart after that entry. Cleared once the log has reached that entry.
     #[serde(default)]
     pub begins_log: bool,
+    /// The latest restores up to `applied`.
+    #[serde(default, skip_serializing_if = "Restores::is_empty")]
+    pub restores: Restores,
 }
 
 /// Whether recovery needs the WAL.
@@ -339,6 +343,7 @@ mod tests {
                 settings: Settings { foreign_keys: true },
                 chain: Some(u64::MAX),
                 begins_log: true,
+                restores: Restores::default(),
             },
             state,
         }

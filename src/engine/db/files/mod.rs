@@ -9,7 +9,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `mark`, `spare_mark` | the checkpoint record, and its second copy |
-//! | `cluster_state`, `leaderships`, `lineage` | metadata that is stored in the record |
+//! | `cluster_state`, `leaderships`, `lineage`, `restores` | metadata that is stored in the record |
 //! | `checkpoint` | copies the WAL into the main file and advances the record |
 //! | `recovery`, `wal_state` | restore a known state at startup |
 //! | `replace`, `undo_checksum` | switch to another database file, and protect the old one |
@@ -39,6 +39,7 @@ pub mod recovery;
 pub(crate) mod remains;
 pub mod replace;
 pub(super) mod resident;
+mod restores;
 mod spare_mark;
 pub(crate) mod stopped;
 mod sums_table;

@@ -3,8 +3,8 @@
 //!
 //! The new file gets a new name, and becomes the database when the checkpoint record (`Mark`) that
 //! names it is written. After a crash before that point, recovery removes the new file. The old
-//! file is kept as the single undo point. Files in use must not be modified, because running reads
-//! finish on the old database.
+//! file is kept as the single undo point, unless the load merely repeats the last one. Files in use
+//! must not be modified, because running reads finish on the old database.
 
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -59,6 +59,11 @@ pub fn replace(
         Some(checkpoint) if has_data => checkpoint,
         _ => return switch(marked, file, standing, None),
     };
+    // A user who has lost the response loads the file again. That changes nothing, and must not
+    // cost them the state before the first load.
+    if before.standing.is_freshly_loaded() && marked.has_same_pages_as(file) {
+        return rewrite(marked, file, standing);
+    }
     let previous = marked.duplicate();
     let path = switch(marked, file, standing, Some(before.database.clone()))?;
     if let Err(error) = previous.save_undo_checksum() {

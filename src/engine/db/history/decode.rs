@@ -9,6 +9,7 @@ use serde_json::{Deserializer, Value};
 
 use super::{LEFT_OUT, LOAD, LoggedStatement, REQUEST_SEPARATOR, SCRIPT, TRUNCATED, inference};
 use crate::engine::db::sql::class::StatementClass;
+use crate::engine::db::sql::part::REVERT_COMMENT;
 use crate::replication::command::record::{
     RequestRecord, StatementOutcome, StatementRecord, WriteOrigin,
 };
@@ -50,11 +51,32 @@ pub(crate) fn requests(index: u64, body: &[u8]) -> Vec<Vec<LoggedStatement>> {
     decode(index, body, Listing::Writes)
 }
 
+/// Whether a page entry holds uploaded SQL text that counts as a restore. All such text does,
+/// except a revert and text that its sender has declared a plain write, such as an import.
+pub(crate) fn is_sql_restore(body: &[u8]) -> bool {
+    // Uploaded text is the only request of its entry.
+    let Some(request) = Command::first_request(body) else { return false };
+    let record = find_record(request).and_then(RequestRecord::parse);
+    let is_revert = || {
+        request.strip_prefix(b"[\"").is_some_and(|sql| sql.starts_with(REVERT_COMMENT.as_bytes()))
+    };
+    record.is_some_and(|record| record.origin == WriteOrigin::Script)
+        && !Command::is_plain_write(body)
+        && !is_revert()
+}
+
 fn decode(index: u64, body: &[u8], listing: Listing) -> Vec<Vec<LoggedStatement>> {
     let Ok(Command { stamp, work }) = Command::decode(body) else { return Vec::new() };
     let is_unchanged = matches!(&work, Work::Pages(pages) if !pages.has_changes);
     let (entry, unix_ms) = (index, stamp.unix_milliseconds);
-    let common = LoggedStatement { entry, unix_ms, is_unchanged, ..LoggedStatement::default() };
+    let is_sql_restore = !is_unchanged && is_sql_restore(body);
+    let common = LoggedStatement {
+        entry,
+        unix_ms,
+        is_unchanged,
+        is_sql_restore,
+        ..LoggedStatement::default()
+    };
     let stored = match work {
         Work::Pages(_) => Command::requests(body).unwrap_or_default(),
         Work::Batch(_) => {

@@ -1,8 +1,7 @@
-//! Counts the writes since an uploaded file last replaced the database (a *load*).
+//! Counts the writes since a restore.
 //!
-//! `quorlite undo` reverts that load together with all later writes, so the user is warned how many
-//! writes would be lost. The count is built from pages of the history, newest first, until the load
-//! is found.
+//! `quorlite undo` reverts that restore together with all later writes, so the user is told how
+//! many writes would be lost. The count is built from pages of the history, newest first.
 
 use std::fmt;
 
@@ -14,20 +13,20 @@ use super::LoggedStatement;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct LaterWrites {
     pub(crate) count: u64,
-    /// Whether the count has reached the load. Otherwise there may be more writes.
+    /// Whether the count has reached the restore. Otherwise there may be more writes.
     #[serde(rename = "exact")]
     pub(crate) is_exact: bool,
 }
 
 impl LaterWrites {
-    /// Adds a page of the history, which has the newest statement first. The count becomes exact
-    /// when the page contains the load.
-    pub(crate) fn add(&mut self, changes: &[LoggedStatement]) {
-        let load = changes.iter().position(LoggedStatement::is_load);
-        let requests =
-            changes[..load.unwrap_or(changes.len())].chunk_by(LoggedStatement::is_in_same_request);
+    /// Nothing has changed since the restore.
+    pub(crate) const NONE: Self = Self { count: 0, is_exact: true };
+
+    /// Adds the requests in a page of the history that are later than the entry `restore`.
+    pub(crate) fn add(&mut self, changes: &[LoggedStatement], restore: u64) {
+        let later = &changes[..changes.partition_point(|change| change.entry > restore)];
+        let requests = later.chunk_by(LoggedStatement::is_in_same_request);
         self.count += requests.filter(|request| request.iter().any(may_have_effect)).count() as u64;
-        self.is_exact = load.is_some();
     }
 
     /// The warning that the HTTP route and the console display.

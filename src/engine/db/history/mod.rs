@@ -25,7 +25,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize, de};
 use serde_json::{Map, Value};
 
-pub(crate) use self::decode::{Listing, list, newest_first, requests};
+pub(crate) use self::decode::{Listing, is_sql_restore, list, newest_first, requests};
 use super::sql::part;
 use super::sql::splitter::Splitter;
 use crate::replication::command::record::{StatementOutcome, StatementRecord, WriteOrigin};
@@ -101,6 +101,9 @@ pub(crate) struct LoggedStatement {
     /// Whether the entry's writes left every byte of the database unchanged.
     #[serde(rename = "unchanged", skip_serializing_if = "Not::not")]
     pub(crate) is_unchanged: bool,
+    /// Whether the entry is a restore of SQL text. See [`is_sql_restore`].
+    #[serde(skip)]
+    pub(crate) is_sql_restore: bool,
     /// JSON keys added by a newer release, which `--json` passes through.
     #[serde(flatten)]
     pub(crate) unknown: Map<String, Value>,

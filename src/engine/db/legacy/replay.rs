@@ -11,7 +11,7 @@ use std::path::Path;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::engine::db::run::fault::{Fault, FaultKind};
-use crate::engine::db::run::outcome::Outcome;
+use crate::engine::db::run::outcome::{Outcome, StatementResult};
 use crate::engine::db::state_machine::StateMachine;
 use crate::engine::db::write::apply::{Applied, Task};
 use crate::engine::db::write::base::{PageWriteError, StepChanges};
@@ -70,6 +70,9 @@ impl StateMachine {
         self.write_draft(Some(id.index))?;
         self.state.chain = None;
         self.advance(id, Some(stamp), true);
+        if !matches!(outcome.result, StatementResult::Failed(_)) {
+            self.state.restores.sql = id.index;
+        }
         Ok(outcome)
     }
 

@@ -134,11 +134,6 @@ impl Splitter {
         matches!(self.lexical, LexicalState::Quoted(_))
     }
 
-    /// Whether SQLite ignores everything up to the next line feed.
-    pub(crate) fn is_in_line_comment(&self) -> bool {
-        self.lexical == LexicalState::LineComment
-    }
-
     pub(in crate::engine::db) fn is_in_comment(&self) -> bool {
         matches!(self.lexical, LexicalState::LineComment | LexicalState::BlockComment)
     }

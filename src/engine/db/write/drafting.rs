@@ -119,6 +119,21 @@ pub enum Written {
     Differs,
 }
 
+/// What uploaded SQL text does if the database already has tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ExistingTables {
+    /// The text runs, and so adds to them.
+    #[default]
+    Keep,
+    /// The text fails with [`HAS_TABLES`].
+    Refuse,
+}
+
+/// The error for SQL text that may run only in a database without tables.
+pub(crate) const HAS_TABLES: &str = "the database already has tables, and SQL text would add to \
+    them instead of replacing them; nothing was changed. To replace the whole database, use \
+    quorlite restore --replace. To add to it, use quorlite script --transaction";
+
 impl StateMachine {
     /// Records the changed rows of all later drafts.
     pub fn capture(&mut self, wanted: Wanted) {
@@ -249,13 +264,14 @@ impl StateMachine {
 
     /// Runs a SQL script of any size atomically in the draft.
     pub fn draft_script(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
-        self.draft_script_with(stamp, path, &mut |_| ())
+        self.draft_script_with(stamp, path, ExistingTables::Keep, &mut |_| ())
     }
 
     pub(crate) fn draft_script_with(
         &mut self,
         stamp: Stamp,
         path: &Path,
+        existing: ExistingTables,
         pause: PauseHook<'_>,
     ) -> Result<Drafted, Fault> {
         let job = MemoryJob::for_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
@@ -263,8 +279,11 @@ impl StateMachine {
             machine.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
             machine.begin_requests()?;
             let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
-            let outcome =
-                machine.in_draft(pause, |applier| applier.apply_script(stamp, &mut file))?;
+            let outcome = machine.in_draft(pause, |applier| {
+                applier
+                    .script_refusal(existing)?
+                    .map_or_else(|| applier.apply_script(stamp, &mut file), Ok)
+            })?;
             let foreign_keys = machine.drafting()?.applier.foreign_keys;
             let applied = vec![Applied { outcomes: vec![outcome], foreign_keys }];
             let committed =

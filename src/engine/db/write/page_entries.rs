@@ -103,6 +103,7 @@ impl StateMachine {
         }
         for ((entry, written), body) in entries.iter().zip(&written).zip(bodies) {
             self.note_written(entry, *written);
+            self.state.record_if_sql_restore(body);
             let body = entry.pages.without_changes(body);
             self.undo.note_entry(&self.state, (*written == Written::Done).then_some(&body));
         }

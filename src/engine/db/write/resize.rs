@@ -56,6 +56,7 @@ impl StateMachine {
         let mut after = self.state_after(entry.id, entry.stamp);
         after.chain = Some(entry.pages.to);
         after.settings.foreign_keys = entry.pages.foreign_keys;
+        after.record_if_sql_restore(body);
         self.record_resize(file, &after, &entry.pages.without_changes(body));
         let path = replace::rewrite(&mut self.marked, file, after.clone());
         self.switch_to(&path.map_err(|error| error.fault())?, after)

@@ -15,8 +15,10 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OptionalExtension as _};
 
 use super::apply::Applier;
+use super::drafting::{ExistingTables, HAS_TABLES};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::db::export::dump::{LoosenedTable, VirtualModule};
+use crate::engine::db::keys::gathering::has_user_tables;
 use crate::engine::db::legacy::rules;
 use crate::engine::db::run::connection::without_foreign_keys;
 use crate::engine::db::run::denial::AuthorizerDenial;
@@ -90,6 +92,17 @@ impl Applier {
         let cleaned =
             self.clean_up_within(crate::common::memory::shares().loaded_schema_bytes_max());
         outcome.and_then(|outcome| cleaned.map(|()| outcome))
+    }
+
+    /// Returns the outcome of a script that must not run, because the database has tables.
+    pub(super) fn script_refusal(
+        &mut self,
+        existing: ExistingTables,
+    ) -> Result<Option<Outcome>, Fault> {
+        let is_refused = existing == ExistingTables::Refuse
+            && self.as_trusted(has_user_tables).map_err(|error| Fault::from_sqlite(&error))?;
+        let failed = || StatementResult::Failed(HAS_TABLES.to_owned());
+        Ok(is_refused.then(|| Outcome { result: failed(), seconds: None }))
     }
 
     /// Like `apply_script`, but leaves the connection unfit for another request.

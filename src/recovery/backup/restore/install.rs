@@ -159,6 +159,7 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
     };
     match node.restore_from(&mut file, WAIT_MAX, &restore.origin()) {
         Ok(outcome) => InstallAttempt::Done(outcome),
+        Err(LoadError::Overtaken) => InstallAttempt::TooEarly,
         Err(LoadError::Propose(error)) => match error {
             // Leave it to the current leader. If our entry is applied after all, the next attempt
             // finds data.
