@@ -9,18 +9,20 @@ use std::path::Path;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use super::failure::Failure;
 use super::history::HistoryCommand;
 use super::secrets::{HashPassword, Keygen};
 use super::settings::SettingsCommand;
 use super::users::UsersCommand;
 use super::values::{NUMBER_MARKER, PARAMETERS};
 use super::{
-    backup, backups, bench, connection, diff, help, lock, mirror, node, restore, revert, sql,
+    backup, backups, bench, connection, diff, help, ignored_options, lock, mirror, node, restore,
+    revert, sql, verify,
 };
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
 
-/// Command-line client for quorlited (or rqlited).
+/// Command-line client for quorlited.
 #[derive(Debug, Parser)]
 #[command(name = "quorlite", version = VERSION, disable_version_flag = true)]
 #[command(args_override_self = true)]
@@ -134,8 +136,8 @@ pub(super) enum Command {
     HashPassword(HashPassword),
     /// Schedule backups to a directory or a bucket, list them, or take them now
     Backups(backups::BackupsCommand),
-    /// Verify that the scheduled backups can be restored
-    Verify(backups::VerifyCommand),
+    /// Verify that a backup file, or the scheduled backups, can be restored
+    Verify(verify::VerifyCommand),
     /// Remove expired backups or a timeline from the backup targets
     Prune(backups::PruneCommand),
     /// Generate a key for encrypted backups
@@ -162,6 +164,21 @@ pub(super) struct Completions {
     /// bash, elvish, fish, powershell or zsh
     #[arg(hide_possible_values = true)]
     shell: clap_complete::Shell,
+}
+
+impl Arguments {
+    /// Refuses a shared option that has no effect on the command.
+    pub(super) fn check_placement(&self) -> Result<(), Failure> {
+        let problem = match &self.command {
+            Some(_) if self.keep_going => "put --keep-going after `execute`, `script` or `shell`",
+            Some(_) if self.batch => "--batch applies only to the shell: commands never prompt",
+            Some(Command::HashPassword(_)) if self.connection.password_file.is_some() => {
+                "--password-file is for logging in: use quorlite hash-password < FILE"
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::usage(problem))
+    }
 }
 
 impl Completions {
@@ -214,7 +231,12 @@ fn parse_plain(words: &[OsString]) -> Result<Arguments, clap::Error> {
 }
 
 pub(super) fn matches(words: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
-    definition().try_get_matches_from(words).or_else(|error| match_numbers(words, error))
+    match_strictly(words).or_else(|error| match_numbers(words, error))
+}
+
+fn match_strictly(words: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
+    let matches = definition().try_get_matches_from(words)?;
+    ignored_options::check(&definition(), words).map(|()| matches)
 }
 
 /// Parses again with a marker before each negative number, because `clap` mistakes `-.5` and
@@ -228,7 +250,7 @@ fn match_numbers(words: &[OsString], error: clap::Error) -> Result<clap::ArgMatc
             marked += 1;
         }
     }
-    let matches = definition().try_get_matches_from(&words[..])?;
+    let matches = match_strictly(&words)?;
     let parameters =
         matches.subcommand().and_then(|(_, command)| command.try_get_raw(PARAMETERS).ok()?);
     let parameters = parameters.into_iter().flatten().filter_map(|word| word.to_str());

@@ -1,16 +1,16 @@
-//! The commands for scheduled backups: `backups`, `verify` and `prune`.
+//! The commands for scheduled backups: `backups` and `prune`.
 //!
 //! The leader stores scheduled backups at targets (a directory, a bucket or a command). `backups`
 //! lists what can be restored from them, grouped by timeline (one line of history of the database),
 //! and `backups now` takes the backups immediately. Most other `backups` actions are dispatched to
 //! `backup_targets`, `backup_sync` and `backup_pins`.
 //!
-//! `verify` and `prune` maintain the targets from another machine, and need no running node if
-//! `--from` is given. A failure at one target does not stop them from processing the others.
+//! `prune` maintains the targets from another machine, and needs no running node if `--from` is
+//! given. A failure at one target does not stop it from processing the others.
 
 use std::cmp::Reverse;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -22,22 +22,14 @@ use super::backup_targets::{self, AddTargetOptions};
 use super::connection::{ClientCall, ConnectionSettings, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::point_in_time::{self, FoundTargets, config_file, targets_required};
-use super::private_dir;
 use super::screen::message;
 use super::session::{self, Session};
-use super::sidecar::Sidecar;
 use super::terminal::warn;
 use super::values::read_duration;
-use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
-use crate::common::util::target_url;
-use crate::common::{duration, os};
 use crate::recovery::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
-use crate::recovery::restore::{
-    ArchiveError, BackupInventory, ListedTimeline, PinName, VerifiedBackup, inventory, local_time,
-    verify, verify_pins,
-};
+use crate::recovery::restore::{BackupInventory, ListedTimeline, PinName, inventory, local_time};
 
 /// Printed after a listing that has diverged timelines, of which none continues the others.
 const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so \
@@ -334,20 +326,6 @@ fn time(rfc3339: &str) -> String {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: quorlite verify -q --from backup.json --identity backup.key
-
-To check one file:
-  quorlite restore --dry-run --offline app.db")]
-pub(super) struct VerifyCommand {
-    /// The URL or file that specifies the targets; by default, the cluster is asked
-    #[arg(long, value_name = "URL|FILE")]
-    from: Option<PathBuf>,
-    /// Fail if the newest state at a target is older than this, even if nothing was written since
-    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
-    max_age: Option<Duration>,
-}
-
-#[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite prune -q --from backup.json --delay 7d")]
 pub(super) struct PruneCommand {
     /// The URL or file of the targets, with credentials that can delete; by default, the cluster is
@@ -366,54 +344,6 @@ pub(super) struct PruneCommand {
     dry_run: bool,
 }
 
-impl VerifyCommand {
-    pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (dir, terminal) = (private_dir::enter()?, session.terminal);
-        // Build the `restore` command that messages suggest, with only those URL parameters that
-        // reading needs.
-        let from = self.from.iter().map(|file| advice!("--from {}", target_url::reader_part(file)));
-        let command = session
-            .client
-            .settings()
-            .with_connection_options(advice!("quorlite restore").and(from))
-            .to_string();
-        for_each_target(self.from.as_deref(), session, |spec| {
-            let _waiting = terminal.spinner("verifying");
-            let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(&dir)?;
-            let verified = verify(&spec.location, spec.has_log(), &command, &temp_dir)
-                .map_err(|error| with_advice(error, &spec).with_dir_advice(&dir, os::SET_TMPDIR))?;
-            // With diverged timelines, a restore would ask the user to choose one.
-            if let Some(text) = &verified.question {
-                warn(format_args!("a restore would ask: {text}"));
-            }
-            self.check_age(&verified)?;
-            let VerifiedBackup { backup, end, verified_from: proven_from, .. } = verified;
-            let end = end.map(|end| format!("; the log is sound up to {end}")).unwrap_or_default();
-            let comparison =
-                proven_from.map(|old| format!("; {old} and the log give the same pages"));
-            let pins = verify_pins(&spec.location, &temp_dir)
-                .map_err(|error| error.with_dir_advice(&dir, os::SET_TMPDIR))?;
-            let pins =
-                if pins > 0 { format!("; intact pinned backups: {pins}") } else { String::new() };
-            Ok(format!("{backup} is sound{}{end}{pins}", comparison.unwrap_or_default()))
-        })
-    }
-
-    /// Fails if the newest state at the target is older than `--max-age`, or has no known time.
-    fn check_age(&self, verified: &VerifiedBackup) -> Result<(), Failure> {
-        let Some(age_max) = self.max_age else { return Ok(()) };
-        let since = |time| Duration::from_millis(u64::try_from(time).unwrap_or(0));
-        let text = match verified.time {
-            Some(time) if os::wall_clock().saturating_sub(since(time)) <= age_max => return Ok(()),
-            Some(time) => format!("is of {}", local_time(time)),
-            None => "has no known time".to_owned(),
-        };
-        let allowed = duration::print_days(age_max);
-        let text = format!("the newest state {text}, and --max-age is {allowed}. Check the node");
-        Err(Failure::not_ready(text))
-    }
-}
-
 impl PruneCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         // Without `--from` or `QUORLITE_ARCHIVE`, the retention would come from a node, and
@@ -425,7 +355,7 @@ impl PruneCommand {
         }
         let timeline = self.timeline.as_deref();
         let options = PruneOptions { timeline, delay: self.delay, is_dry_run: self.dry_run };
-        for_each_target(self.from.as_deref(), session, |spec| {
+        for_each_target(point_in_time::targets(self.from.as_deref(), session)?, session, |spec| {
             if timeline.is_none() {
                 check_retention(&spec)?;
             }
@@ -433,7 +363,7 @@ impl PruneCommand {
             let done = if self.dry_run { "would remove" } else { "removed" };
             let (backups, others) = (pruned.backups.len(), pruned.other_files);
             let names = pruned.backups.iter().fold(String::new(), |all, name| all + "\n  " + name);
-            Ok(format!("{done}: copies {backups}, other files {others}{names}"))
+            Ok(Some(format!("{done}: copies {backups}, other files {others}{names}")))
         })
     }
 }
@@ -451,43 +381,23 @@ fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
     warning.map_or(Ok(()), |warning| Err(Failure::usage(format!("nothing was removed: {warning}"))))
 }
 
-fn with_advice(error: ArchiveError, spec: &TargetSpec) -> ArchiveError {
-    let ArchiveError::Damaged(reason) = error else { return error };
-    if let Some(file) = newest_manual_backup(spec) {
-        return ArchiveError::Damaged(format!(
-            "nothing was verified: this directory holds files of the command backup or dump, and \
-             verify reads only targets of scheduled backups. To check the newest file, run: {}",
-            advice!("quorlite restore --dry-run --offline {}", file.display())
-        ));
-    }
-    ArchiveError::Damaged(format!(
-        "{reason}. A restore may still work from an older backup. Check the target, and take a backup"
-    ))
-}
-
-/// Returns the newest manual backup, if the target is a directory without scheduled backups.
-fn newest_manual_backup(spec: &TargetSpec) -> Option<PathBuf> {
-    let paths = spec.location.files_of_unused_directory()?;
-    let backups = paths.into_iter().filter(|path| path.is_file() && Sidecar::read(path).is_some());
-    backups.max_by_key(|path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok())
-}
-
 /// Runs `work` for each target and prints its result. The first failure determines the exit status.
-fn for_each_target(
-    from: Option<&Path>,
+pub(super) fn for_each_target(
+    targets: FoundTargets,
     session: &mut Session,
-    mut work: impl FnMut(TargetSpec) -> Result<String, Failure>,
+    mut work: impl FnMut(TargetSpec) -> Result<Option<String>, Failure>,
 ) -> Result<(), Failure> {
     // `unread` has a message for each target of the cluster that this client cannot read.
-    let FoundTargets { mut specs, unread } = point_in_time::targets(from, session)?;
+    let FoundTargets { mut specs, unread } = targets;
     if specs.len() == 1 && unread.is_empty() {
-        return print_unless_quiet(&work(specs.remove(0))?, session);
+        return work(specs.remove(0))?.map_or(Ok(()), |text| print_unless_quiet(&text, session));
     }
     let mut status = None;
     for spec in specs {
         let label = spec.location.label.clone();
         match work(spec) {
-            Ok(text) => print_unless_quiet(&format!("target {label}: {text}"), session)?,
+            Ok(Some(text)) => print_unless_quiet(&format!("target {label}: {text}"), session)?,
+            Ok(None) => {}
             Err(failure) => {
                 warn(format_args!("target {label}: {failure}"));
                 status.get_or_insert(failure.status);
@@ -501,7 +411,7 @@ fn for_each_target(
     status.map_or(Ok(()), |status| Err(Failure::silent(status)))
 }
 
-fn print_unless_quiet(text: &str, session: &mut Session) -> Result<(), Failure> {
+pub(super) fn print_unless_quiet(text: &str, session: &mut Session) -> Result<(), Failure> {
     if !session.terminal.is_quiet {
         writeln!(session.output, "{text}")?;
     }

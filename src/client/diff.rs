@@ -8,7 +8,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use super::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
-use super::failure::Failure;
+use super::failure::{Failure, Status};
 use super::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use super::point_in_time::{ArchiveOptions, FoundState};
 use super::session::Session;
@@ -22,7 +22,7 @@ pub(super) use crate::engine::compare::report::{json, write};
 const DETAILS: &str = "\
 A and B can each be a SQLite file, a dump, or the word live for the cluster's database. Files may be
 compressed with gzip or zstd. at:TIME and before:ENTRY select a point in time, from the cluster or
-from the archive in --from. The exit status is 0 whether or not the databases differ.
+from the archive in --from. Without --exit-code, the status is 0 even if the databases differ.
 
   quorlite diff monday.db live
   quorlite diff at:10:42 live
@@ -48,6 +48,9 @@ pub(super) struct DiffCommand {
     /// Print the differences as JSON
     #[arg(long)]
     json: bool,
+    /// Exit with status 13 if the databases differ
+    #[arg(long)]
+    exit_code: bool,
     #[command(flatten)]
     origin: ArchiveOptions,
 }
@@ -56,9 +59,30 @@ impl DiffCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let old = DiffSide::from_argument(&self.old, &self.origin, session)?;
         let new = DiffSide::from_argument(&self.new, &self.origin, session)?;
-        if let Some(response) = self.compare_on_node([&old, &new], session)? {
-            return self.print(response, session);
+        let is_historical = |side: &DiffSide<'_>| matches!(side, DiffSide::Historical(_));
+        if self.origin.is_given() && !is_historical(&old) && !is_historical(&new) {
+            return Err(Failure::usage(
+                "--from and --timeline need a point in time as A or B, such as at:latest",
+            ));
         }
+        let is_equal = match self.compare_on_node([&old, &new], session)? {
+            Some(response) => self.print(response, session)?,
+            None => Some(self.compare_here([&old, &new], session)?),
+        };
+        session.output.flush()?;
+        if self.exit_code && is_equal == Some(false) {
+            Err(Failure::silent(Status::Different))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Compares local copies and prints the result. Returns whether the databases are equal.
+    fn compare_here(
+        &self,
+        [old, new]: [&DiffSide<'_>; 2],
+        session: &mut Session,
+    ) -> Result<bool, Failure> {
         let (old, new) = (old.open(session)?, new.open(session)?);
         let waiting = session.terminal.spinner("comparing");
         let comparison = Comparison::exact([&old.path, &new.path], &self.tables)
@@ -73,7 +97,7 @@ impl DiffCommand {
         } else {
             write(&comparison, &mut session.output)?;
         }
-        Ok(())
+        Ok(comparison.is_empty())
     }
 
     /// Requests the comparison from the leader. Returns `None` if the client must compare instead,
@@ -89,6 +113,10 @@ impl DiffCommand {
         if old == LIVE && new == LIVE {
             return Ok(None);
         }
+        // The leader's SQL does not report whether the databases are equal.
+        if self.sql && self.exit_code {
+            return Ok(None);
+        }
         let _waiting = session.terminal.spinner("the node compares");
         let request = DiffRequest { old, new, tables: self.tables.clone(), sql: self.sql };
         let body = serde_json::json!(request).to_string().into_bytes();
@@ -99,13 +127,18 @@ impl DiffCommand {
         if response.status == 409 { Ok(None) } else { response.successful().map(Some) }
     }
 
-    fn print(&self, response: ServerResponse, session: &mut Session) -> Result<(), Failure> {
+    /// Prints the leader's result. Returns whether the databases are equal, unless it is SQL.
+    fn print(
+        &self,
+        response: ServerResponse,
+        session: &mut Session,
+    ) -> Result<Option<bool>, Failure> {
         if self.sql {
             let (mut read, mut buffer) = (response.into_source(), vec![0; COPY_BYTES]);
             while let count @ 1.. = read(&mut buffer)? {
                 session.output.write_all(&buffer[..count])?;
             }
-            return Ok(());
+            return Ok(None);
         }
         let DiffAnswer::<Point> { diff, text, .. } =
             serde_json::from_value(response.json()?).map_err(|_| Failure::not_of_this_api())?;
@@ -116,7 +149,7 @@ impl DiffCommand {
         } else {
             session.output.write_all(text.as_bytes())?;
         }
-        Ok(())
+        Ok(Some(diff.is_equal))
     }
 }
 

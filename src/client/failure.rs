@@ -26,10 +26,11 @@ pub(super) enum Status {
     Unchanged = 10,
     Locked = 11,
     LockLost = 12,
+    Different = 13,
 }
 
 /// The meaning of each status, for the help text and the manual.
-pub(super) const STATUSES: [(Status, &str); 13] = [
+pub(super) const STATUSES: [(Status, &str); 14] = [
     (Status::Done, "done"),
     (Status::Refused, "an SQL error, or the server refused"),
     (Status::Usage, "the command line is invalid"),
@@ -49,6 +50,7 @@ pub(super) const STATUSES: [(Status, &str); 13] = [
     (Status::Unchanged, "nothing changed (backup --if-changed --exit-unchanged, watch --timeout)"),
     (Status::Locked, "lock did not acquire the lock, and did not run the command"),
     (Status::LockLost, "lock lost the lock, and killed the command"),
+    (Status::Different, "the databases differ (diff --exit-code)"),
 ];
 
 /// Why a command ended early.

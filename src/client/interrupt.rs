@@ -59,7 +59,12 @@ const REMOVALS_MAX: u32 = 100;
 
 /// A temporary file or directory that is removed on drop or on a signal.
 #[derive(Debug)]
-pub(super) struct TempPath(PathBuf);
+pub(super) struct TempPath {
+    path: PathBuf,
+    /// The locked file that protects the path from other commands. It is dropped after the path
+    /// has been removed.
+    owner: Option<Box<(TempPath, fs::File)>>,
+}
 
 /// While this guard exists, the signal handler reports an unknown outcome.
 #[derive(Debug)]
@@ -200,7 +205,7 @@ impl TempPath {
     /// Registers `path` for removal unless it is published.
     pub(super) fn new(path: &Path) -> TempPath {
         os::lock(&TEMP_PATHS).push(path.to_owned());
-        TempPath(path.to_owned())
+        TempPath { path: path.to_owned(), owner: None }
     }
 
     /// Creates `path` with `make` and registers it, atomically with respect to the signal handler.
@@ -212,11 +217,17 @@ impl TempPath {
         let mut temp_paths = os::lock(&TEMP_PATHS);
         let made = make()?;
         temp_paths.push(path.to_owned());
-        Ok((TempPath(path.to_owned()), made))
+        Ok((TempPath { path: path.to_owned(), owner: None }, made))
+    }
+
+    /// Keeps the owner file (see `temp_files`) for as long as this path exists.
+    pub(super) fn with_owner(mut self, owner: (TempPath, fs::File)) -> TempPath {
+        self.owner = Some(Box::new(owner));
+        self
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     /// Runs `publish`, which renames the file, with the signal handler locked out. Removes the file
@@ -229,7 +240,7 @@ impl TempPath {
         let mut temp_paths = os::lock(&TEMP_PATHS);
         let published = publish();
         if published.is_ok() {
-            temp_paths.retain(|path| *path != self.0);
+            temp_paths.retain(|path| *path != self.path);
             *os::lock(&PUBLISHED) = Some(name.to_owned());
         }
         // Unlock first, because dropping `self` takes the lock.
@@ -239,7 +250,7 @@ impl TempPath {
 
     /// Unregisters the path without removing it.
     pub(super) fn forget(self) {
-        os::lock(&TEMP_PATHS).retain(|path| *path != self.0);
+        os::lock(&TEMP_PATHS).retain(|path| *path != self.path);
     }
 }
 
@@ -260,9 +271,9 @@ impl Drop for InFlightWrite {
 impl Drop for TempPath {
     fn drop(&mut self) {
         let mut temp_paths = os::lock(&TEMP_PATHS);
-        if let Some(at) = temp_paths.iter().position(|path| *path == self.0) {
+        if let Some(at) = temp_paths.iter().position(|path| *path == self.path) {
             temp_paths.remove(at);
-            remove(&self.0);
+            remove(&self.path);
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::connection::{ClientCall, ServerResponse, TimeoutPolicy};
 use super::failure::Failure;
-use super::input::{CheckedInput, CompanionCheck, RawInput};
+use super::input::CheckedInput;
 use super::inspect::{self, VerifiedFile, unwritable};
 use super::interrupt::TempPath;
 use super::point_in_time::{StateGuard, StateInArchive};
@@ -29,6 +29,9 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The size of the buffer for copying a file.
 pub(super) const COPY_BYTES: usize = 256 << 10;
+
+/// A constructor of [`CheckedInput`].
+type OpenInput = fn(&Path, &Session) -> Result<CheckedInput, Failure>;
 
 /// A closed SQLite file.
 pub(super) struct LocalDatabase {
@@ -60,7 +63,7 @@ impl LocalDatabase {
         on_broken_index: OnBrokenIndex,
         session: &Session,
     ) -> Result<LocalDatabase, Failure> {
-        LocalDatabase::file(path, CompanionCheck::Compare, session, |name, plain| {
+        LocalDatabase::file(path, CheckedInput::from_argument, session, |name, plain| {
             check_reindexed(name, plain, on_broken_index, session.terminal)
         })
     }
@@ -68,10 +71,10 @@ impl LocalDatabase {
     /// Like `verified`, but does not check the pages and indexes, which is slow for a large file.
     pub(super) fn unverified(
         path: &Path,
-        rule: CompanionCheck,
+        open: OpenInput,
         session: &Session,
     ) -> Result<LocalDatabase, Failure> {
-        LocalDatabase::file(path, rule, session, |name, plain| {
+        LocalDatabase::file(path, open, session, |name, plain| {
             inspect::check_header(name, plain, session.terminal)
         })
     }
@@ -80,12 +83,12 @@ impl LocalDatabase {
     /// `check`.
     fn file(
         path: &Path,
-        rule: CompanionCheck,
+        open: OpenInput,
         session: &Session,
         check: impl FnOnce(&str, &Path) -> Result<VerifiedFile, Failure>,
     ) -> Result<LocalDatabase, Failure> {
         require_file(path)?;
-        let input = CheckedInput::new(RawInput::from_argument(path)?, rule, session)?;
+        let input = open(path, session)?;
         let mut local =
             LocalDatabase::from_verified(check(&input.name, input.path().unwrap_or(path))?);
         local.temp_files.extend(input.into_copy());
@@ -135,7 +138,7 @@ impl LocalDatabase {
     }
 }
 
-fn require_file(path: &Path) -> Result<(), Failure> {
+pub(super) fn require_file(path: &Path) -> Result<(), Failure> {
     let is_pipe = path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
     if is_pipe || path.as_os_str() == "-" {
         let text = "this command cannot read a database from a pipe; save it in a file first";

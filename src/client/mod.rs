@@ -1,7 +1,7 @@
 //! The `quorlite` program: one-shot commands for scripts, and an interactive shell.
 //!
-//! The client uses only the HTTP API, so it works with any compatible server. It shares the
-//! server's code for checking and querying files and for splitting SQL, so that both sides agree.
+//! The client uses only the HTTP API. It shares the server's code for checking and querying files
+//! and for splitting SQL, so that both sides agree.
 //!
 //! Data goes to standard output and messages go to standard error. The exit status reports the
 //! outcome.
@@ -12,6 +12,7 @@
 //! | module            | purpose                                                     |
 //! |-------------------|-------------------------------------------------------------|
 //! | `arguments`       | the command line                                            |
+//! | `ignored_options` | refuses options that would be silently ignored              |
 //! | `guess`           | suggests the command that a wrong command line meant        |
 //! | `misread_help`    | refuses `-h` where it may be the value of a parameter       |
 //! | `session`         | the context of a command                                    |
@@ -33,9 +34,11 @@
 //! | `ancestry`        | records which database states a restored file descends from |
 //! | `backup_sync`     | waits until the targets have all writes                     |
 //! | `backup_targets`  | adds, removes and lists the targets                         |
-//! | `backups`         | lists and takes the scheduled backups; `verify`, `prune`    |
+//! | `backups`         | lists and takes the scheduled backups; `prune`              |
+//! | `verify`          | checks backup files and targets                             |
 //! | `decrypt`         | decrypts a backup into a temporary file                     |
 //! | `private_dir`     | the directory for decrypted backups                         |
+//! | `temp_files`      | temporary files, and the leftovers of killed commands       |
 //! | `terminal`        | colours, progress, messages                                 |
 //! | `interrupt`       | signal handling and temporary files                         |
 //! | `cancel`          | lets Ctrl-C kill the request in flight                      |
@@ -60,7 +63,7 @@
 //! | `stored_settings` | restores the settings stored at an encrypted target         |
 //! | `settings_call`   | requests for the cluster's settings                         |
 //! | `bench`           | benchmarks                                                  |
-//! | `sidecar`         | the metadata file next to a backup                          |
+//! | `sidecar`         | compares a backup with its FILE.json                        |
 //! | `shell`           | the interactive shell                                       |
 //! | `help`            | the layout of `--help`                                      |
 
@@ -82,6 +85,7 @@ mod forget;
 pub(crate) mod guess;
 mod help;
 mod history;
+mod ignored_options;
 mod input;
 mod inspect;
 mod interrupt;
@@ -114,17 +118,18 @@ mod sql;
 mod sql_text;
 mod statement_limit;
 mod stored_settings;
+mod temp_files;
 mod terminal;
 mod url_options;
 mod users;
 mod values;
+mod verify;
 
 use std::cell::OnceCell;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use rustix::fs::FlockOperation;
 use rustix::process::{Resource, getrlimit};
 
 use self::arguments::{Arguments, Command};
@@ -144,7 +149,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let [_, first, dir] = &args[..]
         && first == private_dir::SWEEP
     {
-        private_dir::sweep(dir.as_ref(), FlockOperation::LockExclusive);
+        private_dir::sweep(dir.as_ref());
         return ExitCode::SUCCESS;
     }
     if args.get(1).is_some_and(|first| first == lock::guard::GUARD) {
@@ -237,6 +242,7 @@ fn status(outcome: Result<(), Failure>) -> ExitCode {
 
 /// Sets up signal handling and the session, then runs the command, or the shell if there is none.
 fn perform(arguments: Arguments) -> Result<(), Failure> {
+    arguments.check_placement()?;
     if let Some(Command::Sqlite3(command)) = &arguments.command {
         command.pass_on_other_file()?;
     }
@@ -250,12 +256,6 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     if let Some(text) = text.transpose()?.flatten() {
         output.write_all(&text)?;
         return Ok(output.flush()?);
-    }
-    if arguments.keep_going && arguments.command.is_some() {
-        return Err(Failure::usage("put --keep-going after `execute`, `script` or `shell`"));
-    }
-    if arguments.batch && arguments.command.is_some() {
-        return Err(Failure::usage("--batch applies only to the shell: commands never prompt"));
     }
     extensions::load_for_client()
         .map_err(|error| Failure::usage(format!("QUORLITE_EXTENSIONS: {error}")))?;

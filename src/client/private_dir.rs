@@ -1,39 +1,29 @@
 //! Manages the private temporary directory for decrypted copies of encrypted backups.
 //!
 //! Decrypted data must not be left behind, but SQLite opens only files that have a name, and a
-//! killed client cannot remove those. The client therefore holds a lock on the directory, and
-//! starts a second process, the *sweeper*, which removes the directory as soon as that lock is
-//! released. A directory that survives a power cut is removed by the next run that needs such a
-//! directory.
+//! killed client cannot remove those. The client therefore starts a second process, the
+//! *sweeper*, which removes the directory as soon as the client's end of a pipe is closed. A
+//! directory that survives a power cut is removed like any other leftover (see `temp_files`).
 
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use indicatif::DecimalBytes;
-use rustix::fs::{FlockOperation, flock};
-use rustix::process::geteuid;
 
 use super::failure::Failure;
-use super::inspect;
 use super::interrupt::TempPath;
+use super::{inspect, temp_files};
 use crate::common::os;
-use crate::common::os::fs::{self, File};
+use crate::common::os::fs::File;
 
 /// The first argument of the sweeper process. The second is the directory.
 pub(super) const SWEEP: &str = "--sweep-private-folder";
 
-const PREFIX: &str = ".quorlite-clear-";
-
-/// Attempts to create and lock the directory. Between the two steps, another run may remove it as a
-/// leftover.
-const TRIES_MAX: usize = 10;
-
-/// The directory and its lock.
-static DIRECTORY: Mutex<Option<(TempPath, File)>> = Mutex::new(None);
+/// The directory, and the sweeper with the pipe to it.
+static DIRECTORY: Mutex<Option<(TempPath, Option<Child>)>> = Mutex::new(None);
 
 /// Returns the directory, and creates it if needed. From then on [`inspect::temp_file_dir`] returns
 /// it, so it also receives all files that are derived from a decrypted copy.
@@ -42,32 +32,29 @@ pub(super) fn enter() -> Result<PathBuf, Failure> {
         return Ok(dir);
     }
     let parent = inspect::temp_file_dir();
-    for entry in fs::read_dir(&parent).into_iter().flatten().flatten() {
-        sweep(&entry.path(), FlockOperation::NonBlockingLockExclusive);
-    }
-    let made = make(&parent).map_err(|error| {
+    let made = temp_files::private_dir_in(&parent).map_err(|error| {
         Failure::local_file(format!(
             "cannot create a private directory in {}: {error}; set TMPDIR to another directory",
             parent.display()
         ))
     })?;
-    let path = made.0.path().to_owned();
+    let path = made.path().to_owned();
     let sweeper = std::env::current_exe().and_then(|program| {
         let mut command = Command::new(program);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         // The same executable may serve as the server too, in which case its name selects the
         // program.
         command.arg0("quorlite");
         // In its own process group, the sweeper survives a signal to the client's group.
         command.arg(SWEEP).arg(&path).process_group(0).spawn()
     });
-    if let Err(error) = sweeper {
+    if let Err(error) = &sweeper {
         super::terminal::warn(format_args!(
             "cannot start a process ({error}): if this one is killed, remove {}",
             path.display()
         ));
     }
-    *os::lock(&DIRECTORY) = Some(made);
+    *os::lock(&DIRECTORY) = Some((made, sweeper.ok()));
     Ok(path)
 }
 
@@ -96,31 +83,10 @@ pub(super) fn make_file(bytes: u64) -> Result<(File, TempPath), Failure> {
     inspect::make_temp_file(&dir)
 }
 
-/// Removes `path` once `lock` succeeds, if it is a private directory of this user.
-pub(super) fn sweep(path: &Path, lock: FlockOperation) {
-    let has_prefix =
-        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
-    let is_own = |metadata: fs::Metadata| metadata.is_dir() && metadata.uid() == geteuid().as_raw();
-    if has_prefix
-        && fs::symlink_metadata(path).is_ok_and(is_own)
-        && let Ok(dir) = File::open(path)
-        && flock(&dir, lock).is_ok()
-    {
-        // Ignore errors, because the client has usually removed the directory already.
-        fs::remove_dir_all(path).ok();
+/// Runs the sweeper: waits until the client has ended, and removes its directory.
+pub(super) fn sweep(path: &Path) {
+    // The client writes nothing, so this ends only when the pipe is closed.
+    if io::copy(&mut io::stdin(), &mut io::sink()).is_ok() {
+        temp_files::remove_abandoned(path);
     }
-}
-
-fn make(parent: &Path) -> io::Result<(TempPath, File)> {
-    for _ in 0..TRIES_MAX {
-        let path = parent.join(format!("{PREFIX}{}", os::random_name()));
-        let (dir, ()) =
-            TempPath::create(&path, || fs::DirBuilder::new().mode(0o700).create(&path))?;
-        let Ok(lock) = File::open(&path) else { continue };
-        flock(&lock, FlockOperation::LockExclusive)?;
-        if path.exists() {
-            return Ok((dir, lock));
-        }
-    }
-    Err(io::Error::other("it vanishes each time it is made"))
 }

@@ -28,7 +28,7 @@ fn a_missing_leader_is_traced_to_the_voters_that_do_not_answer() {
 }
 
 #[test]
-fn verify_of_manual_backups_suggests_a_dry_run_restore() {
+fn verify_of_manual_backups_suggests_verifying_the_file() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)"]);
     let directory = server.temp_dir().join("kept");
@@ -38,8 +38,8 @@ fn verify_of_manual_backups_suggests_a_dry_run_restore() {
     let file = directory.join("night.db").display().to_string();
     quorlite(&server, &["-q", "backup", "-o", &file]).run().expect();
     for url in [url.clone(), url + "?log=off"] {
-        let advice = format!("run: quorlite restore --dry-run --offline {file}\n");
+        let advice = format!("run: quorlite verify {file}\n");
         quorlite(&server, &["verify", "--from", &url]).run().fails(7, &advice);
     }
-    quorlite(&server, &["restore", "--dry-run", "--offline", &file]).run().expect();
+    quorlite(&server, &["verify", &file]).run().expect();
 }

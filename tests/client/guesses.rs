@@ -17,10 +17,10 @@ fn a_wrong_guess_prints_a_command_that_works() {
     let run = |words: &[&str]| quorlite(&server, words).run();
     let alone = |words: &[&str]| super::program::quorlite_alone(server.temp_dir(), words).run();
     run(&["-c", "CREATE TABLE t(a)"]).fails(8, "\n  quorlite execute 'CREATE TABLE t(a)' -H ");
-    run(&["-h", "localhost", "tables"]).fails(2, " -H localhost\n");
+    alone(&["-h", "localhost", "tables"]).fails(2, " -H localhost\n");
     run(&["dance"]).fails(2, "\n  backup ");
     run(&["kill"]).fails(2, "\n  quorlite kill 3fa");
-    for guess in [&["save", "a.db"][..], &["verify", "a.db"], &["member", "list"], &["vacuum"]] {
+    for guess in [&["save", "a.db"][..], &["check", "a.db"], &["member", "list"], &["vacuum"]] {
         let ran = run(guess);
         ran.fails(2, ":\n  quorlite ");
         alone(&advised_arguments(&ran)).expect();

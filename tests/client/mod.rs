@@ -10,6 +10,8 @@ mod connection;
 mod conventions;
 #[cfg(test)]
 mod doctor;
+#[cfg(test)]
+mod drills;
 mod fake;
 mod findings;
 #[cfg(test)]

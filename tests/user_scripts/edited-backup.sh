@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# `query --in`, `--from`, `-auto-restore`, `.restore` and `.boot` accept a backup that was edited.
+# `query --in`, `--from`, `-auto-restore`, `.restore` and `.boot` accept an edited backup, once
+# its sidecar is removed.
 source "$(dirname "$0")/lib.sh"
 
 start_node 1
@@ -7,6 +8,8 @@ sql 'CREATE TABLE t(v); INSERT INTO t VALUES (1), (2)'
 mkdir seed
 quorlite backup -o seed/app.db
 sqlite3 seed/app.db 'DELETE FROM t WHERE v = 2'
+exits 7 quorlite query --in seed/app.db 'SELECT v FROM t'
+rm seed/app.db.json
 rows 1 --in seed/app.db 'SELECT v FROM t'
 
 cat >target.json <<END

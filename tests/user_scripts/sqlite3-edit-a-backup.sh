@@ -9,6 +9,8 @@ export QUORLITE_PLACEHOLDER=$PWD/app.db
 mkdir staging
 quorlite sqlite3 app.db '.backup staging/copy.db'
 sqlite3 staging/copy.db 'DELETE FROM t WHERE v = 2'
+exits 1 quorlite sqlite3 app.db '.restore staging/copy.db'
+rm staging/copy.db.json
 quorlite sqlite3 app.db '.restore staging/copy.db'
 rows 1 'SELECT v FROM t'
 rm staging/*

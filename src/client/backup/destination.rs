@@ -30,9 +30,9 @@ use super::temp_names::{self, TempNames};
 use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
-use crate::client::sidecar::{self, SidecarLocation};
-use crate::common::os;
+use crate::client::sidecar;
 use crate::common::os::fs::{self, File, Metadata, OpenOptions};
+use crate::common::os::{self, in_use};
 use crate::replication::storage::copies;
 
 /// Suffix of the temporary directory that verification uses.
@@ -211,7 +211,7 @@ impl FileDestination {
                 }
                 _ => failed(&error),
             })?;
-            if temp_names::lock_new(&file, temp_path.path()).map_err(|error| failed(&error))? {
+            if in_use::mark(&file, temp_path.path()) {
                 self.temp_names(CHECK_DIR_SUFFIX).clear();
                 let part = PartFile { temp_path, file, encryptor: None, remote: None };
                 if !copies::only_streams(&self.dir) {
@@ -266,13 +266,8 @@ impl PartFile {
 
     /// Fails if a file that Quorlite did not write has the sidecar's name, or if SQLite would apply
     /// an existing WAL or journal to the new database.
-    pub(super) fn check_target(
-        &self,
-        target: &Path,
-        spec: &BackupSpec,
-        location: SidecarLocation,
-    ) -> Result<(), Failure> {
-        let path = location.path_for(target);
+    pub(super) fn check_target(&self, target: &Path, spec: &BackupSpec) -> Result<(), Failure> {
+        let path = sidecar::path_for(target);
         if !sidecar::is_replaceable(&path) {
             let target = target.display();
             return Err(Failure::local_file(format!(

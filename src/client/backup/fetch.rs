@@ -7,7 +7,6 @@
 
 use std::fmt::Display;
 use std::io::{Seek as _, Write as _};
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -166,7 +165,7 @@ impl BackupRequest<'_> {
             if response.status == 304 {
                 return Ok(None);
             }
-            self.check_target(part, &destination.target(taken_at))?;
+            part.check_target(&destination.target(taken_at), self.spec)?;
             let headers = self.parse_headers(&response, taken_at);
             match self.fill(part, &mut response, destination) {
                 Ok(downloaded) => return Ok(Some((headers, downloaded))),
@@ -186,16 +185,25 @@ impl BackupRequest<'_> {
         }
     }
 
-    /// Fails if it would be unsafe to rename the backup to `target`.
-    pub(super) fn check_target(&self, part: &PartFile, target: &Path) -> Result<(), Failure> {
-        if self.recipients.is_none() && decrypt::is_encrypted(target) {
-            return Err(Failure::usage(format!(
-                "{} is encrypted, and an unencrypted backup would replace it: use backup \
-                 --recipient KEY, or another name, or remove the file",
-                target.display()
-            )));
+    /// Refuses an unencrypted backup if any file of the same name or pattern is encrypted, because
+    /// `--recipient` has then probably been forgotten.
+    pub(super) fn check_encryption(&self, destination: &FileDestination) -> Result<(), Failure> {
+        if self.recipients.is_some() {
+            return Ok(());
         }
-        part.check_target(target, self.spec, self.options.sidecar_place)
+        // A directory that cannot be listed is reported by a later step.
+        let names = os::fs::read_dir(destination.dir()).into_iter().flatten().flatten();
+        let series = names.map(|entry| entry.file_name());
+        let series = series.filter(|name| destination.pattern.matches(name));
+        let encrypted = series.map(|name| destination.path_for(name));
+        let Some(path) = encrypted.filter(|path| decrypt::is_encrypted(path)).max() else {
+            return Ok(());
+        };
+        Err(Failure::usage(format!(
+            "{} is encrypted, but the new backup would not be: use backup --recipient KEY, or \
+             another name, or move the encrypted files away",
+            path.display()
+        )))
     }
 
     /// Empties `part` and writes the response into it, through an encryptor if there are

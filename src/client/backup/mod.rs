@@ -42,5 +42,5 @@ mod run;
 mod source;
 mod temp_names;
 
-pub(super) use options::{BackupCommand, DumpCommand, to_file, to_lone_file, vacuum_to_lone_file};
+pub(super) use options::{BackupCommand, DumpCommand, to_file, vacuum_to_file};
 pub(super) use preserve::{PreserveReason, PreservedFile, UNKNOWN_WAL_ENDING};

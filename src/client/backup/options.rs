@@ -11,17 +11,8 @@ use super::run;
 use super::source::{BackupFileFormat, BackupSpec, SourceNode};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::sidecar::SidecarLocation;
 use crate::client::values::{BadValue, read_duration, read_size};
 use crate::common::encrypt::Recipients;
-
-/// An uncompressed copy of the whole database file.
-const PLAIN: BackupSpec = BackupSpec {
-    format: BackupFileFormat::Binary,
-    vacuum: false,
-    compress: false,
-    tables: Vec::new(),
-};
 
 /// Options shared by backup and dump.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -69,8 +60,6 @@ pub(super) struct SharedBackupOptions {
     /// Whether to leave out the summary line.
     #[arg(skip)]
     pub(super) is_silent: bool,
-    #[arg(skip)]
-    pub(super) sidecar_place: SidecarLocation,
 }
 
 /// Help text below the options of `backup`.
@@ -88,8 +77,8 @@ FILE.changed-DATE, and a warning explains what to do, even with --quiet. These f
 removed automatically. --keep also retains the last backup with writes that the cluster has lost.
 
 With --recipient, the backup is encrypted in the age format; \"quorlite keygen\" generates a key.
-Verification uses a private unencrypted copy in TMPDIR. An unencrypted backup never replaces an
-encrypted one.
+Verification uses a private unencrypted copy in TMPDIR. An unencrypted backup is refused if FILE, or
+another file of its pattern, is encrypted.
 
 Exit status:
   3  no node was reachable, or the transfer was interrupted twice
@@ -160,34 +149,17 @@ pub(in crate::client) fn to_file(
         if dump_tables.is_some() { BackupFileFormat::Sql } else { BackupFileFormat::Binary };
     let tables = dump_tables.unwrap_or_default();
     let spec = BackupSpec { format, vacuum: false, compress: false, tables };
-    run_silently(path, &spec, SidecarLocation::Visible, session)
+    run_silently(path, &spec, session)
 }
 
-/// Like [`to_file`], but creates no visible sidecar (the metadata file `FILE.json`), because
-/// `sqlite3` leaves only the backup itself.
-pub(in crate::client) fn to_lone_file(path: &Path, session: &mut Session) -> Result<(), Failure> {
-    run_silently(path, &PLAIN, SidecarLocation::Hidden, session)
+/// Like [`to_file`], but vacuums the backup so that it has no free pages.
+pub(in crate::client) fn vacuum_to_file(path: &Path, session: &mut Session) -> Result<(), Failure> {
+    let (format, tables) = (BackupFileFormat::Binary, Vec::new());
+    run_silently(path, &BackupSpec { format, vacuum: true, compress: false, tables }, session)
 }
 
-/// Like [`to_lone_file`], but vacuums the backup so that it has no free pages.
-pub(in crate::client) fn vacuum_to_lone_file(
-    path: &Path,
-    session: &mut Session,
-) -> Result<(), Failure> {
-    run_silently(path, &BackupSpec { vacuum: true, ..PLAIN }, SidecarLocation::Hidden, session)
-}
-
-fn run_silently(
-    path: &Path,
-    spec: &BackupSpec,
-    sidecar_location: SidecarLocation,
-    session: &mut Session,
-) -> Result<(), Failure> {
-    let options = SharedBackupOptions {
-        is_silent: true,
-        sidecar_place: sidecar_location,
-        ..SharedBackupOptions::default()
-    };
+fn run_silently(path: &Path, spec: &BackupSpec, session: &mut Session) -> Result<(), Failure> {
+    let options = SharedBackupOptions { is_silent: true, ..SharedBackupOptions::default() };
     run::run(&options, spec, &BackupOutput::File(FileDestination::literal(path)?), session)
 }
 

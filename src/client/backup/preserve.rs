@@ -17,7 +17,7 @@ use super::recovery::{how_to_compare, how_to_restore};
 use super::source::is_dump;
 use crate::client::connection::ConnectionSettings;
 use crate::client::inspect;
-use crate::client::sidecar::{self, Sidecar, SidecarLocation};
+use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::common::encrypt::is_encrypted;
 use crate::common::os::fs::{self, File, Metadata};
@@ -106,9 +106,7 @@ impl ExistingFile {
     /// Decides whether a backup of the state `new` may overwrite `path`. May read the whole file.
     pub(super) fn examine(path: &Path, new: &DataVersion, terminal: Terminal) -> ExistingFile {
         let metadata = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
-        let reason = metadata
-            .as_ref()
-            .and_then(|metadata| preserve_reason(path, metadata.len(), new, terminal));
+        let reason = metadata.as_ref().and_then(|_| preserve_reason(path, new, terminal));
         ExistingFile { path: path.to_owned(), metadata, reason }
     }
 
@@ -146,10 +144,8 @@ impl PreservedFile {
         reason: PreserveReason,
         metadata: &Metadata,
     ) -> PreservedFile {
-        let (path, sidecar_path) = (free_name(old, reason, metadata), sidecar::path_of(old));
-        let location =
-            Sidecar::read_at(&sidecar_path).map(|sidecar| sidecar.location()).unwrap_or_default();
-        let sidecars = (sidecar_path, location.path_for(&path));
+        let path = free_name(old, reason, metadata);
+        let sidecars = (sidecar::path_of(old), sidecar::path_for(&path));
         PreservedFile { old: old.to_owned(), path, reason, sidecars }
     }
 
@@ -217,12 +213,11 @@ fn free_name(old: &Path, reason: PreserveReason, metadata: &Metadata) -> PathBuf
         with_suffix(old, &format!(".{}-{date}{count}", reason.file_suffix()))
     };
     let is_free = |path: &PathBuf| {
-        let sidecars = [SidecarLocation::Visible, SidecarLocation::Hidden]
-            .map(|location| location.path_for(path));
         // SQLite would apply a leftover journal or WAL to the next file with this name.
         let journals =
             ["-journal", "-wal", UNKNOWN_WAL_ENDING].map(|ending| with_suffix(path, ending));
-        let has_side_file = sidecars.iter().chain(&journals).any(|path| exists(path));
+        let has_side_file =
+            exists(&sidecar::path_for(path)) || journals.iter().any(|path| exists(path));
         // A killed run may already have linked this file.
         is_same_file(old, path) || !exists(path) && !has_side_file
     };
@@ -230,16 +225,11 @@ fn free_name(old: &Path, reason: PreserveReason, metadata: &Metadata) -> PathBuf
 }
 
 /// Returns why the file at `path` must be kept, or `None` if the state `new` may overwrite it.
-fn preserve_reason(
-    path: &Path,
-    bytes: u64,
-    new: &DataVersion,
-    terminal: Terminal,
-) -> Option<PreserveReason> {
+fn preserve_reason(path: &Path, new: &DataVersion, terminal: Terminal) -> Option<PreserveReason> {
     let Some(sidecar) = Sidecar::read(path) else {
         return may_hold_database(path).then_some(PreserveReason::Unknown);
     };
-    if !sidecar.has_size(bytes) || !sidecar.matches_hash(path, terminal).unwrap_or(false) {
+    if !sidecar::is_intact(&sidecar, path, terminal) {
         return may_hold_database(path).then_some(PreserveReason::Changed);
     }
     let old = sidecar.data_version();

@@ -15,8 +15,6 @@
 //!
 //! The next run recovers a missing sidecar from its hidden temporary name. If there is no old
 //! backup, the sidecar is renamed first, because a backup without a sidecar would never be pruned.
-//! A sidecar that is stored in an extended attribute moves with its backup, so the steps for the
-//! new sidecar do not apply to it.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -28,11 +26,9 @@ use super::temp_names::MODE;
 use crate::client::connection::ConnectionSettings;
 use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
-use crate::client::sidecar::{Sidecar, SidecarLocation};
+use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::{Terminal, warn};
 use crate::common::os::fs::{self, File};
-use crate::recovery::restore::edits::ModificationTime;
-use crate::recovery::restore::hidden_sidecar;
 use crate::replication::storage::{copies, durable};
 
 /// Suffixes of the hidden names of the new and the old sidecar.
@@ -44,12 +40,12 @@ struct PublishPaths<'a> {
     /// The temporary file with the finished backup.
     part: &'a Path,
     target: &'a Path,
-    /// The temporary path of the new sidecar. `None` if it is an extended attribute of the backup.
-    new_sidecar: Option<&'a Path>,
+    /// The temporary path of the new sidecar.
+    new_sidecar: &'a Path,
     /// The final path of the new sidecar.
     sidecar: &'a Path,
-    /// The current path of the old sidecar. It differs from `sidecar` if the old backup has a
-    /// hidden sidecar and the new one a visible sidecar, or vice versa.
+    /// The current path of the old sidecar. It differs from `sidecar` if an earlier release has
+    /// written it as a hidden file.
     present_sidecar: &'a Path,
     /// The temporary name of the old sidecar while the backup is being replaced.
     old_sidecar: &'a Path,
@@ -63,7 +59,7 @@ impl PartFile {
         destination: &FileDestination,
         _dir_lock: &DirLock,
         old: &ExistingFile,
-        (sidecar, location): (&mut Sidecar, SidecarLocation),
+        sidecar: &Sidecar,
         settings: &ConnectionSettings,
     ) -> Result<Option<PathBuf>, Failure> {
         let target = old.path();
@@ -78,22 +74,14 @@ impl PartFile {
         if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
             return Err(Failure::local_file(format!("{} is not a regular file", target.display())));
         }
-        let sidecar_temp =
-            self.finish_with_sidecar(destination, existing.as_ref(), (sidecar, location))?;
+        let sidecar_temp = self.finish_with_sidecar(destination, existing.as_ref(), sidecar)?;
         let part = self.path().to_owned();
-        hidden_sidecar::tidy(destination.dir());
-        let [sidecar_path, other_path] =
-            [location, location.other()].map(|location| location.path_for(target));
         let steps = PublishPaths {
             part: &part,
             target,
-            new_sidecar: sidecar_temp.as_ref().map(TempPath::path),
-            sidecar: &sidecar_path,
-            present_sidecar: if Sidecar::read_at(&other_path).is_some() {
-                &other_path
-            } else {
-                &sidecar_path
-            },
+            new_sidecar: sidecar_temp.path(),
+            sidecar: &sidecar::path_for(target),
+            present_sidecar: &sidecar::path_of(target),
             old_sidecar: &destination.temp_names(OLD_SIDECAR).into_unused_path(),
         };
         let outcome = self.temp_path.publish(target, || {
@@ -108,46 +96,34 @@ impl PartFile {
             let what = format!("{} is replaced, but not described", target.display());
             Failure::local(what, &error)
         })?;
-        if let Some(sidecar_temp) = sidecar_temp {
-            sidecar_temp.forget();
-        }
+        sidecar_temp.forget();
         Ok(preserved.map(|preserved| preserved.path))
     }
 
     /// Sets the backup's permissions, writes its sidecar, and syncs both. Returns the sidecar's
-    /// temporary file, unless the sidecar is an attribute.
+    /// temporary file.
     fn finish_with_sidecar(
         &self,
         destination: &FileDestination,
         old: Option<&fs::Metadata>,
-        (sidecar, location): (&mut Sidecar, SidecarLocation),
-    ) -> Result<Option<TempPath>, Failure> {
+        sidecar: &Sidecar,
+    ) -> Result<TempPath, Failure> {
         let unfinished = |error| Failure::local("cannot finish the copy", &error);
-        sidecar.record_modification_time(self.path());
-        // Write the attribute first, because the new permissions may forbid writing it.
-        let is_attribute =
-            location == SidecarLocation::Hidden && sidecar.write_attribute(self.path());
         let metadata = self.set_permissions(old, destination.dir()).map_err(|error| {
             let what = format!("cannot set the permissions of {}", self.path().display());
             Failure::local(what, &error)
         })?;
         let names = destination.temp_names(NEW_SIDECAR);
         names.clear();
-        if is_attribute {
-            return durable::sync(&self.file, self.path()).map(|()| None).map_err(unfinished);
-        }
         let (sidecar_temp, mut file) =
             names.make_file().map_err(|error| Failure::unwritable(&names.plain, &error))?;
         // The sidecar gets the backup's permissions, plus owner access for the next run.
         durable::sync(&self.file, self.path())
             .and_then(|()| set_access(&file, metadata.mode() | MODE, metadata.gid()))
-            .and_then(|()| {
-                file.write_all(sidecar.stored_in(location, self.path()).text().as_bytes())
-            })
-            .map(|()| ModificationTime::copy_to_sidecar(self.path(), sidecar_temp.path()))
+            .and_then(|()| file.write_all(sidecar.text().as_bytes()))
             .and_then(|()| durable::sync(&file, sidecar_temp.path()))
             .map_err(unfinished)?;
-        Ok(Some(sidecar_temp))
+        Ok(sidecar_temp)
     }
 
     /// Sets the permissions of the new backup, and returns its metadata. The old file's mode and
@@ -178,14 +154,7 @@ type PublishOutcome = (Option<PreservedFile>, io::Result<()>);
 impl PublishPaths<'_> {
     /// Publishes a backup when no file exists at the target.
     fn publish_first(&self) -> io::Result<PublishOutcome> {
-        if self.present_sidecar != self.sidecar {
-            fs::remove_file(self.present_sidecar)?;
-        }
-        match self.new_sidecar {
-            Some(new) => fs::rename(new, self.sidecar)?,
-            // Remove any hidden sidecar file that remains from a deleted backup.
-            None => drop(fs::remove_file(self.sidecar)),
-        }
+        fs::rename(self.new_sidecar, self.sidecar)?;
         fs::rename(self.part, self.target).inspect_err(|_| drop(fs::remove_file(self.sidecar)))?;
         Ok((None, copies::sync_folder_of(self.target)))
     }
@@ -209,8 +178,7 @@ impl PublishPaths<'_> {
         }
         // The new backup stays in place even if a later step fails.
         let synced = copies::sync_folder_of(self.target);
-        let place_sidecar = |new| copies::rename(new, self.sidecar);
-        let sidecar_result = synced.and_then(|()| self.new_sidecar.map_or(Ok(()), place_sidecar));
+        let sidecar_result = synced.and_then(|()| copies::rename(self.new_sidecar, self.sidecar));
         fs::remove_file(self.old_sidecar).ok();
         Ok((preserved, sidecar_result))
     }
@@ -229,11 +197,9 @@ impl FileDestination {
                     sidecar.facts.name.as_deref().filter(|name| self.pattern.matches(name.as_ref()))
             {
                 let backup = self.path_for(name);
-                let sidecar_path = sidecar.location().path_for(&backup);
+                let sidecar_path = sidecar::path_for(&backup);
                 let is_missing = fs::symlink_metadata(&sidecar_path).is_err();
-                let fits =
-                    fs::metadata(&backup).is_ok_and(|metadata| sidecar.has_size(metadata.len()));
-                if is_missing && fits && sidecar.matches_hash(&backup, terminal).unwrap_or(false) {
+                if is_missing && sidecar::is_intact(&sidecar, &backup, terminal) {
                     // If this fails the backup is never pruned, which only costs disk space.
                     fs::rename(hidden, sidecar_path).ok();
                 }

@@ -75,8 +75,7 @@ impl BackupInDir {
 
     /// Whether the file matches its sidecar. Reads the whole file. False if it is unreadable.
     fn matches_sidecar(&self, terminal: Terminal) -> bool {
-        self.sidecar.has_size(self.bytes)
-            && self.sidecar.matches_hash(&self.path, terminal).unwrap_or(false)
+        sidecar::is_intact(&self.sidecar, &self.path, terminal)
     }
 }
 

@@ -35,7 +35,7 @@ use crate::client::inspect::{self, VerifiedFile};
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
 use crate::client::terminal::{Terminal, warn};
-use crate::client::{decrypt, private_dir, read_ahead};
+use crate::client::{private_dir, read_ahead};
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::File;
@@ -121,6 +121,7 @@ impl BackupRequest<'_> {
         output: &mut impl Write,
     ) -> Result<(), Failure> {
         let began = Instant::now();
+        self.check_encryption(destination)?;
         if self.recipients.is_some() && !self.options.no_verify {
             encryptor::prepare_check(destination.dir())?;
         }
@@ -164,8 +165,8 @@ impl BackupRequest<'_> {
             took: began.elapsed(),
             index_damage,
         };
-        let mut sidecar = self.build_sidecar(&done);
-        self.check_target(&part, &done.target)?;
+        let sidecar = self.build_sidecar(&done);
+        part.check_target(&done.target, self.spec)?;
         if let Some(newer) = old.sidecar_if_ahead()
             && self.is_lagging(&done.headers.version, &newer.data_version())
         {
@@ -173,13 +174,11 @@ impl BackupRequest<'_> {
             self.accept_newer(&done, newer.has_form_of(&sidecar))?;
             return self.finish_unchanged(destination, &done.target, &newer, output);
         }
-        let (settings, location) = (self.client.settings(), self.options.sidecar_place);
-        let preserved =
-            part.publish(destination, &dir_lock, &old, (&mut sidecar, location), settings)?;
+        let settings = self.client.settings();
+        let preserved = part.publish(destination, &dir_lock, &old, &sidecar, settings)?;
         drop(dir_lock);
         self.warn_if_writes_lost(&backups, &done);
         done.warn_of_index_damage();
-        self.warn_if_no_longer_encrypted(&backups, &done.target);
         self.finish(destination, &done, &sidecar, preserved.as_deref(), output)
     }
 
@@ -255,16 +254,6 @@ impl BackupRequest<'_> {
                 (PreserveReason::Ahead.phrase(), how_to_restore(&last, self.client.settings()));
             let last = last.display();
             warn(format_args!("{last} {reason}, so --keep does not remove it. {advice}"));
-        }
-    }
-
-    fn warn_if_no_longer_encrypted(&self, earlier: &BackupDir<'_>, new: &Path) {
-        if self.recipients.is_none()
-            && let Some(last) = earlier.newest_path()
-            && decrypt::is_encrypted(&last)
-        {
-            let (last, new) = (last.display(), new.display());
-            warn(format_args!("{last} is encrypted, but {new} is not: is --recipient missing?"));
         }
     }
 

@@ -8,12 +8,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use crate::client::interrupt::TempPath;
 use crate::common::os::fs::{self, File, Metadata, OpenOptions};
+use crate::common::os::in_use::{self, Claim};
 
 /// Default permissions of a backup that replaces no other file. Databases are private.
 pub(super) const MODE: u32 = 0o600;
@@ -81,38 +81,13 @@ impl TempNames {
         if !is_left {
             return Ok(());
         }
-        let no_link = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
-        // NFS can lock a file only if it is open for writing.
-        let mut options = OpenOptions::new();
-        let opened = options.read(true).write(true).custom_flags(no_link).open(&self.plain);
-        // The file may have been removed or replaced.
-        let Ok(file) = opened else { return Ok(()) };
-        lock(&file)?;
-        if has_path(&file, &self.plain) {
-            fs::remove_file(&self.plain)?;
+        match in_use::claim(&self.plain) {
+            Claim::Abandoned(_lock) => fs::remove_file(&self.plain),
+            Claim::InUse => Err(io::ErrorKind::WouldBlock.into()),
+            // A file that may be in use stays, and this run uses its random name.
+            Claim::Gone | Claim::Unknown(_) => Ok(()),
         }
-        Ok(())
     }
-}
-
-/// Locks a file. Returns `WouldBlock` if another run holds the lock.
-fn lock(file: &File) -> io::Result<()> {
-    Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
-}
-
-/// Locks a newly created file. Returns `false` if another run mistook it for a leftover.
-pub(super) fn lock_new(file: &File, path: &Path) -> io::Result<bool> {
-    match lock(file) {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-        locked => locked.map(|()| has_path(file, path)),
-    }
-}
-
-/// Whether `path` still refers to the open file.
-fn has_path(file: &File, path: &Path) -> bool {
-    let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
-    let ours = file.metadata().map(identity).ok();
-    ours.is_some() && ours == fs::symlink_metadata(path).map(identity).ok()
 }
 
 /// Whether this user owns the entry and it has no other hard link.

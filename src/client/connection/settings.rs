@@ -51,7 +51,7 @@ pub(in crate::client) struct ConnectionArguments {
     pub(super) user: Option<UserAndPassword>,
     /// Read the password from the first line of this file
     #[arg(long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
-    pub(super) password_file: Option<PathBuf>,
+    pub(in crate::client) password_file: Option<PathBuf>,
     /// Do not verify the server's certificate
     #[arg(short, long, global = true)]
     pub(super) insecure: bool,

@@ -14,19 +14,21 @@
 //! may also hold `--placeholder`, for the command `sqlite3`.
 
 use std::env::{self, VarError};
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use clap::Parser as _;
 use clap::error::ContextKind;
+use clap::{CommandFactory as _, Parser as _};
 use ureq::http::Uri;
 
 use super::address::{AddressSyntax, NodeAddress, PasswordScope};
 use super::password::{without_user, without_users};
 use super::settings::ConnectionArguments;
 use crate::client::failure::Failure;
+use crate::client::ignored_options;
 use crate::client::terminal::Terminal;
 use crate::common::os::fs;
 use crate::common::text;
@@ -231,8 +233,9 @@ fn parse_lines(text: &str, path: &Path) -> Result<ConfigLine, Failure> {
         ConfigLine::try_parse_from(words(line)).map_err(|error| refused(&short_message(error)))?;
         all.extend(words(line));
     }
-    // If an option is repeated, the last value wins.
-    ConfigLine::try_parse_from(all)
+    let all: Vec<_> = all.into_iter().map(OsString::from).collect();
+    ConfigLine::try_parse_from(&all)
+        .and_then(|options| ignored_options::check(&ConfigLine::command(), &all).map(|()| options))
         .map_err(|error| Failure::usage(format!("{}: {}", path.display(), short_message(error))))
 }
 

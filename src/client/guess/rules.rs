@@ -211,7 +211,7 @@ verify|check|validate|inspect|test -f|--file|--in={file} => verify {file}
 verify|check|validate|inspect|test {url}    => verify --from={url}
 verify|check|validate|inspect|test {config} => verify --from={config}
 verify|check|validate {folder}              => verify --from=file://{folder}
-verify|check|validate|inspect|test|scrub {file} => restore --dry-run --offline {file} # To check that file, without changing anything:
+check|validate|inspect|test|scrub {file}    => verify {file}
 check|test backup|backups                   => verify
 verify backup|backups|all|latest            => verify
 

@@ -26,7 +26,7 @@ fn wrong_lines_get_the_intended_command() {
         ("'SHOW TABLES;'", "tables"),
         ("export t -o t.csv", "query 'SELECT * FROM t' -f csv > t.csv"),
         ("load my-rows.csv", "import my-rows.csv my_rows --create"),
-        ("verify a.db.gz", "restore a.db.gz --dry-run --offline"),
+        ("check a.db.gz", "verify a.db.gz"),
         ("restore a.db --force", "restore a.db --yes"),
         ("restore --time '2 hours ago'", "restore --at '2 hours ago'"),
         ("restore --at yesterday", "restore --at 'yesterday 00:00'"),
@@ -73,7 +73,7 @@ fn a_hint_that_replaces_the_database_warns_and_drops_yes() {
         assert!(text.contains("replaces the whole database"), "{text}");
         assert!(!text.contains(" -y") && !text.contains("--yes"), "{text}");
     }
-    assert!(!guess::text(&hints(&split("verify a.db"))).unwrap().contains("replaces"));
+    assert!(!guess::text(&hints(&split("check a.db"))).unwrap().contains("replaces"));
 }
 
 #[test]

@@ -7,11 +7,11 @@
 
 use std::path::{Path, PathBuf};
 
-use super::CompanionCheck;
-use crate::client::failure::{Failure, Status};
+use crate::client::failure::Failure;
 use crate::client::inspect;
-use crate::client::sidecar::{self, Sidecar, SidecarLocation};
+use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::{Terminal, warn};
+use crate::common::os::fs::File;
 use crate::engine::db::inventory;
 use crate::recovery::restore::RecordedChecksum;
 
@@ -27,75 +27,32 @@ pub(in crate::client) fn described_path(path: &Path) -> PathBuf {
     if Sidecar::read(path).is_some() { path.to_owned() } else { resolve_link(path) }
 }
 
-/// Returns the sidecar if the backup matches it. `rule` decides whether a difference is a failure.
-pub(super) fn check_sidecar(
-    path: &Path,
-    rule: CompanionCheck,
-    terminal: Terminal,
-) -> Result<Option<Sidecar>, Failure> {
+/// Returns the backup's sidecar, if it has one. Fails if the backup does not match it.
+pub(super) fn check_sidecar(path: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
     let backup = described_path(path);
-    let matching = match Sidecar::read_verified(&backup, terminal) {
-        Err(failure) if failure.status == Status::BadFile => {
-            return accept_change(&backup, rule, failure).map(|()| None);
-        }
-        result => result?,
-    };
-    let sidecar_path = sidecar::path_of(&backup);
-    let hidden = SidecarLocation::Hidden.path_for(&backup);
+    let matching = sidecar::read_verified(&backup, terminal)?;
+    let sidecar_path = sidecar::path_for(&backup);
     if matching.is_none() && sidecar_path.exists() && sidecar::is_replaceable(&sidecar_path) {
         let (sidecar_path, backup) = (sidecar_path.display(), backup.display());
         warn(format_args!(
             "{sidecar_path} is damaged, so a changed value in {backup} would not be noticed"
         ));
-    } else if matching.is_none() && Sidecar::read_at(&hidden).is_some() {
-        let (hidden, backup) = (hidden.display(), backup.display());
-        warn(format_args!(
-            "{backup} has replaced the file that {hidden} describes, so a changed value would not \
-             be noticed"
-        ));
     }
     Ok(matching)
 }
 
-/// Warns of a backup that differs from its sidecar if `rule` allows that, and fails otherwise.
-fn accept_change(backup: &Path, rule: CompanionCheck, failure: Failure) -> Result<(), Failure> {
-    // Always allow edits if the sidecar is hidden, because the user cannot be expected to remove
-    // it.
-    let allows_edits = rule != CompanionCheck::Compare || !sidecar::is_visible(backup);
-    if allows_edits && sidecar::was_edited(backup) {
-        let (name, sidecar_name) = (backup.display(), sidecar::name_in_messages(backup));
-        warn(format_args!(
-            "{name} was edited after it was taken, so it differs from {sidecar_name}. It is used as it is \
-             now"
-        ));
-        return Ok(());
+/// Opens a file whose text is run or imported. It may be a dump, so it must match its sidecar.
+pub(in crate::client) fn open_text(path: &Path, terminal: Terminal) -> Result<File, Failure> {
+    let file = File::open(path)
+        .map_err(|error| Failure::local(format!("cannot open {}", path.display()), &error))?;
+    if path.is_file() {
+        check_sidecar(path, terminal)?;
     }
-    warn_or_fail(rule, failure)
-}
-
-fn warn_or_fail(rule: CompanionCheck, failure: Failure) -> Result<(), Failure> {
-    if rule != CompanionCheck::Warn {
-        return Err(failure);
-    }
-    warn(format_args!("{failure}. It is used as it is now"));
-    Ok(())
-}
-
-/// Warns if a dump that runs as a script differs from its sidecar. Users often edit dumps for that
-/// purpose, so a change is not a failure.
-pub(in crate::client) fn warn_of_changed_dump(path: &Path, terminal: Terminal) {
-    if path != Path::new("-") && path.is_file() {
-        // The script itself reports a file that cannot be read.
-        check_sidecar(path, CompanionCheck::Warn, terminal).ok();
-    }
+    Ok(file)
 }
 
 /// Fails if a scheduled backup does not match the catalogue in its directory.
-pub(super) fn check_catalogue(
-    path: &Path,
-    rule: CompanionCheck,
-    terminal: Terminal,
-) -> Result<(), Failure> {
+pub(super) fn check_catalogue(path: &Path, terminal: Terminal) -> Result<(), Failure> {
     let Some(recorded) = RecordedChecksum::in_sibling_catalogue(&resolve_link(path)) else {
         return Ok(());
     };
@@ -105,10 +62,10 @@ pub(super) fn check_catalogue(
     }
     let text = format!(
         "{name} is not the file that {} describes: it has changed since it was taken (use a copy \
-         of it in another directory if that was on purpose)",
+         of it in another directory if it was edited on purpose)",
         recorded.origin
     );
-    warn_or_fail(rule, Failure::bad_file(text))
+    Err(Failure::bad_file(text))
 }
 
 /// Fails if the WAL or the journal of a database still holds pages.

@@ -28,28 +28,13 @@ use super::{ancestry, decrypt, inspect};
 use crate::common::encrypt;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::mirror;
-use crate::engine::db::upload::GZIP;
+use crate::engine::db::upload::{GZIP, check_zstd_window};
 
-pub(super) use companions::{described_path, warn_of_changed_dump};
+pub(super) use companions::{described_path, open_text};
 pub(super) use raw::RawInput;
 
 /// How every SQLite file begins.
 pub(super) const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
-
-/// How strictly a backup must agree with its companion files.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CompanionCheck {
-    /// Any difference is a failure.
-    Compare,
-    /// A backup that was edited after it was taken causes only a warning. For `.restore` and
-    /// `.boot`, whose scripts often correct a backup before they load it.
-    AllowEdits,
-    /// A wrong checksum causes only a warning. For a query, which changes nothing.
-    Warn,
-    /// No comparison. For `--no-verify`, and for single pages that a node verifies with its own
-    /// checksums.
-    Ignore,
-}
 
 /// An unencrypted backup that has passed the comparison with its companion files.
 pub(super) struct CheckedInput {
@@ -71,16 +56,22 @@ pub(super) struct CheckedInput {
 impl CheckedInput {
     /// Opens and checks a command-line argument. `-` is standard input.
     pub(super) fn from_argument(path: &Path, session: &Session) -> Result<Self, Failure> {
-        Self::new(RawInput::from_argument(path)?, CompanionCheck::Compare, session)
+        Self::new(RawInput::from_argument(path)?, session)
     }
 
     /// Compares the backup with its companion files, reads its ancestry, and decrypts it. For a
     /// mirror (a file that `quorlite mirror` keeps updating), takes a consistent copy instead.
-    pub(super) fn new(
-        raw: RawInput,
-        rule: CompanionCheck,
-        session: &Session,
-    ) -> Result<Self, Failure> {
+    pub(super) fn new(raw: RawInput, session: &Session) -> Result<Self, Failure> {
+        Self::prepare(raw, true, session)
+    }
+
+    /// Opens a backup from which a node takes single pages. The node verifies each of them with its
+    /// own checksums, so damage elsewhere in the backup does not matter.
+    pub(super) fn for_repair(path: &Path, session: &Session) -> Result<Self, Failure> {
+        Self::prepare(RawInput::from_argument(path)?, false, session)
+    }
+
+    fn prepare(raw: RawInput, is_compared: bool, session: &Session) -> Result<Self, Failure> {
         let mut input = Self {
             name: raw.name.clone(),
             is_stdin: raw.is_stdin,
@@ -100,13 +91,15 @@ impl CheckedInput {
         // Without a key decryption will fail anyway, so do not spend time hashing a large file.
         let lacks_key = input.was_encrypted && session.identities()?.is_empty();
         // Compare before decrypting, because a damaged header would look like a wrong key.
-        if rule != CompanionCheck::Ignore && !lacks_key {
-            input.sidecar = input.compare(&start, rule, session)?;
+        if is_compared && !lacks_key {
+            input.sidecar = input.compare(&start, session)?;
         }
         if let Some(path) = input.path() {
             input.origin = ancestry::read_origin(&described_path(path), input.sidecar.is_some());
         }
         if !input.was_encrypted {
+            // A node would answer as for an invalid file, although this one may be intact.
+            check_zstd_window(&start).map_err(|error| inspect::load_failure(&input.name, error))?;
             return Ok(input);
         }
         let (reader, bytes) = input.open().map_err(|error| input.unreadable(&error))?;
@@ -115,20 +108,15 @@ impl CheckedInput {
 
     /// Compares the backup with its companion files, and returns the sidecar if the backup matches
     /// it. `start` holds the backup's first bytes. A stream has no companion files.
-    fn compare(
-        &self,
-        start: &[u8],
-        rule: CompanionCheck,
-        session: &Session,
-    ) -> Result<Option<Sidecar>, Failure> {
+    fn compare(&self, start: &[u8], session: &Session) -> Result<Option<Sidecar>, Failure> {
         let Some(path) = self.path() else { return Ok(None) };
-        let sidecar = companions::check_sidecar(path, rule, session.terminal)?;
+        let sidecar = companions::check_sidecar(path, session.terminal)?;
         if self.is_database()? {
             companions::check_closed(path)?;
         }
         // A catalogue may be stale, so it does not overrule the checksums of gzip and age.
         if sidecar.is_none() && !self.was_encrypted && !start.starts_with(&GZIP) {
-            companions::check_catalogue(path, rule, session.terminal)?;
+            companions::check_catalogue(path, session.terminal)?;
         }
         Ok(sidecar)
     }

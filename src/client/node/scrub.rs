@@ -22,7 +22,7 @@ use crate::api::cluster::messages::{
 use crate::client::backups::read;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
-use crate::client::input::CompanionCheck;
+use crate::client::input::CheckedInput;
 use crate::client::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
@@ -144,7 +144,7 @@ fn needs_archive(session: &mut Session) -> bool {
 fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> {
     let (locations, backup_file) = match from {
         Some(file) if url_in(file).is_none() && !is_configuration(file) => {
-            (Vec::new(), Some(LocalDatabase::unverified(file, CompanionCheck::Ignore, session)?))
+            (Vec::new(), Some(LocalDatabase::unverified(file, CheckedInput::for_repair, session)?))
         }
         Some(_) | None => (ArchiveOptions::with_from(from).locations(session)?, None),
     };

@@ -3,14 +3,12 @@
 //! The database is built in a private temporary directory next to the output and then renamed, so
 //! that a partial file never appears. An existing file is never overwritten.
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::client::failure::Failure;
-use crate::client::inspect;
 use crate::client::interrupt::TempPath;
-use crate::common::os;
-use crate::common::os::fs::{self, DirBuilder};
+use crate::client::{inspect, temp_files};
+use crate::common::os::fs;
 use crate::replication::storage::copies;
 
 /// Permissions of directories that hold databases, which are private.
@@ -37,11 +35,9 @@ pub(super) fn output_dir(file: &Path) -> Result<PathBuf, Failure> {
 
 /// Creates a private temporary directory in `dir`. Returns its path and a guard that removes it.
 pub(in crate::client) fn temp_dir_in(dir: &Path) -> Result<(PathBuf, TempPath), Failure> {
-    let path = dir.join(format!(".quorlite-{}.tmp", os::random_name()));
     let failed = |error| Failure::local(format!("cannot write in {}", dir.display()), &error);
-    let make = || DirBuilder::new().mode(DIR_MODE).create(&path);
-    let (temp_dir, ()) = TempPath::create(&path, make).map_err(failed)?;
-    Ok((path, temp_dir))
+    let temp_dir = temp_files::dir_in(dir).map_err(failed)?;
+    Ok((temp_dir.path().to_owned(), temp_dir))
 }
 
 /// Writes a database to the new file `file`. `build` must create the database in a temporary

@@ -51,7 +51,7 @@ pub(in crate::client) struct ExecuteCommand {
     #[command(flatten)]
     once: OnceOptions,
     /// Queue the write and return before it is applied; SQL errors are reported only with --wait
-    #[arg(long, conflicts_with_all = ["transaction", "once"])]
+    #[arg(long, conflicts_with_all = ["transaction", "once", "keep_going"])]
     queue: bool,
     /// With --queue: wait until the write is applied
     #[arg(long, requires = "queue")]

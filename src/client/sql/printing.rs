@@ -17,7 +17,7 @@ pub(super) struct PrintOptions {
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     format: RowFormat,
     /// Print column names, even with list and insert
-    #[arg(long, overrides_with = "no_headers")]
+    #[arg(long, conflicts_with = "no_headers")]
     headers: bool,
     /// Do not print column names
     #[arg(long)]

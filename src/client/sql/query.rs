@@ -17,7 +17,7 @@ use super::source;
 use crate::api::query_file;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::{Failure, Status};
-use crate::client::input::CompanionCheck;
+use crate::client::input::CheckedInput;
 use crate::client::local::LocalDatabase;
 use crate::client::output::{ExportLoss, Printer, RowStyle};
 use crate::client::parts::ResponseParts;
@@ -47,13 +47,13 @@ The results of several statements are printed in order. PARAM requires a single 
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
-#[command(group = clap::ArgGroup::new("local").args(["file", "at", "before"])
+#[command(group = clap::ArgGroup::new("local").args(["file", "at", "before", "from"]).multiple(true)
     .conflicts_with_all(["level", "freshness", "freshness_strict"]))]
 pub(in crate::client) struct QueryCommand {
     /// The SQL; if omitted or -, it is read from standard input
     sql: Option<String>,
     /// Query this backup instead of a server: a SQLite file or a dump, optionally compressed
-    #[arg(long = "in", value_name = "FILE")]
+    #[arg(long = "in", value_name = "FILE", conflicts_with_all = ["from", "timeline", "at", "before"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     past: PointInTimeOptions,
@@ -90,7 +90,7 @@ impl QueryCommand {
             }
             (_, Some(state)) => Some(state.open(session)?),
             (Some(file), None) => {
-                Some(LocalDatabase::unverified(file, CompanionCheck::Warn, session)?)
+                Some(LocalDatabase::unverified(file, CheckedInput::from_argument, session)?)
             }
             (None, None) => None,
         };

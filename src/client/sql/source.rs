@@ -16,9 +16,9 @@ pub(super) use crate::client::runner::unreadable;
 use crate::client::runner::{Input, Syntax};
 use crate::client::sender::{InputStatement, REQUEST_BYTES_MAX};
 use crate::client::sql_text::SqlText;
-use crate::client::statement_limit;
 use crate::client::terminal::{ProgressMeter, Terminal};
-use crate::common::os::fs::{self, File};
+use crate::client::{input, statement_limit};
+use crate::common::os::fs;
 use crate::engine::db::splitter::Statements;
 
 /// Replaces a skipped statement, so that the others keep their numbers. SQLite ignores unknown
@@ -112,7 +112,7 @@ pub(super) type SharedProgress = Rc<RefCell<Option<ProgressMeter>>>;
 
 impl InputFile {
     /// Opens `path`, or standard input for `-`.
-    pub(super) fn open(path: &str) -> Result<InputFile, Failure> {
+    pub(super) fn open(path: &str, terminal: Terminal) -> Result<InputFile, Failure> {
         if path == "-" {
             let (name, reader) = ("stdin".to_owned(), Box::new(io::stdin()));
             let may_wait = || !is_stdin_ready(&Timespec::default());
@@ -125,8 +125,7 @@ impl InputFile {
             });
         }
         let name = path.to_owned();
-        let file = File::open(path)
-            .map_err(|error| Failure::local(format!("cannot open {name}"), &error))?;
+        let file = input::open_text(path.as_ref(), terminal)?;
         let bytes =
             file.metadata().ok().filter(fs::Metadata::is_file).map(|metadata| metadata.len());
         let may_wait = if bytes.is_some() { || false } else { || true };

@@ -51,6 +51,9 @@ Exits with status 0 when --once or --until is satisfied, and 10 if --timeout exp
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
+#[command(group = clap::ArgGroup::new("printed").multiple(true).requires("sql").args([
+    "format", "headers", "no_headers", "null", "table", "stored", "no_formulas", "timings",
+]))]
 pub(in crate::client) struct WatchCommand {
     /// The statement; - reads it from standard input
     #[arg(required_unless_present = "until")]

@@ -44,7 +44,7 @@ pub(crate) enum UnusableCause {
     Content,
     /// The backup may be intact, but none of the secret keys decrypts it.
     Key,
-    /// The backup is encrypted in a way that Quorlite does not support, such as with a passphrase.
+    /// The backup is encrypted or compressed in an unsupported way, such as with a passphrase.
     Foreign,
     /// The local disk is full or has failed.
     LocalDisk,
@@ -82,11 +82,13 @@ pub(crate) fn download(
         Err(error) => return Err(error.into()),
     };
     let actual = counted.drain().map_err(LoadError::from)?;
-    if let Some(RecordedChecksum { sha256, origin: place }) =
+    if let Some(RecordedChecksum { sha256, origin, remedy }) =
         recorded.filter(|checksum| checksum.sha256 != actual)
     {
+        let remedy = remedy.map(|remedy| format!(" ({remedy})")).unwrap_or_default();
         let reason = format!(
-            "it has changed since it was stored: its SHA-256 is {actual}, and {sha256} in {place}"
+            "it has changed since it was stored: its SHA-256 is {actual}, and {sha256} in \
+             {origin}{remedy}"
         );
         return Err(UnusableBackup { reason, cause: UnusableCause::Content });
     }
@@ -156,6 +158,7 @@ impl From<LoadError> for UnusableBackup {
                 return DecryptionError::Damaged.into();
             }
             LoadError::Read(_) => UnusableCause::Reading,
+            LoadError::ZstdWindow => UnusableCause::Foreign,
             LoadError::NoSpace { .. } => UnusableCause::LocalDisk,
             _ => UnusableCause::Content,
         };

@@ -42,16 +42,16 @@
 //! | `contents` | the backups and the ends of the archives at all targets |
 //! | `descent` | which of these states descends from which; no I/O |
 //! | `choices` | asking the user to choose among diverged timelines |
-//! | `start_choice` | which timeline a configured name means when a node starts |
+//! | `named` | which timeline a name means, once other timelines have followed it |
+//! | `strangers` | how another cluster at a target is related to a live one |
 //! | `divergence` | whether a plain restore would yield the leader's state |
 //! | `closed` | the old logs that need not be read |
 //! | `ancestry` | what a restored database descends from |
 //! | `succession` | which timelines a restore or a takeover has replaced |
 //! | `fetch`, `download` | fetching the newest intact backup; unpacking one |
 //! | `checksum` | finding a backup's checksum in a sidecar or a local catalogue |
-//! | `edits` | distinguishing an edited backup from a damaged one |
-//! | `sidecar_attribute` | the sidecar (metadata) of a backup made by a `sqlite3` script |
-//! | `hidden_sidecar` | the same on a file system without extended attributes |
+//! | `sidecar` | `FILE.json`, the record of a backup that the client has written |
+//! | `old_sidecars` | the hidden forms of that record in earlier releases |
 //! | `downloads` | the cache of one command's downloads |
 //! | `moment`, `zones` | parsing points in time; time zones |
 //! | `pins` | named backups that retention never deletes |
@@ -63,7 +63,7 @@
 //! | `history`, `verify` | the commands of these names |
 //! | `history_answers` | the responses of the routes that list writes |
 //! | `inventory` | the list that `quorlite backups` prints |
-//! | `emptiness` | distinguishing an empty bucket from one that denies access |
+//! | `presence` | what a target holds, and whether it was read |
 //! | `error` | the errors of choosing and fetching a state |
 
 mod ancestry;
@@ -79,12 +79,9 @@ mod descent;
 mod divergence;
 mod download;
 mod downloads;
-pub(crate) mod edits;
-mod emptiness;
 mod error;
 mod fetch;
 pub(crate) mod file_fingerprint;
-pub(crate) mod hidden_sidecar;
 mod history;
 mod history_answers;
 pub(crate) mod index;
@@ -96,16 +93,19 @@ pub(crate) mod log_file;
 pub(crate) mod loss;
 mod lost_index;
 mod moment;
+mod named;
+mod old_sidecars;
 mod pins;
 mod planner;
+mod presence;
 mod reader;
 mod rebuild;
 mod replaying;
 mod settings_file;
-pub(crate) mod sidecar_attribute;
-mod start_choice;
+pub(crate) mod sidecar;
 pub(crate) mod store;
 mod stored_files;
+mod strangers;
 mod succession;
 mod tail;
 mod takeover;
@@ -135,14 +135,15 @@ pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of
 pub use moment::{Moment, Point, local_time, parse_time};
 pub(crate) use pins::{PinName, PinRecord, fetch_pin, verify_pins};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
+pub(crate) use presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
 pub use reader::Archive;
-pub(crate) use rebuild::BuiltState;
 pub use rebuild::Step;
 pub(crate) use settings_file::{
-    FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSettings, last_foreign_write,
+    FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSettings,
 };
 pub(crate) use store::{ArchiveError, ArchiveStore};
+pub(crate) use strangers::{OtherWriter, forked_timeline_at, other_writer};
 pub(crate) use succession::{Succession, TargetTimelines};
 pub(crate) use tail::ConfiguredArchives;
-pub(crate) use verify::{VerifiedBackup, verify};
+pub(crate) use verify::{VerifiedBackup, verify, verify_together};
 pub(crate) use zones::local as local_zone;

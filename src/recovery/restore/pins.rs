@@ -266,7 +266,7 @@ fn fetch_from(
     if sha256.is_none() {
         log::warn!("{record_location} is missing or damaged, so {file} has no recorded checksum");
     }
-    let checksum = sha256.map(|sha256| RecordedChecksum { sha256, origin: record_location });
+    let checksum = sha256.map(|sha256| RecordedChecksum::new(sha256, record_location));
     let identities =
         listing.location.identities().map_err(|error| ArchiveError::Usage(error.to_string()))?;
     let stream = optional(backend.get(&file))?;

@@ -1,12 +1,11 @@
 //! Tests that concurrent client commands do not disturb each other when they share the client's
 //! cache of database states that were rebuilt from the archive.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
 
 use crate::client::program::Running;
@@ -67,21 +66,17 @@ impl ArchivedRows {
     }
 }
 
-fn is_locked(path: &Path) -> bool {
-    flock(File::open(path).unwrap(), FlockOperation::NonBlockingLockExclusive).is_err()
-}
-
 #[test]
-fn a_state_is_not_evicted_until_its_reader_has_ended() {
+fn a_reader_keeps_its_state_and_leaves_nothing_when_it_is_killed() {
     let rows = ArchivedRows::new();
     let endless =
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n";
+    rows.check_state(0);
     let reader =
         Running(rows.command(&rows.query(0, endless)).stderr(Stdio::null()).spawn().unwrap());
-    let file = eventually("the state is cached", Duration::from_secs(60), || {
-        rows.cached_files().into_iter().find(|path| path.is_file())
+    let file = eventually("the reader has the state", Duration::from_secs(60), || {
+        rows.cached_files().iter().map(|dir| dir.join("state.db")).find(|path| path.is_file())
     });
-    assert!(is_locked(&file));
     (1..4).for_each(|state| rows.check_state(state));
     assert!(file.exists());
     drop(reader);

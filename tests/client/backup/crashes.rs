@@ -187,7 +187,7 @@ fn a_kill_at_each_step_of_publishing_leaves_the_old_backup_or_the_new_one() {
     // A run syncs the backup and the sidecar once each and the directory three times. It removes a
     // temporary directory and the old sidecar, and renames three times.
     for (call, times) in
-        [("fsync", 5), ("unlink", 2), ("rename", 3), ("ftruncate", 1), ("flock", 2)]
+        [("fsync", 5), ("unlink", 2), ("rename", 3), ("ftruncate", 1), ("flock", 1)]
     {
         for when in 1..=times {
             fixture.reset();
@@ -223,7 +223,6 @@ fn a_failure_at_each_step_is_reported_and_cleaned_up() {
         ("ftruncate:error=EIO:when=1", ".app.db.part: Input/output error"),
         // `fchmod` copies the permissions of the old backup.
         ("fchmod:error=EIO:when=1", ".app.db.part: Input/output error"),
-        ("flock:error=ENOLCK:when=1", ".app.db.part: No locks available"),
         ("fstatfs,statfs:error=EIO", "free space"),
     ] {
         fixture.reset();
@@ -239,6 +238,8 @@ fn a_failure_at_each_step_is_reported_and_cleaned_up() {
     fixture.reset();
     let (status, stderr) = run_with_injection(&fixture, "fchmod:error=EPERM");
     assert_eq!(status, Some(0), "a share with fixed modes: {stderr}");
+    let (status, stderr) = run_with_injection(&fixture, "flock:error=ENOLCK");
+    assert_eq!(status, Some(0), "a share without flock: {stderr}");
     fixture.assert_next_run_succeeds("after the failures");
 }
 

@@ -150,7 +150,7 @@ fn the_target_reveals_nothing_and_retention_needs_no_secret_key() {
     assert_sidecar_matches(&fixture.path("out/a"), "encrypted");
     assert_eq!(sidecar(&fixture.path("out/a")).unwrap()["verified"], true);
     let before = fixture.read("out/a");
-    fixture.run(dump).fails(2, "an unencrypted backup would replace it");
+    fixture.run(dump).fails(2, "is encrypted, but the new backup would not be");
     assert!(fixture.read("out/a") == before, "it stays");
 
     let stranger = Server::fresh();
@@ -162,6 +162,8 @@ fn the_target_reveals_nothing_and_retention_needs_no_secret_key() {
     for old in ["1999", "2000"] {
         fixture.run(&format!("backup --recipient KEY series/{old}")).expect();
     }
+    fixture.run("backup --keep 1 series/%Y").fails(2, "series/2000 is encrypted");
+    assert_eq!(file_names(&series), ["1999", "1999.json", "2000", "2000.json"]);
     fixture.run("backup --recipient KEY --keep 1 series/%Y").expect();
     assert_eq!(file_names(&series).len(), 2, "{:?}", file_names(&series));
 }
@@ -239,11 +241,9 @@ fn bad_keys_and_damaged_files_change_nothing() {
     }
     fs::copy(fixture.path("out/a"), fixture.path("out/b")).unwrap();
     fixture.run("restore out/b --identity key").fails(7, "is not the file that out/b.json");
-    let query = fixture.run("query --in out/b VALUES(1) --identity key");
-    assert!(
-        query.status == Some(0) && query.stderr.contains("differs from out/b.json"),
-        "{query:?}"
-    );
+    fixture
+        .run("query --in out/b VALUES(1) --identity key")
+        .fails(7, "not the file that out/b.json");
     for line in ["script out/a", "import out/a vault"] {
         fixture.run(line).fails(7, "quorlite restore --identity");
     }
@@ -274,7 +274,7 @@ fn a_killed_backup_leaves_no_unencrypted_data() {
     until("it writes", &|| part.metadata().is_ok_and(|metadata| metadata.len() > 100_000));
     let dirs = file_names(&tmp);
     child.kill().and_then(|()| child.wait()).unwrap();
-    assert!(dirs.len() == 1 && !left.exists(), "{dirs:?}");
+    assert!(dirs.len() == 2 && !left.exists(), "a directory and its owner file: {dirs:?}");
     until("the clear copy goes", &|| file_names(&tmp).is_empty());
     assert_eq!(file_names(&out), [".a.part"]);
     assert!(!contains_text(&fs::read(part).unwrap(), "SQLite format"), "the part is in clear");
@@ -290,7 +290,7 @@ fn a_broken_transfer_is_retried_or_cannot_be_decrypted() {
         1 => whole.clone(),
         _ => whole[..whole.len() - 9].to_vec(),
     });
-    let backup = format!("q backup -H {} --recipient $KEY", fake.address);
+    let backup = format!("{} backup -H {} --recipient $KEY", client_program(), fake.address);
     fixture.shell(&format!("{backup} out/a; {backup} - > cut; [ $? = 3 ]"));
     assert_sidecar_matches(&fixture.path("out/a"), "the second attempt");
     fixture.run("restore --identity key out/a").expect();

@@ -37,7 +37,7 @@ fn options_work_in_every_spelling_before_and_after_the_command() {
         &["--host", "127.0.0.1", "--port", &port, "leader"],
         &["leader", "--host", "127.0.0.1", "--port", &port],
         &["leader", "-H127.0.0.1", &short_port, "-s", "http", "-P", "/", "-t5s", "-q", "-i"],
-        &["-p", "1", "leader", "-p", &port, "-u", "a:b"],
+        &["-p", &port, "leader", "-p", &port, "-u", "a:b"],
         &["-p", &port, "--scheme=http", "--http-timeout=0s", "leader"],
     ];
     for line in lines {

@@ -2,7 +2,7 @@
 //! mean the cluster, and the backups that they rotate.
 //!
 //! A *placeholder* is a file that is configured to stand for the cluster. A *sidecar* describes a
-//! backup, and is stored in an extended attribute or in a separate file.
+//! backup.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -26,10 +26,6 @@ const EDIT: &str = "printf R | dd of=$f bs=1 seek=$(grep -abo roses $f | cut -d:
 /// Like [`EDIT`], but keeps the modification time, as a failing disk does.
 fn bit_rot() -> String {
     format!("touch -r $f ~/time; {EDIT}; touch -r ~/time $f")
-}
-
-fn has_attributes(server: &Server) -> bool {
-    setxattr(server.temp_dir(), "user.test", b"", XattrFlags::empty()).is_ok()
 }
 
 fn shop() -> Server {
@@ -104,68 +100,78 @@ fn the_config_file_sets_the_placeholder_unless_the_variable_does() {
 }
 
 #[test]
-fn the_sidecar_follows_a_rotation() {
+fn a_rotation_restores_and_a_plain_copy_keeps_the_checksum() {
     let server = shop();
     let nights = "cd kept; for night in 1 2 3 4; do
-            sqlite3 ~/a.db 'INSERT INTO t VALUES(1)' '.backup new'
-            for step in '1 2' '0 1' 'new 0'; do mv $step 2>/dev/null || :; done
-        done; echo *; for f in *; do quorlite query --in $f -f list 'SELECT count(*) FROM t'; done";
-    assert_eq!(run(&server, nights).expect(), "0 1 2\n5\n4\n3\n");
+            for step in '1 2' '0 1'; do mv $step 2>/dev/null || :; done
+            sqlite3 ~/a.db 'INSERT INTO t VALUES(1)' '.backup 0'
+        done; echo $(ls -A); for f in ?; do quorlite query --in $f -f list 'SELECT count(*) FROM t'; done";
+    assert_eq!(run(&server, nights).expect(), "0 0.json 1 2\n5\n4\n3\n");
     let (restore, rot) = ("sqlite3 ~/a.db \".restore $f\"", bit_rot());
-    assert_ends(&server, &format!("f=kept/2; {rot}; {restore}"), 1, "has changed");
-    let packed =
-        "cd kept; rm 2; sqlite3 ~/a.db '.backup 0'; gzip 1; sqlite3 ~/a.db '.backup 0'; ls -A";
-    let hidden = if has_attributes(&server) { "" } else { ".0.sidecar\n.1.sidecar\n" };
-    assert_eq!(run(&server, packed).expect(), format!("{hidden}0\n1.gz\n"));
-    assert_ends(&server, &format!("cp -a kept usb; f=usb/0; {rot}; {restore}"), 1, "has changed");
+    let copy = "mkdir usb; cp kept/* usb";
+    assert_ends(&server, &format!("{copy}; f=usb/0; {rot}; {restore}"), 1, "has changed");
 }
 
-/// Release 0.6.0 wrote the sidecar as a hidden file, and the client still does on file systems
-/// without extended attributes.
+/// Release 0.6.0 wrote the sidecar as a hidden file, which a script does not rename.
 #[test]
 fn a_hidden_sidecar_file_still_counts() {
     let server = shop();
     let hidden = r#"cd kept; quorlite -q backup b
-        sed 's/^{/{"identity": {"folder": 0, "inode": 0},/' b.json >.b.sidecar; rm b.json"#;
+        created="{\"secs\": $(stat -c %W b), \"nanos\": $(expr $(stat -c %.9W b | cut -d. -f2) + 0)}"
+        identity="\"folder\": $(stat -c %i .), \"inode\": $(stat -c %i b), \"created\": $created"
+        sed "s/^{/{\"identity\": {$identity},/" b.json >.b.sidecar; rm b.json"#;
     let rotten = format!("{hidden}; f=b; {}; sqlite3 ~/a.db '.restore b'", bit_rot());
-    assert_ends(&server, &rotten, 1, ".b.sidecar describes");
-    let replaced = run(&server, &format!("rm kept/b; {hidden}; sqlite3 ~/a.db '.backup b'; ls -A"));
-    let expected = if has_attributes(&server) { "b\n" } else { ".b.sidecar\nb\n" };
-    assert_eq!(replaced.expect(), expected);
+    assert_ends(&server, &rotten, 1, "remove .b.sidecar if it was edited on purpose");
+    assert_ends(&server, "cp -r kept usb; quorlite verify usb/b", 7, "usb/.b.sidecar describes");
+    if fs::metadata(server.temp_dir()).unwrap().created().is_ok() {
+        assert_ends(&server, "cd kept; mv b c; quorlite verify c", 7, ".b.sidecar describes");
+        run(&server, "cd kept; cp c b; quorlite verify b").expect();
+    }
+    let script = format!("rm -r kept; mkdir kept; {hidden}; sqlite3 ~/a.db '.backup b'; ls -A");
+    assert_eq!(run(&server, &script).expect(), "b\nb.json\n");
 }
 
+/// Release 0.7.0 wrote the sidecar as an extended attribute.
 #[test]
-fn each_kind_of_sidecar_replaces_the_other() {
-    let script = "cd kept; quorlite -q backup b; sqlite3 ~/a.db '.backup b'; echo $(ls -A)
-        quorlite -q backup b; echo $(ls -A); rm b; sqlite3 ~/a.db '.backup b'; echo $(ls -A)
-        echo [] >b.json; sqlite3 ~/a.db '.backup b'; cat b.json";
+fn a_sidecar_in_an_attribute_still_counts() {
     let server = shop();
-    let lone = if has_attributes(&server) { "b" } else { ".b.sidecar b" };
-    assert_eq!(run(&server, script).expect(), format!("{lone}\nb b.json\n{lone}\n[]\n"));
+    let backup = |name: &str| {
+        let sidecar =
+            run(&server, &format!("quorlite -q backup {name}; cat {name}.json; rm {name}.json"));
+        let (path, flags) = (server.temp_dir().join(name), XattrFlags::empty());
+        setxattr(path, "user.quorlite.sidecar", sidecar.expect().as_bytes(), flags).is_ok()
+    };
+    if !(backup("c") && backup("kept/b")) {
+        return eprintln!("this file system has no extended attributes");
+    }
+    assert_ends(&server, &format!("f=c; {EDIT}; quorlite restore c"), 7, "plain `cp`");
+    run(&server, "cp c d; quorlite restore d").expect();
+    let replaced = run(&server, "sqlite3 ~/a.db '.backup kept/b'; ls -A kept");
+    assert_eq!(replaced.expect(), "b\nb.json\n");
 }
 
 #[test]
-fn an_edited_backup_is_used_with_a_warning() {
+fn an_edited_backup_is_refused_until_its_sidecar_is_removed() {
     let server = shop();
     let target =
         json!({"version": 1, "type": "file", "sub": {"path": server.temp_dir().join("kept/b")}});
     fs::write(server.temp_dir().join("target.json"), target.to_string()).unwrap();
-    for (backup, restore) in [
-        ("sqlite3 ~/a.db '.backup kept/b'", "sqlite3 ~/a.db '.restore kept/b'"),
-        ("sqlite3 ~/a.db '.backup kept/b'", "quorlite restore kept/b"),
-        ("quorlite backup kept/b", "sqlite3 ~/a.db '.restore kept/b'"),
-        ("quorlite backup kept/b", "echo .restore kept/b | quorlite --batch"),
-        ("quorlite backup kept/b", "echo .boot kept/b | quorlite --batch"),
-        ("quorlite backup kept/b", "quorlite restore --from target.json --newest-copy"),
+    for (restore, status) in [
+        ("sqlite3 ~/a.db '.restore kept/b'", 1),
+        ("quorlite restore kept/b", 7),
+        ("quorlite restore --no-verify kept/b", 7),
+        ("echo .restore kept/b | quorlite --batch", 7),
+        ("echo .boot kept/b | quorlite --batch", 7),
+        ("quorlite restore --from target.json --newest-copy", 7),
     ] {
         server.execute(&["UPDATE t SET a = 'roses'"]);
-        let script = format!("rm -f kept/*; {backup}; f=kept/b; {EDIT}; {restore}");
-        assert_ends(&server, &script, 0, "was edited after it was taken");
+        let script =
+            format!("rm -f kept/*; sqlite3 a.db '.backup kept/b'; f=kept/b; {EDIT}; {restore}");
+        assert_ends(&server, &script, status, "kept/b.json if it was edited on purpose");
+        assert_eq!(server.value("SELECT a FROM t"), "roses", "{restore}");
+        run(&server, &format!("rm kept/b.json; {restore}")).expect();
         assert_eq!(server.value("SELECT a FROM t"), "Roses", "{restore}");
     }
-    assert_ends(&server, "quorlite restore kept/b", 7, "remove kept/b.json");
-    // After a copy, the modification times no longer distinguish an edit from damage.
-    assert_ends(&server, "cp kept/b.json kept/b .; sqlite3 ~/a.db '.restore b'", 1, "has changed");
 }
 
 #[test]
@@ -175,7 +181,7 @@ fn vacuum_into_writes_a_new_local_file() {
         sqlite3 ~/a.db "INSERT INTO t VALUES(1); VACUUM INTO 'b'; INSERT INTO t VALUES(2)"
         sqlite3 -readonly ~/a.db '.param set :n 7' "vacuum main into 'file:c%20' || :n -- name"
         sqlite3 ~/a.db 'VACUUM INTO "d";'; ls"#;
-    assert_eq!(run(&server, script).expect(), "b\nc 7\nd\n");
+    assert_eq!(run(&server, script).expect(), "b\nb.json\nc 7\nc 7.json\nd\nd.json\n");
     for (sql, text) in [
         ("VACUUM INTO 'kept/b'; DELETE FROM t", "output file already exists"),
         ("BEGIN; VACUUM INTO 'e'", "within a transaction"),

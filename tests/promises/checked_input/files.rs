@@ -65,19 +65,6 @@ fn passes_on_ancestry(line: &str) {
     assert!(latest.contains(SPENT), "{latest}");
 }
 
-/// `line` must run a dump that was edited, but print a warning.
-fn warns_of_edit(line: &str) {
-    let server = after_loss("dump -o app.sql");
-    for value in [SAVED, CORRUPTED] {
-        let output = run(&server, line);
-        assert_eq!(output.stderr.contains("app.sql.json"), value == CORRUPTED, "{output:?}");
-        output.expect();
-        assert_eq!(server.value(READ), value, "the dump has run");
-        server.execute(&["DROP TABLE t"]);
-        corrupt::flip_text(&server.temp_dir().join("app.sql"), SAVED);
-    }
-}
-
 /// `line` updates `app.db` by transferring the pages that differ, and must repair a flipped bit in
 /// it.
 fn repairs_base(line: &str) {
@@ -193,12 +180,12 @@ fn client_diff_with_wal() {
 
 #[test]
 fn client_query() {
-    // A query changes nothing, and may be the only way to save some rows of a damaged backup.
-    let server = after_loss("backup app.db");
-    corrupt_value(&server.temp_dir().join("app.db"));
-    let output = run(&server, "query --in app.db < SELECT v FROM t");
-    assert!(output.stderr.contains("app.db.json"), "{output:?}");
-    assert!(output.expect().contains(CORRUPTED));
+    refuses_changed("backup app.db", "query --in app.db < SELECT v FROM t");
+}
+
+#[test]
+fn client_verify_with_file() {
+    refuses_changed("backup app.db", "verify app.db");
 }
 
 #[test]
@@ -257,27 +244,29 @@ fn client_restore_with_damaged_sidecar() {
 
 #[test]
 fn client_script() {
-    warns_of_edit("script app.sql");
+    refuses_changed("dump -o app.db", "script app.db");
 }
 
 #[test]
 fn client_sqlite3() {
-    warns_of_edit("sqlite3 -init app.sql cluster.db");
+    let server = after_loss("dump -o app.db");
+    symlink("app.db", server.temp_dir().join("app.sql")).unwrap();
+    try_both(&server, "sqlite3 -init app.sql cluster.db");
 }
 
 #[test]
 fn shell_read() {
-    warns_of_edit("--batch < .read app.sql");
+    refuses_changed("dump -o app.db", "--batch < .read app.db");
 }
 
 #[test]
 fn script_read() {
-    warns_of_edit("script - < .read app.sql");
+    refuses_changed("dump -o app.db", "script - < .read app.db");
 }
 
 #[test]
 fn sqlite3_read() {
-    warns_of_edit("sqlite3 cluster.db < .read app.sql");
+    refuses_changed("dump -o app.db", "sqlite3 cluster.db < .read app.db");
 }
 
 #[test]

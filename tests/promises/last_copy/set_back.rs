@@ -165,8 +165,8 @@ fn client_backup_with_a_restore_of_an_edited_file() {
         "quorlite restore --from file://$HOME/nas -o a.db",
         "cp app.db a.db; cp app.db.json a.db.json",
     ] {
-        let edit = "sed s/lost/gone/ a.db >b.db && cat b.db >a.db";
-        let line = format!("{copy} && {edit} && quorlite restore --no-verify a.db");
+        let edit = "sed s/lost/gone/ a.db >b.db && cat b.db >a.db && rm -f a.db.json";
+        let line = format!("{copy} && {edit} && quorlite restore a.db");
         assert_eq!(backups_after(&line), (2, 1), "{copy}");
     }
 }

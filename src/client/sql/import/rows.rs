@@ -166,7 +166,7 @@ fn open_text(
     pipe: Option<&Pipe>,
 ) -> Result<Box<dyn Read>, Failure> {
     let Some(mut pipe) = pipe.cloned() else {
-        let source = InputFile::open(&import.file)?;
+        let source = InputFile::open(&import.file, session.terminal)?;
         source.show(session.terminal, "importing");
         return Ok(import.decoded(Box::new(source)));
     };

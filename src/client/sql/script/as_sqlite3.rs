@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _};
 
 use super::commands::read_only;
 use super::{Script, ScriptRunner};
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::runner::{
     Input, InputItem, ItemKind, RunResult, Runner, Syntax, TransactionRule,
 };
@@ -90,6 +90,8 @@ impl ScriptRunner<'_> {
     fn run_command_line(&mut self, line: &CommandLine<'_>) -> RunResult {
         match line.init.map(|path| self.open_file(&[path.to_owned()])) {
             Some(Ok(input)) => self.run(input)?,
+            // Unlike a missing file, a changed dump must not end with status 0.
+            Some(Err(failure)) if failure.status == Status::BadFile => return Err(failure.into()),
             Some(Err(failure)) => self.stop_or_report(Failure::refused(failure.text).into())?,
             None => {}
         }
@@ -113,7 +115,7 @@ impl ScriptRunner<'_> {
         if io::stdin().is_terminal() {
             self.session.terminal.remark("reading SQL until Ctrl-D; `quorlite shell` has a prompt");
         }
-        self.run(InputFile::open("-")?.into_input(Syntax::Sqlite3))
+        self.run(InputFile::open("-", self.session.terminal)?.into_input(Syntax::Sqlite3))
     }
 
     /// Handles one statement by the rules of `sqlite3`. The client itself handles `VACUUM INTO` and

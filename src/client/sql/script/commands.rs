@@ -7,7 +7,6 @@
 
 use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
-use crate::client::input::warn_of_changed_dump;
 use crate::client::output::{LOSSLESS, RowFormat};
 use crate::client::runner::{Input, RunResult, Syntax};
 use crate::client::sql::source::InputFile;
@@ -147,8 +146,7 @@ impl ScriptRunner<'_> {
             return Err(Failure::usage(".read needs a session, so it does not work with --once"));
         }
         let syntax = if self.front.is_sqlite3 { Syntax::Sqlite3 } else { Syntax::Script };
-        warn_of_changed_dump(path.as_ref(), self.session.terminal);
-        InputFile::open(path)?.into_input(syntax).inside(&self.input)
+        InputFile::open(path, self.session.terminal)?.into_input(syntax).inside(&self.input)
     }
 
     fn set_format(&mut self, run: ContextCommand, words: &[String]) -> Result<(), Failure> {
@@ -184,7 +182,6 @@ impl ScriptRunner<'_> {
             redirect: &mut self.front.redirect,
             keeps_going: &mut self.keeps_going,
             is_all_or_nothing,
-            is_sqlite3: self.front.is_sqlite3,
         }
     }
 }

@@ -23,7 +23,6 @@ use super::sqlite3::redirect::Redirect;
 use super::sqlite3::time_zone::ZoneCheck;
 use super::sqlite3::tuning::Tuning;
 use crate::client::failure::Failure;
-use crate::client::input::warn_of_changed_dump;
 use crate::client::output::RowStyle;
 use crate::client::runner::{Runner, Syntax};
 use crate::client::sender::OnceOptions;
@@ -112,8 +111,7 @@ impl ScriptCommand {
         let style = self.printing.style(session)?;
         let mut url_parameters = self.levels.parameters()?;
         self.printing.add_to(&style, &mut url_parameters);
-        warn_of_changed_dump(self.file.as_ref(), session.terminal);
-        let source = InputFile::open(&self.file)?;
+        let source = InputFile::open(&self.file, session.terminal)?;
         let progress = source.show(session.terminal, "running");
         let mut runner = Runner::new(session, Script { style, progress, ..Script::default() });
         (runner.send_options.url_parameters, runner.keeps_going) =

@@ -29,8 +29,6 @@ pub(in crate::client::sql) struct DotContext<'c> {
     pub(in crate::client::sql) keeps_going: &'c mut bool,
     /// Whether the command runs inside a transaction of `script`, which any error rolls back.
     pub(in crate::client::sql) is_all_or_nothing: bool,
-    /// Whether the script runs as `quorlite sqlite3`.
-    pub(in crate::client::sql) is_sqlite3: bool,
 }
 
 /// A callback that receives the script's output stream and a result, or one part of a streamed

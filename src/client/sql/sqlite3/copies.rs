@@ -10,7 +10,7 @@ use super::placeholder::path_and_query;
 use super::words::{check_no_options, expected, unsupported};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::input::{CheckedInput, CompanionCheck, RawInput, SQLITE_MAGIC};
+use crate::client::input::{CheckedInput, SQLITE_MAGIC};
 use crate::client::output::CellValue;
 use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
@@ -31,13 +31,7 @@ pub(in crate::client::sql) fn backup(
         let text = format!("{} is not a database: remove it, or use another name", path.display());
         return Err(Failure::refused(text));
     }
-    // `quorlite sqlite3` must leave only the backup. `script` also writes the sidecar (the metadata
-    // file `FILE.json`).
-    let copied = if context.is_sqlite3 {
-        backup::to_lone_file(path, context.session)
-    } else {
-        backup::to_file(path, None, context.session)
-    };
+    let copied = backup::to_file(path, None, context.session);
     // The script continues, so a later signal must not report this backup as its outcome.
     interrupt::forget_published();
     copied
@@ -73,7 +67,7 @@ pub(in crate::client::sql) fn vacuum_into(
         let text = format!("output file already exists: remove {path}, or use another name");
         return Err(Failure::refused(text));
     }
-    let copied = backup::vacuum_to_lone_file(Path::new(&*path), context.session);
+    let copied = backup::vacuum_to_file(Path::new(&*path), context.session);
     interrupt::forget_published();
     copied
 }
@@ -110,13 +104,7 @@ pub(in crate::client::sql) fn restore(
     words: &[String],
 ) -> Result<(), Failure> {
     let path = file(context, words)?;
-    // Only warn if the backup no longer matches its sidecar because it was edited, since scripts
-    // often correct a backup before they load it.
-    let source = CheckedInput::new(
-        RawInput::from_argument(path)?,
-        CompanionCheck::AllowEdits,
-        context.session,
-    )?;
+    let source = CheckedInput::from_argument(path, context.session)?;
     source.check_is_database()?;
     let sent = upload::send(context.session, "db/load", &source)?;
     // `SideEffect::Some`: the request writes, so a lost response leaves the outcome unknown.

@@ -29,6 +29,12 @@ pub enum LoadError {
     /// The compressed stream is corrupt, for the given reason.
     #[error("the file is damaged {0} data: {1}")]
     PackDamaged(Pack, String),
+    /// The zstd stream declares a window that is too large for the memory budget.
+    #[error(
+        "the file needs more than 8 MiB of memory to decompress, as after zstd --long or --ultra: \
+         decompress it with zstd -d, and use the result"
+    )]
+    ZstdWindow,
     /// The file has an unsupported archive or compression format.
     #[error("the file is {0}")]
     Archive(Archive),

@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use flate2::bufread::MultiGzDecoder;
+use zstd::zstd_safe::get_error_name;
+use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 
 use super::archive::{self, Archive};
 use super::load::{LoadError, Pack};
@@ -218,6 +220,7 @@ impl<'a> Upload<'a> {
             (None, Some(pack)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 LoadError::PackShort(pack)
             }
+            (None, Some(Pack::Zstd)) if is_window_too_large(&error) => LoadError::ZstdWindow,
             (None, Some(pack)) => LoadError::PackDamaged(pack, error.to_string()),
         }
     }
@@ -315,6 +318,20 @@ impl TextValidator {
 /// Whether `start` begins a SQLite or compressed file rather than plain SQL.
 pub fn may_be_file(start: &[u8]) -> bool {
     start.starts_with(MAGIC_PREFIX) || detect_compression(start).is_some()
+}
+
+/// The `zstd` crate reports only the name of an error, so compare it with the library's own name.
+fn is_window_too_large(error: &io::Error) -> bool {
+    let code = ZSTD_ErrorCode::ZSTD_error_frameParameter_windowTooLarge as usize;
+    error.to_string() == get_error_name(code.wrapping_neg())
+}
+
+/// Fails if `start`, the first bytes of a file, declares a zstd window that a node would refuse.
+pub(crate) fn check_zstd_window(start: &[u8]) -> Result<(), LoadError> {
+    match Upload::new(start, Room { folder: PathBuf::new(), reserve: 0 }) {
+        Err(LoadError::ZstdWindow) => Err(LoadError::ZstdWindow),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 fn detect_compression(start: &[u8]) -> Option<Pack> {

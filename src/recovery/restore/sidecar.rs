@@ -1,0 +1,288 @@
+//! The record of a backup file. The *sidecar* `FILE.json` holds the size and hash of the backup
+//! FILE, when and where it was taken, and its position in the cluster's history.
+//!
+//! `backup` uses sidecars to decide which files it may overwrite or prune, and prints the same
+//! fields with `--json`. Everything that reads a backup refuses one that differs from its sidecar.
+//! An edit cannot be distinguished from damage, so the user declares it by removing the sidecar.
+//!
+//! A file of that name that is not a sidecar belongs to the user and is never touched.
+//! `old_sidecars` finds the records that earlier releases stored in other places.
+
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::old_sidecars;
+use crate::common::os::fs::{self, File};
+use crate::common::util::streams;
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::mirror::with_suffix;
+use crate::engine::db::verdict::DataVersion;
+
+/// The read limit. Real sidecars have at most 4 KiB.
+const BYTES_MAX: u64 = 64 << 10;
+
+/// The start of every sidecar, because the keys are sorted.
+const SIDECAR_START: &[u8] = b"{\n  \"bytes\": ";
+
+/// The metadata of a backup.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Sidecar {
+    pub(crate) facts: BackupFacts,
+    /// The complete JSON, including unknown fields, which `--json` passes on.
+    stored: Value,
+}
+
+/// The fields of a sidecar. A field that is missing or has the wrong type gets its default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupFacts {
+    /// The file name under which the backup was written.
+    pub(crate) name: Option<String>,
+    /// Orders the backups that share a file name pattern such as `app-%Y%m%d.db`, independently of
+    /// the clock.
+    pub(crate) sequence: Option<u64>,
+    pub(crate) bytes: Option<u64>,
+    pub(crate) sha256: Option<String>,
+    #[serde(rename = "verified")]
+    pub(crate) is_verified: bool,
+    /// In RFC 3339, UTC.
+    pub(crate) taken_at: Option<String>,
+    pub(crate) duration_seconds: f64,
+    /// The node from which the backup was taken.
+    pub(crate) node: Option<String>,
+    pub(crate) raft_index: Option<u64>,
+    pub(crate) raft_term: Option<u64>,
+    pub(crate) etag: Option<String>,
+    /// The random ids of the Raft terms that led to this state, which show whether one backup
+    /// descends from another. Release 0.5.0 did not record them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lineage: Option<String>,
+    /// All format options, of which the file format is one.
+    #[serde(flatten)]
+    pub(crate) form: BackupForm,
+}
+
+/// The format options with which a backup was requested.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct BackupForm {
+    /// The value of `--fmt`: `binary`, `delete` or `sql`.
+    #[serde(rename = "fmt")]
+    pub(crate) format: Option<String>,
+    pub(crate) vacuum: Option<bool>,
+    pub(crate) compressed: Option<bool>,
+    /// The tables of a dump. Empty means all. `None` if the names are withheld because the backup
+    /// is encrypted.
+    pub(crate) tables: Option<Vec<String>>,
+    /// The abbreviated public keys to which the backup is encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) recipients: Option<Vec<String>>,
+}
+
+/// Where the sidecar of an existing backup was found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SidecarLocation {
+    File(PathBuf),
+    /// In an extended attribute of the backup, where release 0.7.0 could store it.
+    Attribute,
+}
+
+impl SidecarLocation {
+    /// Returns the words with which a message refers to the sidecar.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::File(path) => path.display().to_string(),
+            Self::Attribute => "its sidecar attribute".to_owned(),
+        }
+    }
+
+    /// Explains how to use a backup that differs from this sidecar because it was edited.
+    pub(crate) fn remedy(&self) -> String {
+        match self {
+            Self::File(path) => format!("remove {} if it was edited on purpose", path.display()),
+            Self::Attribute => {
+                "if it was edited on purpose, use a copy made by plain `cp`".to_owned()
+            }
+        }
+    }
+}
+
+/// Returns the path of a new backup's sidecar.
+pub(crate) fn path_for(backup: &Path) -> PathBuf {
+    with_suffix(backup, ".json")
+}
+
+/// Returns the path of the file that holds this backup's sidecar, or else [`path_for`].
+pub(crate) fn path_of(backup: &Path) -> PathBuf {
+    match Sidecar::find(backup) {
+        Some((_, SidecarLocation::File(path))) => path,
+        Some((_, SidecarLocation::Attribute)) | None => path_for(backup),
+    }
+}
+
+/// Whether a sidecar's path may be overwritten: it is free, or holds a valid or damaged sidecar.
+pub(crate) fn is_replaceable(path: &Path) -> bool {
+    let Some(text) = read(path) else { return fs::symlink_metadata(path).is_err() };
+    // A file that is empty or all zeros, as a power cut may leave it, holds nothing to protect.
+    text.iter().all(|&byte| byte == 0) || Sidecar::parse(&text).is_some() || is_damaged(&text)
+}
+
+/// Whether this looks like a sidecar damaged by a power cut or a bad disk.
+fn is_damaged(text: &[u8]) -> bool {
+    if !text.starts_with(b"{") || serde_json::from_slice::<Value>(text).is_ok() {
+        return false;
+    }
+    // A sidecar truncated before any distinctive key is recognised by its start.
+    let is_start = SIDECAR_START.starts_with(text) || text.starts_with(SIDECAR_START);
+    let text = String::from_utf8_lossy(text);
+    is_start || text.contains("\"sha256\"") || text.contains("\"sequence\"")
+}
+
+/// Reads a file that may be a sidecar.
+pub(super) fn read(path: &Path) -> Option<Vec<u8>> {
+    // Opening a FIFO would otherwise block.
+    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
+    file.metadata().ok()?.is_file().then(|| read_text(file).ok())?
+}
+
+pub(super) fn read_text(source: impl Read) -> std::io::Result<Vec<u8>> {
+    streams::read_prefix(source, BYTES_MAX)
+}
+
+impl Sidecar {
+    pub(crate) fn new(facts: BackupFacts) -> Sidecar {
+        Sidecar { stored: json!(facts), facts }
+    }
+
+    /// Reads the sidecar of this backup. Returns `None` if it is missing or invalid.
+    pub(crate) fn read(backup: &Path) -> Option<Sidecar> {
+        Sidecar::find(backup).map(|(sidecar, _)| sidecar)
+    }
+
+    /// Like [`Self::read`], but also returns where the sidecar is.
+    pub(crate) fn find(backup: &Path) -> Option<(Sidecar, SidecarLocation)> {
+        let path = path_for(backup);
+        let current = Sidecar::read_at(&path).map(|sidecar| (sidecar, SidecarLocation::File(path)));
+        current.or_else(|| old_sidecars::find(backup))
+    }
+
+    /// Reads the sidecar that is stored in the file `path`.
+    pub(crate) fn read_at(path: &Path) -> Option<Sidecar> {
+        read(path).as_deref().and_then(Sidecar::parse)
+    }
+
+    pub(super) fn parse(text: &[u8]) -> Option<Sidecar> {
+        let stored: Map<_, _> = serde_json::from_slice(text).ok()?;
+        // Drop invalid fields individually, so that one of them cannot hide the checksum.
+        let mut usable = stored.clone();
+        usable.retain(|key, value| BackupFacts::deserialize(json!({ key: value })).is_ok());
+        let facts = BackupFacts::deserialize(Value::from(usable)).ok()?;
+        let is_sidecar = facts.sha256.is_some() && facts.sequence.is_some();
+        is_sidecar.then(|| Sidecar { facts, stored: stored.into() })
+    }
+
+    /// The text of the file.
+    pub(crate) fn text(&self) -> String {
+        format!("{:#}\n", self.stored)
+    }
+
+    /// Returns the sidecar's JSON object, extended by the fields of the object `more`.
+    pub(crate) fn with(&self, more: Value) -> Value {
+        let mut object = self.stored.clone();
+        if let (Value::Object(object), Value::Object(more)) = (&mut object, more) {
+            object.extend(more);
+        }
+        object
+    }
+
+    /// Returns the ETag if it is a valid header value.
+    pub(crate) fn etag(&self) -> Option<&str> {
+        self.facts.etag.as_deref().filter(|tag| tag.bytes().all(|byte| byte.is_ascii_graphic()))
+    }
+
+    /// Identifies the state of the database that the backup holds.
+    pub(crate) fn data_version(&self) -> DataVersion {
+        let lineage = Lineage::parse(self.facts.lineage.as_deref().unwrap_or_default());
+        DataVersion::from_etag(self.etag().unwrap_or_default(), &lineage)
+    }
+
+    /// Whether both backups were requested with the same format options.
+    pub(crate) fn has_form_of(&self, other: &Sidecar) -> bool {
+        self.facts.form == other.facts.form
+    }
+
+    pub(crate) fn is_dump(&self) -> bool {
+        self.facts.form.format.as_deref() == Some("sql")
+    }
+
+    /// The tables of a dump. Empty means all. `None` if the names are withheld because the backup
+    /// is encrypted.
+    pub(crate) fn tables(&self) -> Option<Vec<&str>> {
+        Some(self.facts.form.tables.as_ref()?.iter().map(String::as_str).collect())
+    }
+
+    /// The abbreviated public keys to which the backup is encrypted. Empty if it is unencrypted.
+    pub(crate) fn recipients(&self) -> &[String] {
+        self.facts.form.recipients.as_deref().unwrap_or_default()
+    }
+
+    /// Whether `bytes` is the recorded size.
+    pub(crate) fn has_size(&self, bytes: u64) -> bool {
+        self.facts.bytes == Some(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sidecar_of(object: &Value) -> Sidecar {
+        Sidecar::parse(object.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn a_release_0_5_sidecar_round_trips_and_tolerates_invalid_fields() {
+        let mut object = json!({
+            "bytes": 3, "compressed": false, "duration_seconds": 1.0, "etag": null, "fmt": "sql",
+            "name": "a", "node": "n", "raft_index": 7, "raft_term": 2, "sequence": 1, "sha256": "00",
+            "tables": [], "taken_at": "2026-11-20T03:00:01Z", "vacuum": false, "verified": true,
+        });
+        let facts = sidecar_of(&object).facts;
+        assert_eq!(Sidecar::new(facts.clone()).stored, object);
+        (object["etag"], object["recipients"], object["newer"]) = (json!(5), json!(5), json!(5));
+        assert_eq!(sidecar_of(&object), Sidecar { facts, stored: object });
+    }
+
+    #[test]
+    fn sidecars_are_distinguished_from_other_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.db");
+        std::fs::write(&path, b"abc").unwrap();
+        assert!(Sidecar::read(&path).is_none() && is_replaceable(&path_of(&path)));
+        let object = json!({"bytes": 3, "sha256": "00", "sequence": 7, "etag": "\"x\""});
+        let sidecar = sidecar_of(&object);
+        std::fs::write(path_of(&path), sidecar.text()).unwrap();
+        assert_eq!(Sidecar::read(&path).unwrap(), sidecar);
+        assert!(is_replaceable(&path_of(&path)));
+        assert!(sidecar.has_size(3) && !sidecar.has_size(4));
+        assert!(!sidecar.facts.is_verified && sidecar.facts.sequence == Some(7));
+        for others in ["[1]", "{}", "{ // mine\n}", "{\"sequence\": 1}", "nonsense"] {
+            std::fs::write(path_of(&path), others).unwrap();
+            assert!(Sidecar::read(&path).is_none() && !is_replaceable(&path_of(&path)), "{others}");
+        }
+        let cut = &sidecar.text()[..30];
+        let damaged = "{\"sequ\0\0\": 1, \"sha256\": \"\"";
+        for unusable in ["", "\0\0", "{", cut, damaged] {
+            std::fs::write(path_of(&path), unusable).unwrap();
+            assert!(
+                Sidecar::read(&path).is_none() && is_replaceable(&path_of(&path)),
+                "{unusable:?}"
+            );
+        }
+        let broken = sidecar_of(&json!({"etag": "a\nb", "sha256": "", "sequence": 1}));
+        assert_eq!(broken.etag(), None);
+    }
+}
