@@ -112,6 +112,7 @@ fn a_text_for_restore_needs_no_last_semicolon() {
         let ran = quorlite(&server, &["--batch"]).input(format!(".restore {name}\n")).run();
         assert!(ran.expect().ends_with("Database restored successfully.\n"));
         assert_eq!(server.value(&format!("SELECT count(*) FROM {name}")), 1);
+        server.execute(&[&format!("DROP TABLE {name}")]);
     }
 }
 

@@ -63,16 +63,18 @@ fn a_bad_dump_reports_its_line_and_changes_nothing() {
     };
     let repeated = good.replace("(3456,", "(7,");
     run("script", &repeated).fails(1, "d:3456: UNIQUE constraint failed: t.id (nothing of");
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema, live"), 1);
+    server.execute(&["DROP TABLE live"]);
     run("restore", &repeated).fails(7, "failed: t.id (statement 3457, line 3456)");
     run("restore", &good.replace("COMMIT;", "")).fails(7, "cut short");
     let deletes = good.replace("INSERT INTO t VALUES(3456,", "DELETE FROM live WHERE a IN (1,");
     run("restore", &deletes).fails(7, "no such table: live");
-    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema, live"), 1);
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0);
     // This statement needs a row that the client's first check of the dump skips.
     let copy = "CREATE TABLE u(a NOT NULL); INSERT INTO u VALUES((SELECT a FROM t WHERE id=9));";
     run("restore", &(good.clone() + copy)).expect();
     assert_eq!(server.value("SELECT count(*) FROM t, u"), 4000);
-    run("restore", &good).fails(1, "table t already exists");
+    run("restore", &good).fails(1, "the database already has tables");
 }
 
 #[test]
