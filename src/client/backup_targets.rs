@@ -26,7 +26,7 @@ use crate::common::duration;
 use crate::common::util::advice::advice;
 use crate::common::util::target_url::{self, TargetUrl};
 use crate::recovery::backup::{
-    ClusterTarget, FileTargets, TargetOutcome, TargetSource, TargetSpec, TargetSummary,
+    FileTargets, TargetOutcome, TargetSource, TargetSpec, TargetSummary,
 };
 
 const ROUTE: &str = "backups/targets";
@@ -154,7 +154,7 @@ fn recovery_advice(source: &str, targets: &FileTargets) -> String {
 
 /// Returns the label of the cluster's target at `url`.
 fn label_at(url: &str, session: &mut Session) -> Result<String, Failure> {
-    let wanted = ClusterTarget::from_url(url).map_err(|error| Failure::usage(error.to_string()))?;
+    let wanted = TargetSpec::read(Path::new(url))?.remove(0);
     let matching = targets_in_effect(session)?.into_iter().find(|target| target.id == wanted.id());
     matching.and_then(|target| target.cluster_label).ok_or_else(|| {
         Failure::refused(format!(

@@ -21,7 +21,7 @@ use crate::common::settings::routes::RestoredSettings;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::engine::db::lineage::Lineage;
-use crate::recovery::backup::ClusterTarget;
+use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
 
 /// What remains to be done about the settings after the data has been restored.
@@ -148,9 +148,11 @@ pub(super) fn targets(
     cluster: &str,
     from: Option<&Path>,
     session: &mut Session,
-) -> Result<Vec<ClusterTarget>, Failure> {
+) -> Result<Vec<TargetSpec>, Failure> {
     let stored = read(cluster, &ArchiveOptions::with_from(from), session)?.targets;
-    let targets: Vec<_> = stored.into_iter().map(ClusterTarget::from).collect();
+    let targets: Result<Vec<_>, _> = stored.into_iter().map(TargetSpec::try_from).collect();
+    let targets = targets
+        .map_err(|error| Failure::refused(format!("a stored target is invalid: {error}")))?;
     if targets.is_empty() {
         return Err(Failure::refused(
             "that cluster had its targets only in a file: use -auto-backup or quorlite backups add",

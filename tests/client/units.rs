@@ -82,9 +82,9 @@ fn target_files_and_urls_accept_days_and_megabytes() {
     let url = format!("file://{}?same_disk=true&", target.sibling("usb").display());
     let add = |more| quorlite(&node, &["backups", "add", &format!("{url}{more}")]).run().expect();
     add("interval=7d&log=7d&keep=7.5d&min_free=10MB&max_rate=10MB");
-    // The stored record uses the units of release 0.5.0, so adding the target in those units
-    // changes nothing.
-    let output =
-        add("interval=168h0m0s&log=168h0m0s&keep=180h0m0s&min_free=10485760&max_rate=10485760");
-    assert!(output.contains("unchanged"), "{output}");
+    let hours = 3_600_000;
+    for target in node.get("/backups/targets").json()["targets"].as_array().unwrap() {
+        let times = ["every_ms", "log_ms", "keep_ms"].map(|name| target[name].as_u64());
+        assert_eq!(times, [168, 168, 180].map(|count| Some(count * hours)), "{target}");
+    }
 }

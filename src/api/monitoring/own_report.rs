@@ -20,7 +20,7 @@ use crate::common::os;
 use crate::common::settings::Setting;
 use crate::common::util::advice::advice;
 use crate::integrations::cdc;
-use crate::recovery::backup::{Board, ClusterTarget};
+use crate::recovery::backup::{Board, TargetSpec};
 
 /// The request body of `/node/overview`. Release 0.6.0 ignores it, and always checks its backup
 /// targets.
@@ -122,10 +122,10 @@ fn local_findings(api: &Api) -> Vec<Finding> {
 /// Returns a finding if secrets are sent to other members unencrypted.
 fn cleartext_finding(api: &Api) -> Option<Finding> {
     api.check_secret_transit().err()?;
-    let targets = ClusterTarget::all_in(&api.node.cluster_state().get());
+    let targets = TargetSpec::all_in(&api.node.cluster_state().get());
     let has_secrets = api.users().is_some()
         || api.settings.tls.is_some()
-        || targets.iter().any(ClusterTarget::has_secret)
+        || targets.iter().any(TargetSpec::has_secret)
         || api.node.setting_values().cluster_value(Setting::CDC).is_some_and(cdc::has_secret);
     let text = "passwords and keys are sent to the other members unencrypted";
     // The text of release 0.6.0, which keeps the id stable.

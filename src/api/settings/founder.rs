@@ -20,7 +20,7 @@ use crate::common::os;
 use crate::common::settings::{ClusterState, ClusterValue, Record};
 use crate::common::util::advice::advice;
 use crate::node::{StateError, WriteOptions};
-use crate::recovery::backup::{ClusterTarget, InheritedTargets};
+use crate::recovery::backup::{InheritedTargets, TargetSpec};
 
 /// A record in the cluster state which shows that `init` has copied the founder's configuration, so
 /// that a restart after a crash does not copy it again.
@@ -85,7 +85,7 @@ impl HostConfig {
     fn fixes(&self, state: &ClusterState) -> Vec<String> {
         let (mut wanted, mut fixes) = (state.clone(), Vec::new());
         self.update_copies(&mut wanted);
-        let (old, new) = (ClusterTarget::all_in(state), ClusterTarget::all_in(&wanted));
+        let (old, new) = (TargetSpec::all_in(state), TargetSpec::all_in(&wanted));
         for gone in old.iter().filter(|old| new.iter().all(|target| target.id() != old.id())) {
             fixes.push(advice!("quorlite backups remove {}", gone.label()));
         }

@@ -25,14 +25,14 @@ use crate::common::util::advice::advice;
 use crate::integrations::cdc;
 use crate::node::StateError;
 use crate::recovery::backup::{
-    Board, ClusterTarget, FileTargets, InheritedTargets, TargetChange, TargetError,
+    Board, FileTargets, InheritedTargets, TargetChange, TargetError, TargetSpec,
 };
 
 /// The part of a host's configuration that can be stored in the cluster state.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct HostConfig {
     users: UsersImport,
-    pub(super) targets: Vec<ClusterTarget>,
+    pub(super) targets: Vec<TargetSpec>,
     pub(super) values: NamedValues,
     /// One sentence for each item that stays local to the host.
     pub(super) warnings: Vec<String>,
@@ -92,8 +92,7 @@ impl HostConfig {
     }
 
     fn has_secret(&self) -> bool {
-        self.targets.iter().any(ClusterTarget::has_secret)
-            || self.values.values().any(cdc::has_secret)
+        self.targets.iter().any(TargetSpec::has_secret) || self.values.values().any(cdc::has_secret)
     }
 
     /// Adds a warning for each value in the cluster state that stays in effect although this host
@@ -178,9 +177,9 @@ impl HostConfig {
 
 /// Returns the target at the same destination as `like`, if an operator's command has added one.
 /// Targets inherited from the host that ran `init` do not count.
-fn known_target(state: &ClusterState, like: &ClusterTarget) -> Option<ClusterTarget> {
+fn known_target(state: &ClusterState, like: &TargetSpec) -> Option<TargetSpec> {
     let inherited = InheritedTargets::from_state(state);
-    ClusterTarget::all_in(state)
+    TargetSpec::all_in(state)
         .into_iter()
         .find(|target| target.id() == like.id() && !inherited.has(target))
 }

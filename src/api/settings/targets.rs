@@ -21,7 +21,7 @@ use crate::common::settings::ClusterState;
 use crate::common::util::hex;
 use crate::node::{Member, StateError};
 use crate::recovery::backup::{
-    self, BackupsReport, Board, ClusterTarget, TargetError, TargetSource, TargetSummary,
+    self, BackupsReport, Board, TargetError, TargetSource, TargetSpec, TargetSummary,
 };
 
 /// The timeout for a member's response, which allows for the member rereading its file first.
@@ -30,7 +30,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AddTargets {
-    targets: Vec<ClusterTarget>,
+    /// Parsed in a second step, because the error of an invalid body does not name the field.
+    targets: Vec<Value>,
     /// Add the targets even if a voter cannot use them, or if their retention becomes shorter.
     #[serde(default)]
     force: bool,
@@ -59,7 +60,7 @@ impl Api {
     /// Returns warnings.
     pub(super) fn admit_targets(
         &self,
-        targets: &[ClusterTarget],
+        targets: &[TargetSpec],
         is_forced: bool,
     ) -> Result<Vec<String>, ApiError> {
         let (in_effect, mut warnings) = (self.target_summaries(), Vec::new());
@@ -124,8 +125,12 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let AddTargets { targets, force, .. } =
         call.secret_settings_request(|request: &AddTargets| {
-            !request.allow_cleartext && request.targets.iter().any(ClusterTarget::has_secret)
+            let is_public =
+                |target| TargetSpec::deserialize(target).is_ok_and(|spec| !spec.has_secret());
+            !request.allow_cleartext && !request.targets.iter().all(is_public)
         })?;
+    let targets: Result<Vec<_>, _> = targets.into_iter().map(TargetSpec::try_from).collect();
+    let targets = targets.map_err(|error| ApiError::from(TargetError::Invalid(error)))?;
     check(call, &targets)?;
     let mut warnings = call.api.admit_targets(&targets, force)?;
     if !force {
@@ -148,7 +153,7 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Runs the checks that need no trial, so that an invalid request is refused before a trial writes
 /// files and before a secret leaves this node.
-fn check(call: &RouteCall<'_, '_>, targets: &[ClusterTarget]) -> Result<(), ApiError> {
+fn check(call: &RouteCall<'_, '_>, targets: &[TargetSpec]) -> Result<(), ApiError> {
     if targets.is_empty() {
         return Err(ApiError::Text(400, "nothing was changed: targets is empty".to_owned()));
     }
@@ -157,7 +162,7 @@ fn check(call: &RouteCall<'_, '_>, targets: &[ClusterTarget]) -> Result<(), ApiE
     if older.is_empty() { Ok(()) } else { Err(StateError::<ApiError>::NotUpgraded(older).into()) }
 }
 
-fn add_all(targets: &[ClusterTarget], state: &mut ClusterState) -> Result<Vec<Value>, TargetError> {
+fn add_all(targets: &[TargetSpec], state: &mut ClusterState) -> Result<Vec<Value>, TargetError> {
     let mut added = Vec::new();
     for (position, target) in targets.iter().enumerate() {
         let (label, change) = target.add_to(state)?;
@@ -174,7 +179,7 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     // Ask before the removal, because afterwards a member no longer knows which target in its own
     // file corresponded to this one.
     let reports = call.api.ask_about_backups(&json!({ "reload": true }), ANSWER_MAX);
-    let removed = call.change_state(|state| Ok(ClusterTarget::remove_from(state, &label)?))?;
+    let removed = call.change_state(|state| Ok(TargetSpec::remove_from(state, &label)?))?;
     call.api.reload_targets();
     let is_in_file = |target: &TargetSummary| {
         target.source != TargetSource::Cluster && target.id == removed.id()

@@ -14,7 +14,7 @@ use crate::api::Api;
 use crate::api::encode::errors::ApiError;
 use crate::common::os;
 use crate::node::Member;
-use crate::recovery::backup::{ClusterTarget, TargetTrial, TrialStep};
+use crate::recovery::backup::{TargetSpec, TargetTrial, TrialStep};
 
 /// Each member with the result of its trial, or `None` if it did not respond.
 type Trials = Vec<(Member, Option<TargetTrial>)>;
@@ -36,7 +36,7 @@ impl Api {
     }
 
     fn try_targets(&self, request: &Value) -> Option<Value> {
-        let mut targets = Vec::<ClusterTarget>::deserialize(&request["targets"]).ok()?;
+        let mut targets = Vec::<TargetSpec>::deserialize(&request["targets"]).ok()?;
         for (position, target) in targets.iter_mut().enumerate() {
             *target = target.with_same_disk(request["same_disk"][position].as_bool());
         }
@@ -45,10 +45,12 @@ impl Api {
         Some(json!(TargetTrial::run(board, &targets, &step, [request["trial"].as_str()?, &node])))
     }
 
-    fn ask_for_trial(&self, targets: &[ClusterTarget], name: &str, step: &TrialStep) -> Trials {
+    fn ask_for_trial(&self, targets: &[TargetSpec], name: &str, step: &TrialStep) -> Trials {
         // As in the cluster state, `same_disk` is kept apart from the fields that 0.7.0 knows.
         let (targets, same_disk): (Vec<_>, Vec<_>) = (targets.iter())
-            .map(|target| (target.with_same_disk(None), target.with_default_disk().same_disk()))
+            .map(|target| {
+                (target.with_same_disk(None), target.with_default_disk().location.address.same_disk)
+            })
             .unzip();
         let request = json!({
             "targets": targets, "same_disk": same_disk, "trial": name, "step": step.to_json(),
@@ -68,7 +70,7 @@ impl Api {
 /// `is_forced` is false.
 pub(super) fn try_on_members(
     api: &Api,
-    targets: &[ClusterTarget],
+    targets: &[TargetSpec],
     is_forced: bool,
 ) -> Result<Vec<String>, ApiError> {
     let (mut problems, name) = (TrialProblems::default(), os::random_name());
@@ -78,7 +80,7 @@ pub(super) fn try_on_members(
         problems.add(&member, trial);
     }
     let is_forced = is_forced && !problems.is_final;
-    if targets.iter().any(ClusterTarget::is_directory) {
+    if targets.iter().any(TargetSpec::is_directory) {
         let trials = api.ask_for_trial(targets, &name, &TrialStep::FindProbes(nodes));
         let mut separate = Vec::new();
         for (position, target) in targets.iter().enumerate() {

@@ -66,6 +66,12 @@ pub(crate) struct Fields {
     unread: Map<String, Value>,
 }
 
+impl From<Fields> for Value {
+    fn from(fields: Fields) -> Self {
+        fields.unread.into()
+    }
+}
+
 impl Fields {
     pub(crate) fn new(place: &'static str, value: Value) -> Result<Self, ConfigError> {
         match value {

@@ -45,11 +45,11 @@ pub(crate) use backend::{
 };
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
+pub(crate) use folder::METADATA;
 pub(crate) use folder::disk::BackupDisk;
 pub(crate) use folder::mount::{
     DiskError, check_disk, check_mounted, is_on_data_disk, record_leaders_disk,
 };
-pub(crate) use folder::{METADATA, create_log_dir};
 pub(crate) use link::{Link, LinkState, Waiter};
 pub(crate) use s3::{S3_REGION_DEFAULT, long_term_s3_keys, s3_region_in_environment};
 

@@ -118,7 +118,7 @@ pub(crate) use reload::ReloadingBackups;
 pub use restore::{Installing, Restore};
 pub(crate) use shared::file::FileTargets;
 pub(crate) use shared::inherited::InheritedTargets;
-pub(crate) use shared::record::{ClusterTarget, TargetChange, TargetError};
+pub(crate) use shared::record::{TargetChange, TargetError};
 pub(crate) use shared::summary::{TargetSource, TargetSummary, shortfalls};
 pub(crate) use shared::trial::{TargetTrial, TrialStep};
 pub(crate) use spec::TargetSpec;

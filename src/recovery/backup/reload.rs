@@ -21,8 +21,8 @@ use super::needs::BackupNeeds;
 use super::page_repair::{BackupRepairThread, start_page_repair};
 use super::shared::combination::CombinedTargets;
 use super::shared::inherited::InheritedTargets;
-use super::shared::record::ClusterTarget;
 use super::shared::summary::{TargetSource, TargetSummary, shortfalls};
+use super::spec::TargetSpec;
 use super::startup::{BackupFile, StartingBackups};
 use super::status::{Board, Reload, ReloadError};
 use super::{Configured, Peers, Thread, config};
@@ -62,9 +62,9 @@ struct ReloaderState {
     file: BackupFile,
     guard: FileGuard,
     /// All targets in the cluster state, as last applied.
-    cluster: Vec<ClusterTarget>,
+    cluster: Vec<TargetSpec>,
     /// The targets in `cluster` that affect the threads of this node.
-    added: Vec<ClusterTarget>,
+    added: Vec<TargetSpec>,
     threads: BackupThreads,
     /// Started together with the first target.
     page_repair: Option<BackupRepairThread>,
@@ -211,9 +211,9 @@ impl Reloader {
 
     /// Returns the cluster's targets. On the founding host (where `init` ran), this omits targets
     /// that were copied from its `file` and have since been removed from it.
-    fn cluster_targets(&self, file: &BackupFile) -> Vec<ClusterTarget> {
+    fn cluster_targets(&self, file: &BackupFile) -> Vec<TargetSpec> {
         let state = self.node.cluster_state().get();
-        let mut targets = ClusterTarget::all_in(&state);
+        let mut targets = TargetSpec::all_in(&state);
         if self.node.setting_values().is_founder {
             let inherited = InheritedTargets::from_state(&state);
             let is_in_file =
@@ -223,7 +223,7 @@ impl Reloader {
         targets
     }
 
-    fn combine(&self, file: &BackupFile, cluster: &[ClusterTarget]) -> CombinedTargets {
+    fn combine(&self, file: &BackupFile, cluster: &[TargetSpec]) -> CombinedTargets {
         CombinedTargets::new(&file.plans, cluster, self.node.folder(), self.budgeted.capacity())
     }
 
@@ -252,7 +252,7 @@ impl Reloader {
             state.memory = needs.reserve_beyond(self.budgeted);
         }
         if cluster != state.cluster {
-            let labels: Vec<_> = cluster.iter().map(ClusterTarget::label).collect();
+            let labels: Vec<_> = cluster.iter().map(TargetSpec::label).collect();
             log::info!("the backup targets of the cluster are now {labels:?}");
         }
         for shortfall in shortfalls(&summaries, &self.board.summaries()) {
@@ -341,7 +341,7 @@ impl Reload for Reloader {
         self.node.folder()
     }
 
-    fn summaries_with(&self, new: &[ClusterTarget]) -> Vec<TargetSummary> {
+    fn summaries_with(&self, new: &[TargetSpec]) -> Vec<TargetSummary> {
         let file = os::lock(&self.state).file.clone();
         let mut cluster = self.cluster_targets(&file);
         cluster.retain(|old| new.iter().all(|target| target.id() != old.id()));

@@ -6,8 +6,6 @@
 //! `"append_only": false`. Every way of changing a target checks this with [`Safeguards::lapses`].
 //! A command that [shortens](Safeguards::shortens) the retention must also be forced.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use super::config;
@@ -73,11 +71,7 @@ impl Safeguards {
 
     /// The retention and `append_only` from a node's summary of a target.
     pub(crate) fn from_summary(summary: &TargetSummary) -> Self {
-        // Release 0.5.0 reports only a span.
-        let within = summary.keep_ms.map(|span| Duration::from_millis(span.unsigned_abs()));
-        let from_span = within.map(|_| RetentionPolicy { within, ..RetentionPolicy::default() });
-        let keep = summary.keep.or(from_span);
-        Self { keep, append_only: Some(summary.append_only), ..Self::default() }
+        Self { keep: summary.keep, append_only: Some(summary.append_only), ..Self::default() }
     }
 
     /// Describes the retention in the notation of a URL, such as `keep=30d&monthly=12`.

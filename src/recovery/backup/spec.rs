@@ -1,5 +1,8 @@
-//! The common description of a backup target, whether it comes from a URL, an `-auto-backup` or
-//! `-auto-restore` file, or the cluster state.
+//! The one type that describes a backup target, whether it comes from a URL, an `-auto-backup` or
+//! `-auto-restore` file, a request, or the cluster state.
+//!
+//! Its serialised form is the object of an `-auto-backup` file, and a URL is a shorter way to write
+//! that object. The cluster stores the object, because a URL cannot hold credentials.
 //!
 //! Parsing checks only what every use needs. A node that writes backups validates the remaining
 //! fields in `backup::config`, and `-auto-restore` does so in `backup::restore::config`. A reader
@@ -8,7 +11,8 @@
 
 use std::path::Path;
 
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::safeguards::Safeguards;
 use super::shared::destination::TargetDestination;
@@ -22,8 +26,10 @@ use crate::recovery::restore::{ArchiveError, TargetLocation, parse_targets};
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
 
-/// One target, with the defaults of the form in which it was given.
-#[derive(Clone)]
+/// One target, with the defaults of the form in which it was given. It may hold secrets.
+/// Deserialising it expands no variable.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(try_from = "Value", into = "Value")]
 pub(crate) struct TargetSpec {
     pub(crate) location: TargetLocation,
     /// Whether the fields specify how backups are made. An `-auto-restore` file may specify only
@@ -31,8 +37,43 @@ pub(crate) struct TargetSpec {
     pub(super) is_backup_config: bool,
     /// Whether `keep` is the default of a URL, and was not chosen by the user.
     pub(crate) has_default_keep: bool,
-    /// All fields except `version`, `type`, `sub` and `label`.
+    /// Whether the label in `location` was given, and is not just the position in a list.
+    pub(super) has_label: bool,
+    /// All fields except `version`, `type`, `sub`, `same_disk` and `label`.
     pub(crate) fields: Fields,
+}
+
+impl TryFrom<Value> for TargetSpec {
+    type Error = ConfigError;
+
+    fn try_from(value: Value) -> Result<Self, ConfigError> {
+        Self::parse(1, Fields::new("for the target", with_plain_names(value))?)
+    }
+}
+
+impl From<TargetSpec> for Value {
+    fn from(spec: TargetSpec) -> Self {
+        let TargetSpec { location: TargetLocation { address, label, .. }, mut fields, .. } = spec;
+        fields.set("type", address.kind.into());
+        fields.set("sub", address.sub.into());
+        fields.set("same_disk", json!(address.same_disk));
+        fields.set("label", json!(spec.has_label.then_some(label)));
+        with_plain_names(fields.into())
+    }
+}
+
+impl PartialEq for TargetSpec {
+    fn eq(&self, other: &Self) -> bool {
+        json!(self) == json!(other)
+    }
+}
+
+/// Lowercases field names and drops `null` fields. The parser ignores case and such fields, so
+/// comparisons and the rules of the cluster must see the target in the same way.
+fn with_plain_names(value: Value) -> Value {
+    let Value::Object(fields) = value else { return value };
+    let given = fields.into_iter().filter(|(_, value)| !value.is_null());
+    given.map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value))).collect()
 }
 
 impl TargetSpec {
@@ -64,13 +105,9 @@ impl TargetSpec {
         })
     }
 
-    /// Parses a target from the cluster state. No variable is expanded.
-    pub(super) fn from_record(record: Value) -> Result<Self, ConfigError> {
-        Self::parse(1, Fields::new("for the target", record)?)
-    }
-
     fn parse(number: usize, mut fields: Fields) -> Result<Self, ConfigError> {
         forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
+        let has_label = fields.peek("label").is_some_and(|label| label != "");
         let mut location = TargetLocation::take(number, &mut fields)?;
         let has = |name| fields.peek(name).is_some();
         let is_backup_config = ["interval", "schedule", "log", "keep"].into_iter().any(has);
@@ -80,7 +117,20 @@ impl TargetSpec {
         {
             location.identity_files.extend(keys.text("identity_file")?.map(Into::into));
         }
-        Ok(Self { location, is_backup_config, has_default_keep: false, fields })
+        Ok(Self { location, is_backup_config, has_default_keep: false, has_label, fields })
+    }
+
+    /// The label, or an empty string if none was given.
+    pub(crate) fn label(&self) -> &str {
+        if self.has_label { &self.location.label } else { "" }
+    }
+
+    pub(super) fn set_label(&mut self, label: &str) {
+        (self.location.label, self.has_label) = (label.to_owned(), true);
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        self.location.address.kind == "file"
     }
 
     /// Identifies the destination.

@@ -9,7 +9,7 @@ use super::config::{self, BackupPlan, ConfigFileError};
 use super::fingerprint::ConfigFingerprint;
 use super::needs::BackupNeeds;
 use super::shared::combination::CombinedTargets;
-use super::shared::record::ClusterTarget;
+use super::spec::TargetSpec;
 use crate::common::settings::ClusterState;
 use crate::engine::db::mark::Mark;
 use crate::recovery::restore::ConfiguredArchives;
@@ -75,7 +75,7 @@ impl StartingBackups {
     }
 
     fn plans_with(&self, state: &ClusterState) -> Vec<BackupPlan> {
-        let cluster = ClusterTarget::all_in(state);
+        let cluster = TargetSpec::all_in(state);
         CombinedTargets::new(&self.file.plans, &cluster, &self.data_dir, BackupNeeds::UNLIMITED)
             .plans
     }

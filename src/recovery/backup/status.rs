@@ -15,8 +15,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::answers::OnDemandAnswer;
-use super::shared::record::ClusterTarget;
 use super::shared::summary::TargetSummary;
+use super::spec::TargetSpec;
 use super::target_status::{Gauges, TargetStatus};
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::os;
@@ -51,7 +51,7 @@ pub(super) trait Reload: Send + Sync {
     fn file(&self) -> Option<PathBuf>;
     fn data_directory(&self) -> &Path;
     /// The targets that this node would have if the `new` ones were added to the cluster.
-    fn summaries_with(&self, new: &[ClusterTarget]) -> Vec<TargetSummary>;
+    fn summaries_with(&self, new: &[TargetSpec]) -> Vec<TargetSummary>;
 }
 
 /// The reason why a backup would not match the `-auto-backup` file.

@@ -18,7 +18,7 @@ use crate::common::config::{Config, Tls};
 use crate::common::os;
 use crate::common::settings::{CDC_OFF, ClusterState, Setting};
 use crate::node::{Handle, Member, WriteOptions};
-use crate::recovery::backup::ClusterTarget;
+use crate::recovery::backup::TargetSpec;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum KeyStep {
@@ -157,7 +157,7 @@ impl KeySteps {
                 ));
             }
         }
-        let targets = ClusterTarget::all_in(&self.node.cluster_state().get());
+        let targets = TargetSpec::all_in(&self.node.cluster_state().get());
         lines.extend(targets.iter().filter(|target| target.has_secret()).map(|target| {
             format!(
                 "the keys of the target {}: revoke them, then quorlite backups add",

@@ -421,7 +421,7 @@ impl StorageBackend for DirectoryBackend {
 }
 
 /// Creates `dir`, a subdirectory of the backup directory `backups`, unless it exists.
-pub(crate) fn create_log_dir(dir: &Path, backups: &Path) -> io::Result<()> {
+fn create_log_dir(dir: &Path, backups: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(LOG_DIR_MODE).create(dir) {
         // Another writer was faster.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

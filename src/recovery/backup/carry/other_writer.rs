@@ -4,10 +4,11 @@
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::node::Handle;
-use crate::recovery::backup::shared::record::{ClusterTarget, TargetError};
+use crate::recovery::backup::shared::record::TargetError;
+use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::restore::{last_foreign_write, local_time};
 
-impl ClusterTarget {
+impl TargetSpec {
     /// Fails if another cluster has written to this target since this cluster's database was
     /// created or restored. For an earlier write it returns only a warning, because an idle cluster
     /// cannot be distinguished from a lost one.

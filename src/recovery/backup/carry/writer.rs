@@ -20,7 +20,7 @@ use crate::common::util::stop::Stop;
 use crate::node::Handle;
 use crate::recovery::archive::{self, NotLeading};
 use crate::recovery::backends::{BackendPurpose, StorageBackend};
-use crate::recovery::backup::shared::record::ClusterTarget;
+use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings};
 
@@ -228,7 +228,7 @@ impl SettingsWriter {
             values: changed
                 .map(|setting| (setting.name.to_owned(), values.get(*setting)))
                 .collect(),
-            targets: ClusterTarget::all_in(&state).iter().map(|target| json!(target)).collect(),
+            targets: TargetSpec::all_in(&state).iter().map(|target| json!(target)).collect(),
         }
     }
 }

@@ -10,16 +10,17 @@
 use std::path::Path;
 
 use super::destination::TargetDestination;
-use super::record::{ClusterTarget, LABEL_PREFIX, TargetError};
+use super::record::{LABEL_PREFIX, TargetError};
 use super::summary::{TargetSource, TargetSummary};
 use crate::recovery::backup::config::BackupPlan;
 use crate::recovery::backup::needs::BackupNeeds;
+use crate::recovery::backup::spec::TargetSpec;
 
 pub(in crate::recovery::backup) struct CombinedTargets {
     /// The settings of the targets to run. The file's targets come first.
     pub(in crate::recovery::backup) plans: Vec<BackupPlan>,
     /// The cluster's targets that affect the plans.
-    pub(in crate::recovery::backup) added: Vec<ClusterTarget>,
+    pub(in crate::recovery::backup) added: Vec<TargetSpec>,
     /// One for each plan, and then one for each target that this node cannot run.
     pub(in crate::recovery::backup) summaries: Vec<TargetSummary>,
 }
@@ -28,7 +29,7 @@ impl CombinedTargets {
     /// `capacity` is the memory that all targets together may use.
     pub(in crate::recovery::backup) fn new(
         file: &[BackupPlan],
-        cluster: &[ClusterTarget],
+        cluster: &[TargetSpec],
         data_dir: &Path,
         capacity: BackupNeeds,
     ) -> Self {
@@ -60,11 +61,11 @@ impl CombinedTargets {
 
     fn add(
         &mut self,
-        target: &ClusterTarget,
+        target: &TargetSpec,
         data_dir: &Path,
         capacity: BackupNeeds,
     ) -> Result<(), TargetError> {
-        let destination = TargetDestination::resolved(&target.address()?);
+        let destination = TargetDestination::resolved(&target.location.address);
         let is_same = |plan: &BackupPlan| TargetDestination::resolved(&plan.address) == destination;
         let cluster_label = Some(target.label().to_owned());
         if let Some(position) = self.plans.iter().position(is_same) {
@@ -75,10 +76,10 @@ impl CombinedTargets {
             (same.source, same.id) = (TargetSource::Both, target.id());
             same.cluster_label = cluster_label;
             // A file that is silent about the disk must not undo what the cluster has recorded.
-            let plan = &mut self.plans[position];
-            if plan.address.same_disk.is_none() && target.same_disk().is_some() {
-                plan.address.same_disk = target.same_disk();
-                plan.log.iter_mut().for_each(|log| log.address.same_disk = target.same_disk());
+            let (plan, same_disk) = (&mut self.plans[position], target.location.address.same_disk);
+            if plan.address.same_disk.is_none() && same_disk.is_some() {
+                plan.address.same_disk = same_disk;
+                plan.log.iter_mut().for_each(|log| log.address.same_disk = same_disk);
                 self.added.push(target.clone());
             }
             return Ok(());
@@ -96,7 +97,7 @@ impl CombinedTargets {
 
     /// The target's label, prefixed with `cluster:` as often as needed to make it unique on this
     /// node.
-    fn free_label(&self, target: &ClusterTarget) -> String {
+    fn free_label(&self, target: &TargetSpec) -> String {
         let mut label = target.label().to_owned();
         while self.summaries.iter().any(|summary| summary.label == label) {
             label.insert_str(0, LABEL_PREFIX);

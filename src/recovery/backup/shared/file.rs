@@ -17,9 +17,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::record::{ClusterTarget, TargetError};
+use super::record::TargetError;
 use crate::common::encrypt::Recipients;
-use crate::common::fields::{ConfigError, expand};
+use crate::common::fields::ConfigError;
 use crate::common::util::target_url::{is_url, url_in};
 use crate::common::{text, tls};
 use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment, source};
@@ -38,7 +38,7 @@ pub(crate) struct FileTargets {
     /// All targets as they are written.
     pub(crate) specs: Vec<TargetSpec>,
     /// The targets that can be stored in the cluster.
-    pub(crate) shared: Vec<ClusterTarget>,
+    pub(crate) shared: Vec<TargetSpec>,
     /// A message for each target that cannot be stored in the cluster.
     pub(crate) unshared: Vec<String>,
     /// A message for each setting that was left out of a shared target.
@@ -47,38 +47,32 @@ pub(crate) struct FileTargets {
 
 impl FileTargets {
     pub(crate) fn read(file: &Path) -> Result<Self, TargetError> {
-        let mut targets = Self::default();
-        let (given, probed) = config::read_file("auto-backup", file, |text, lookup| {
-            targets.specs = TargetSpec::parse_each(text, lookup, Ok)?;
-            let given = source::parse(text, lookup)?;
-            if is_url(text) {
-                return Ok((given.clone(), given));
-            }
+        let (specs, probed) = config::read_file("auto-backup", file, |text, lookup| {
             // Parse again with every variable set. A target that changes refers to a variable that
             // is unset here, and that perhaps only the service has.
             let all_set = |name: &str| {
                 let is_variable = name.len() > 1 && !name.contains(char::is_lowercase);
-                lookup(name).or_else(|| is_variable.then(|| "0".to_owned()))
+                lookup(name).or_else(|| (is_variable && !is_url(text)).then(|| "0".to_owned()))
             };
-            Ok((given, expand::parse(text, &all_set)?))
+            Ok((TargetSpec::parse_each(text, lookup, Ok)?, source::parse(text, &all_set)?))
         })?;
-        for (number, (given, probed)) in (1..).zip(list(given).into_iter().zip(list(probed))) {
-            let (mut target, mut probed) =
-                (ClusterTarget::from(given), ClusterTarget::from(probed));
-            let name = match target.label() {
+        let mut targets = Self::default();
+        for (number, (spec, probed)) in (1..).zip(specs.iter().zip(list(probed))) {
+            let name = match spec.label() {
                 "" => format!("target {number}"),
                 label => format!("target {label}"),
             };
-            let had_identity = target.drop_identity();
-            probed.drop_identity();
-            let is_expanded = target == probed || target.0["sub"].get("command").is_some();
-            let ready = match url_in(file) {
-                Some(_) => target.add_keys(),
-                None if is_expanded => Ok(()),
-                None => Err(TargetError::UnsetVariable),
+            let mut given = json!(spec);
+            let had_identity = drop_identity(&mut given);
+            let mut probed = json!(TargetSpec::try_from(probed).ok());
+            drop_identity(&mut probed);
+            let shared = if given == probed || given["type"] == "exec" {
+                inline(given, url_in(file).is_some())
+            } else {
+                Err(TargetError::UnsetVariable)
             };
-            match ready.and_then(|()| target.resolve()) {
-                Ok(()) => {
+            match shared {
+                Ok(target) => {
                     targets.notices.extend(had_identity.then(|| format!("{name}: {NO_IDENTITY}")));
                     targets.shared.push(target);
                 }
@@ -87,65 +81,50 @@ impl FileTargets {
                 }
             }
         }
-        Ok(targets)
+        Ok(Self { specs, ..targets })
     }
 }
 
-impl ClusterTarget {
-    /// Parses a URL into a target, without adding credentials.
-    pub(crate) fn from_url(url: &str) -> Result<Self, ConfigError> {
-        source::parse(url, &|name| std::env::var(name).ok()).map(Self::from)
+/// Removes `identity_file` (the secret key) and `prove`, which needs it. Returns whether the target
+/// had a secret key.
+fn drop_identity(target: &mut Value) -> bool {
+    let had_identity = take(target.get_mut("encrypt"), "identity_file").is_some();
+    if had_identity {
+        take(Some(target), "prove");
     }
+    had_identity
+}
 
-    /// Adds this machine's S3 credentials, because a URL contains none.
-    fn add_keys(&mut self) -> Result<(), TargetError> {
-        if self.0["type"] == "s3" {
-            let [id, secret] = long_term_s3_keys()?;
-            self.0["sub"]["access_key_id"] = id.into();
-            self.0["sub"]["secret_access_key"] = secret.into();
-        }
-        Ok(())
+/// Replaces file paths with the contents of the files. A URL contains no S3 credentials, so it gets
+/// those of this machine.
+fn inline(mut target: Value, is_from_url: bool) -> Result<TargetSpec, TargetError> {
+    if is_from_url && target["type"] == "s3" {
+        let [id, secret] = long_term_s3_keys()?;
+        target["sub"]["access_key_id"] = id.into();
+        target["sub"]["secret_access_key"] = secret.into();
     }
-
-    /// Removes `identity_file` (the secret key) and `prove`, which needs it. Returns whether the
-    /// target had a secret key.
-    fn drop_identity(&mut self) -> bool {
-        let had_identity = take(self.0.get_mut("encrypt"), "identity_file").is_some();
-        if had_identity {
-            take(Some(&mut self.0), "prove");
-        }
-        had_identity
+    if let Some(Value::String(path)) = take(target.get_mut("sub"), "credentials_path") {
+        let not_json = |_| ConfigError::Rule(format!("credentials_path {path} is not JSON"));
+        target["sub"]["credentials"] = serde_json::from_str(&contents(&path)?).map_err(not_json)?;
     }
-
-    /// Replaces file paths with the contents of the files.
-    fn resolve(&mut self) -> Result<(), TargetError> {
-        if self.lacks_region()
-            && let Some(region) = s3_region_in_environment()
-        {
-            self.0["sub"]["region"] = json!(region);
+    if let Some(Value::String(given)) = target.pointer_mut("/sub/ca_cert")
+        && !given.is_empty()
+        && !tls::is_pem(given)
+    {
+        *given = contents(given)?;
+        if given.contains("PRIVATE KEY") {
+            let reason = "the file of ca_cert holds a private key too. Remove the key from it";
+            return Err(TargetError::HostOnly(reason));
         }
-        if let Some(Value::String(path)) = take(self.0.get_mut("sub"), "credentials_path") {
-            let not_json = |_| ConfigError::Rule(format!("credentials_path {path} is not JSON"));
-            let key: Value = serde_json::from_str(&contents(&path)?).map_err(not_json)?;
-            self.0["sub"]["credentials"] = key;
-        }
-        if let Some(Value::String(given)) = self.0.pointer_mut("/sub/ca_cert")
-            && !given.is_empty()
-            && !tls::is_pem(given)
-        {
-            *given = contents(given)?;
-            if given.contains("PRIVATE KEY") {
-                let reason = "the file of ca_cert holds a private key too. Remove the key from it";
-                return Err(TargetError::HostOnly(reason));
-            }
-        }
-        if let Some(given) = self.0.pointer_mut("/encrypt/recipients")
-            && let Ok(names) = serde_json::from_value::<Vec<String>>(list(given.clone()).into())
-        {
-            *given = json!(Recipients::read(&names).map_err(ConfigError::rule)?.public_keys());
-        }
-        self.check_rules()
     }
+    if let Some(given) = target.pointer_mut("/encrypt/recipients")
+        && let Ok(names) = serde_json::from_value::<Vec<String>>(list(given.clone()).into())
+    {
+        *given = json!(Recipients::read(&names).map_err(ConfigError::rule)?.public_keys());
+    }
+    let mut target = TargetSpec::try_from(target)?;
+    s3_region_in_environment().iter().for_each(|region| target.fill_region(region));
+    target.check_rules().map(|()| target)
 }
 
 fn list(value: Value) -> Vec<Value> {

@@ -8,10 +8,9 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::record::ClusterTarget;
 use crate::common::settings::{ClusterState, Record};
+use crate::recovery::backup::spec::TargetSpec;
 
 const RECORD_NAME: &str = "targets";
 
@@ -38,16 +37,16 @@ impl InheritedTargets {
         self.following.is_empty()
     }
 
-    pub(crate) fn has(&self, target: &ClusterTarget) -> bool {
+    pub(crate) fn has(&self, target: &TargetSpec) -> bool {
         self.following.contains(&target.id())
     }
 
     /// Replaces the mirrored targets with those of the `file`. A target that the cluster refuses
     /// remains local to the host.
-    pub(crate) fn replace(mut self, file: &[ClusterTarget], state: &mut ClusterState) {
+    pub(crate) fn replace(mut self, file: &[TargetSpec], state: &mut ClusterState) {
         let mut new = file.to_vec();
         new.retain(|target| !self.commanded.contains(&target.id()));
-        for old in ClusterTarget::all_in(state) {
+        for old in TargetSpec::all_in(state) {
             if !self.has(&old) {
                 new.retain(|target| target.id() != old.id());
                 continue;
@@ -57,7 +56,7 @@ impl InheritedTargets {
                 if same.check_replaces(&old).is_err() {
                     same.clone_from(&old);
                 } else if same.label().is_empty() {
-                    same.0["label"] = json!(old.label());
+                    same.set_label(old.label());
                 }
             }
         }
@@ -76,7 +75,7 @@ impl InheritedTargets {
 
     /// Detaches this destination from the file, so that only commands change its target from now
     /// on.
-    pub(super) fn release(target: &ClusterTarget, state: &mut ClusterState) {
+    pub(super) fn release(target: &TargetSpec, state: &mut ClusterState) {
         let mut inherited = Self::from_state(state);
         inherited.following.remove(&target.id());
         inherited.commanded.insert(target.id());

@@ -2,9 +2,9 @@
 //! its validation, and how it is added and removed.
 //!
 //! Such a target arrives through the API and runs on whichever node leads.
-//! `ClusterTarget::check_rules` therefore rejects anything that would let its sender run commands,
+//! `TargetSpec::check_rules` therefore rejects anything that would let its sender run commands,
 //! read files or use credentials on a host. Targets are stored by label, and no two have the same
-//! destination.
+//! destination. The rules are checked at each use.
 
 use std::path::Path;
 
@@ -16,10 +16,10 @@ use super::directory;
 use super::inherited::InheritedTargets;
 use super::summary::TargetSummary;
 use crate::common::encrypt::Recipients;
-use crate::common::fields::{ConfigError, use_older_units};
+use crate::common::fields::ConfigError;
 use crate::common::settings::{ClusterState, Record};
 use crate::common::tls;
-use crate::recovery::backends::{BackendConfig, S3_REGION_DEFAULT};
+use crate::recovery::backends::S3_REGION_DEFAULT;
 use crate::recovery::backup::config::{self, BackupPlan};
 use crate::recovery::backup::safeguards::{Lapse, Safeguards};
 use crate::recovery::backup::spec::TargetSpec;
@@ -28,13 +28,7 @@ use crate::recovery::restore::TARGETS_MAX;
 /// The prefix of a cluster target's label on a host whose `-auto-backup` file uses the same label.
 pub(super) const LABEL_PREFIX: &str = "cluster:";
 
-/// One target in the format of `-auto-backup`, but with values in place of variables and paths. It
-/// holds secrets. Its rules are checked at each use, because it may come from a request.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Value")]
-pub(crate) struct ClusterTarget(pub(super) Value);
-
-impl Record for ClusterTarget {
+impl Record for TargetSpec {
     const KIND: &'static str = "target";
 }
 
@@ -119,38 +113,7 @@ impl TargetChange {
     }
 }
 
-impl From<Value> for ClusterTarget {
-    fn from(value: Value) -> Self {
-        let mut value = with_plain_names(value);
-        use_older_units(&mut value, &["interval", "log"], &["min_free", "max_rate"]);
-        span_in_older_units(&mut value, "keep");
-        if let Some(rules) = value.get_mut("keep") {
-            span_in_older_units(rules, "within");
-        }
-        Self(value)
-    }
-}
-
-/// Rewrites a retention span into units that release 0.5.0 accepts. A span that begins with whole
-/// days is left unchanged, because that release accepts it and stored targets have that form.
-fn span_in_older_units(object: &mut Value, name: &str) {
-    let days = object[name].as_str().and_then(|span| span.trim().rsplit_once('d'));
-    if days.is_some_and(|(days, _)| days.parse::<u64>().is_err()) {
-        use_older_units(object, &[name], &[]);
-    }
-}
-
-/// Lowercases field names and drops `null` fields. The parser ignores case and such fields, so the
-/// rules must see the target in the same way.
-fn with_plain_names(value: Value) -> Value {
-    let Value::Object(fields) = value else { return value };
-    let given = fields.into_iter().filter(|(_, value)| !value.is_null());
-    given
-        .map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value)))
-        .collect::<Value>()
-}
-
-impl ClusterTarget {
+impl TargetSpec {
     /// Returns the cluster's targets, ordered by label.
     pub(crate) fn all_in(state: &ClusterState) -> Vec<Self> {
         let complete = |target: Self| match state.get(&target.id()) {
@@ -160,69 +123,32 @@ impl ClusterTarget {
         state.all().into_values().map(complete).collect()
     }
 
-    /// Whether the directory may be on the file system of the data, if that is stated.
-    pub(crate) fn same_disk(&self) -> Option<bool> {
-        self.address().ok()?.same_disk
-    }
-
     pub(crate) fn with_same_disk(&self, same_disk: Option<bool>) -> Self {
-        let mut target = self.0.clone();
-        if let Some(fields) = target.as_object_mut() {
-            fields.insert("same_disk".to_owned(), json!(same_disk));
-        }
-        Self::from(target)
+        let mut target = self.clone();
+        target.location.address.same_disk = same_disk;
+        target
     }
 
     /// Returns the target as a command adds it, which requires another disk by default.
     pub(crate) fn with_default_disk(&self) -> Self {
-        self.with_same_disk(self.is_directory().then(|| self.same_disk() == Some(true)))
-    }
-
-    /// The label, or an empty string if the target has none yet.
-    pub(crate) fn label(&self) -> &str {
-        self.0["label"].as_str().unwrap_or_default()
-    }
-
-    /// Describes the destination, without secrets.
-    pub(crate) fn place(&self) -> String {
-        self.address()
-            .map(|address| TargetDestination::from_address(&address).describe())
-            .unwrap_or_default()
+        let is_allowed = self.location.address.same_disk == Some(true);
+        self.with_same_disk(self.is_directory().then_some(is_allowed))
     }
 
     /// Describes who will be able to read the backups, without secrets.
     pub(crate) fn describe_readers(&self) -> String {
-        let host = match self.address().map(|address| TargetDestination::from_address(&address)) {
-            Ok(TargetDestination::Bucket { host, .. }) if !host.is_empty() => format!(" on {host}"),
+        let host = match TargetDestination::from_address(&self.location.address) {
+            TargetDestination::Bucket { host, .. } if !host.is_empty() => format!(" on {host}"),
             _ => String::new(),
         };
-        match &self.0["encrypt"]["recipients"] {
+        match &json!(self)["encrypt"]["recipients"] {
             Value::Null => format!("{}{host}, not encrypted", self.place()),
             keys => format!("{}{host}, encrypted to {keys}", self.place()),
         }
     }
 
-    /// Identifies the destination.
-    pub(crate) fn id(&self) -> String {
-        self.address()
-            .map(|address| TargetDestination::from_address(&address).id())
-            .unwrap_or_default()
-    }
-
     pub(crate) fn has_secret(&self) -> bool {
-        !self.0["heartbeat"].is_null() || !self.is_directory()
-    }
-
-    pub(crate) fn is_directory(&self) -> bool {
-        self.address().is_ok_and(|address| address.kind == "file")
-    }
-
-    pub(super) fn address(&self) -> Result<BackendConfig, ConfigError> {
-        Ok(TargetSpec::from_record(self.0.clone())?.location.address)
-    }
-
-    fn safeguards(&self) -> Result<Safeguards, ConfigError> {
-        TargetSpec::from_record(self.0.clone())?.safeguards()
+        self.fields.peek("heartbeat").is_some() || !self.is_directory()
     }
 
     /// Fails if this target would implicitly drop a safeguard (retention, `append_only`,
@@ -263,7 +189,8 @@ impl ClusterTarget {
 
     /// Fails if the target would give its sender control over a host.
     pub(super) fn check_rules(&self) -> Result<(), TargetError> {
-        let (address, sub, encrypt) = (self.address()?, &self.0["sub"], &self.0["encrypt"]);
+        let (address, fields) = (&self.location.address, json!(self));
+        let (sub, encrypt) = (&fields["sub"], &fields["encrypt"]);
         let text = |name: &str| sub[name].as_str().unwrap_or_default();
         let is_key = |key: &Value| key.as_str().is_none_or(Recipients::is_like_key);
         let recipients = &encrypt["recipients"];
@@ -286,7 +213,7 @@ impl ClusterTarget {
             _ if !recipients.as_array().into_iter().flatten().chain([recipients]).all(is_key) => {
                 "recipients must be the public keys themselves, such as \"age1...\""
             }
-            _ => return directory::check_names(&TargetDestination::from_address(&address)),
+            _ => return directory::check_names(&TargetDestination::from_address(address)),
         };
         Err(TargetError::HostOnly(reason))
     }
@@ -303,23 +230,19 @@ impl ClusterTarget {
         data_dir: &Path,
     ) -> Result<BackupPlan, TargetError> {
         self.check_rules()?;
-        let (address, mut value) = (self.address()?, self.0.clone());
-        directory::check_outside(&address, data_dir)?;
-        if self.lacks_region() {
-            // Falling back to the host's `AWS_REGION` would make the region depend on which node
-            // leads.
-            value["sub"]["region"] = json!(S3_REGION_DEFAULT);
-        }
-        Ok(BackupPlan {
-            is_from_cluster: true,
-            ..config::plan(TargetSpec::from_record(value)?, data_dir)?.0
-        })
+        directory::check_outside(&self.location.address, data_dir)?;
+        let mut target = self.clone();
+        // Falling back to the host's `AWS_REGION` would make the region depend on which node leads.
+        target.fill_region(S3_REGION_DEFAULT);
+        Ok(BackupPlan { is_from_cluster: true, ..config::plan(target, data_dir)?.0 })
     }
 
-    pub(super) fn lacks_region(&self) -> bool {
-        let region = &self.0["sub"]["region"];
-        (region.is_null() || region == "")
-            && self.address().is_ok_and(|address| address.kind == "s3")
+    /// Sets the region of an S3 target that has none.
+    pub(super) fn fill_region(&mut self, region: &str) {
+        let address = &mut self.location.address;
+        if address.kind == "s3" && address.sub.peek("region").is_none_or(|given| given == "") {
+            address.sub.set("region", region.into());
+        }
     }
 
     /// Adds the target, replacing any with the same destination. Returns its label and what
@@ -328,7 +251,6 @@ impl ClusterTarget {
         &self,
         state: &mut ClusterState,
     ) -> Result<(String, TargetChange), TargetError> {
-        self.check_rules()?;
         let added = self.with_default_disk().store(state)?;
         InheritedTargets::release(self, state);
         Ok(added)
@@ -359,7 +281,7 @@ impl ClusterTarget {
             return Err(TargetError::LabelTaken { label, place: other.place() });
         }
         let mut new = self.clone();
-        new.0["label"] = json!(label);
+        new.set_label(&label);
         let change = match old {
             None => TargetChange::Added,
             Some(old) if old.with_default_disk() == new.with_default_disk() => {
@@ -372,7 +294,7 @@ impl ClusterTarget {
             }
         };
         state.put(&label, &new.with_same_disk(None));
-        if let Some(is_allowed) = new.same_disk() {
+        if let Some(is_allowed) = new.location.address.same_disk {
             state.put(&new.id(), &SameDisk(is_allowed));
         }
         Ok((label, change))

@@ -17,16 +17,17 @@ use serde_json::{Value, json};
 use super::access::{self, DirAccessError};
 use super::destination::{TargetDestination, real_path, short_hash};
 use super::directory;
-use super::record::{ClusterTarget, TargetError};
+use super::record::TargetError;
 use super::summary::{TargetSource, TargetSummary};
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::BackupDisk;
 use crate::recovery::backends::{
-    BackendError, DiskError, FileRole, LOG, MayReplace, PutRequest, StorageBackend, check_disk,
-    check_mounted, create_log_dir,
+    BackendError, DiskError, FileRole, MayReplace, PutRequest, StorageBackend, check_disk,
+    check_mounted,
 };
+use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::backup::status::{Board, ReloadError};
 use crate::recovery::backup::target::Context;
 use crate::replication::storage::copies;
@@ -109,7 +110,7 @@ impl TargetTrial {
     /// its own thread, because any call to it may hang.
     pub(crate) fn run(
         board: &Board,
-        targets: &[ClusterTarget],
+        targets: &[TargetSpec],
         step: &TrialStep,
         names: [&str; 2],
     ) -> Self {
@@ -150,7 +151,7 @@ impl TargetTrial {
 /// Runs a step for one target. Returns the notices, and the nodes whose probe files were found.
 fn take_step(
     board: &Board,
-    targets: &[ClusterTarget],
+    targets: &[TargetSpec],
     position: usize,
     step: &TrialStep,
     [trial, node]: &[String; 2],
@@ -162,7 +163,7 @@ fn take_step(
         notices = try_one(board, targets, position, stop)?;
     }
     let plan = new.plan(reloader.data_directory())?;
-    let TargetDestination::Directory { dir, name } = TargetDestination::from_address(&plan.address)
+    let TargetDestination::Directory { dir, .. } = TargetDestination::from_address(&plan.address)
     else {
         return Ok((notices, String::new()));
     };
@@ -181,12 +182,6 @@ fn take_step(
             if separate.contains(&new.id()) {
                 BackupDisk::assign_id(&dir);
             }
-            // Without this directory, a leader running 0.5.0 would wait for the previous leader's
-            // archive to appear.
-            let archive = dir.join(format!("{name}{LOG}"));
-            if plan.log.is_some() && separate.contains(&new.id()) && !fs::is_present(&archive) {
-                create_log_dir(&archive, &dir).map_err(BackendError::from)?;
-            }
         }
     }
     Ok((notices, seen.join(" and ")))
@@ -195,7 +190,7 @@ fn take_step(
 /// Tests one target, and returns the notices for the user.
 fn try_one(
     board: &Board,
-    targets: &[ClusterTarget],
+    targets: &[TargetSpec],
     position: usize,
     stop: Stop,
 ) -> Result<Vec<String>, TrialError> {
