@@ -39,7 +39,7 @@ const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from t
 /// The warning that the user must confirm before `backups claim`, which makes later restores choose
 /// this cluster's timeline.
 const CLAIM: &str = "From now on, a restore uses this cluster's data, and leaves out the writes \
-    that only other timelines have. Their files stay, and --timeline still restores them.";
+    that only other timelines have. Their files stay, and --timeline with --exact restores them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite backups add s3://bucket/app --keep 30d
@@ -404,7 +404,7 @@ pub(super) fn for_each_target(
             }
         }
     }
-    for failure in unread.iter().map(|reason| targets_required(reason)) {
+    for failure in unread.iter().map(|reason| targets_required(&reason.to_string())) {
         status.get_or_insert(failure.status);
         warn(failure);
     }

@@ -102,7 +102,12 @@ impl HistoryCommand {
             }
             forget::run(self.json, session)
         } else if self.origin.is_given() {
-            self.read_archive(&self.origin.open(Moment::Latest, session)?, None, 0, session)
+            self.read_archive(
+                &self.origin.exactly().open(Moment::Latest, session)?,
+                None,
+                0,
+                session,
+            )
         } else {
             self.read_from_node(session)?;
             if !self.has_stopped_early.get()

@@ -26,7 +26,9 @@ use crate::common::util::target_url;
 use crate::common::{duration, os};
 use crate::engine::db::upload::Kind;
 use crate::recovery::backup::TargetSpec;
-use crate::recovery::restore::{ArchiveError, VerifiedBackup, local_time, verify, verify_pins};
+use crate::recovery::restore::{
+    ArchiveError, VerifiedBackup, local_time, verify, verify_pins, verify_together,
+};
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -154,11 +156,18 @@ impl VerifyCommand {
             .to_string();
         let targets = point_in_time::targets(self.from.as_deref(), session)?;
         let unread = targets.unread.iter();
-        results.extend(unread.map(|error| json!({ "label": null, "ok": false, "error": error })));
+        results
+            .extend(unread.map(|it| json!({ "label": it.label, "ok": false, "error": it.reason })));
+        let has_log = targets.specs.iter().any(TargetSpec::has_log);
+        let locations: Vec<_> = targets.specs.iter().map(|spec| spec.location.clone()).collect();
         for_each_target(targets, session, |spec| {
             let outcome = self.verify_target(&spec, &command, &dir, terminal);
             self.record(("label", spec.location.label.as_str().into()), outcome, results)
-        })
+        })?;
+        if locations.len() > 1 {
+            verify_together(&locations, has_log, &command)?;
+        }
+        Ok(())
     }
 
     fn verify_target(
@@ -172,12 +181,8 @@ impl VerifyCommand {
         let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(dir)?;
         let verified = verify(&spec.location, spec.has_log(), command, &temp_dir)
             .map_err(|error| with_advice(error, spec).with_dir_advice(dir, os::SET_TMPDIR))?;
-        // With diverged timelines, a restore would ask the user to choose one.
-        if let Some(text) = &verified.question {
-            warn(format_args!("a restore would ask: {text}"));
-        }
         self.check_age("the newest state", verified.time, "Check the node")?;
-        let VerifiedBackup { backup, time, end, verified_from, .. } = verified;
+        let VerifiedBackup { backup, time, end, verified_from } = verified;
         let pins = verify_pins(&spec.location, &temp_dir)
             .map_err(|error| error.with_dir_advice(dir, os::SET_TMPDIR))?;
         let time = time.and_then(|time| Timestamp::from_millisecond(time).ok());

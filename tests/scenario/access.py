@@ -43,6 +43,7 @@ def lose_and_bring_back(world: World, way: str) -> None:
     url = f"'file://{NAS}/db?recipient={world.recipient}&identity_file=/owner/backup.key'"
     backups = f"-auto-backup {url} -auto-restore {url}"
     write_users(box, "owner", "ex")
+    box.must(f"touch {NAS}/db/.quorlite-new")
     boot(box, f"-auth users.json {backups}")
     box.insist(f"{AS_OWNER} execute 'PRAGMA foreign_keys=ON'")
     box.insist(f"{AS_EX} {WRITE}")

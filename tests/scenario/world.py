@@ -45,7 +45,7 @@ class World:
         self.vault = Box(site, 254)
         self.recipient = self.vault.must("quorlite keygen -o backup.key").out.strip()
         self.members: list[Box] = []
-        self.found_cluster(site.new_target_disk())
+        self.found_cluster(site.new_target_disk(), is_new=True)
         self.routine = Routine(self.members[0])
         for sql in SCHEMA:
             self.execute(sql)
@@ -83,7 +83,7 @@ class World:
             box.mount(place, self.site.new_target_disk())
         return box
 
-    def found_cluster(self, first_disk: Path) -> None:
+    def found_cluster(self, first_disk: Path, *, is_new: bool = False) -> None:
         box = self.equip(self.site.new_box(), first_disk)
         box.plug_in()
         url = self.url(self.setup.places[0])
@@ -91,6 +91,8 @@ class World:
             box.flags = f"-auto-backup '{url}'"
         if self.setup == DISKLESS:
             box.flags += f" -auto-restore '{url}'"
+            if is_new:
+                box.must(f"touch {self.setup.places[0]}/db/.quorlite-new")
         if self.setup.boxes > 1:
             box.must(f"quorlited init {DATA}")
         self.admit(box)

@@ -22,7 +22,7 @@ use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::engine::db::history::{self, HistoryPage, Listing};
 use crate::engine::db::state_pages::StatePages;
-use crate::engine::db::undo_log::{UndoError, UndoReader};
+use crate::engine::db::undo_log::{UndoError, UndoPoint, UndoReader};
 use crate::engine::db::upload::Room;
 use crate::engine::db::virtual_file::VirtualDatabase;
 use crate::node::{EarlierState, Level};
@@ -207,6 +207,16 @@ fn plan<'a>(
         let facts =
             SourceFacts { moment, local, is_current, has_asked_members: has_asked, has_archive };
         let choice = choose_source(&facts);
+        // A rollback begins a new term, and leaves no trace in the undo log of the writes it lost.
+        if let (SourceChoice::Local, Moment::At(time), Ok(local), Some(board)) =
+            (choice, moment, &lookup, archives)
+            && local
+                .undo_log
+                .is_between_terms(UndoPoint { entry: local.point.entry, time: local.point.time })
+        {
+            leadership.as_ref().map_err(|_| ApiError::NotLeader)?;
+            board.check_no_fork(call.node, local.point, time)?;
+        }
         let lookup = lookup.map_err(|error| match error {
             UndoError::Off if call.node.undo_log().limits().is_on() => {
                 ApiError::Text(409, UNDO_LOG_EMPTY.to_owned())

@@ -16,11 +16,13 @@ use crate::client::settings_call;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::TargetUrl;
 use crate::recovery::backup::{TargetSpec, TargetSummary};
-use crate::recovery::restore::{ArchiveError, BackupInventory, ListedTarget, inventory};
+use crate::recovery::restore::{
+    ArchiveError, BackupInventory, ListedTarget, UnreadTarget, inventory,
+};
 
 /// Why this client does not read a target of the cluster.
 #[derive(Debug, thiserror::Error)]
-enum UnreadTarget {
+enum UnreadReason {
     #[error("the node gives no URL that this client may follow")]
     NoUrl,
     #[error(transparent)]
@@ -48,7 +50,7 @@ pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
     let reason = match fetch_targets(session) {
         Ok(targets) if !targets.specs.is_empty() => return Ok(targets),
         Ok(targets) if targets.unread.is_empty() => "the cluster has no backup target".to_owned(),
-        Ok(targets) => targets.unread.join("; "),
+        Ok(targets) => Vec::from_iter(targets.unread.iter().map(ToString::to_string)).join("; "),
         Err(failure) => format!("the cluster does not report its targets ({failure})"),
     };
     Err(targets_required(&reason))
@@ -74,10 +76,8 @@ fn fetch_targets(session: &mut Session) -> Result<FoundTargets, Failure> {
         match readable(target, &leader_inventory) {
             Ok(spec) => targets.specs.push(spec),
             Err(reason) => {
-                let TargetSummary { label, place, .. } = target;
-                targets
-                    .unread
-                    .push(format!("target {label} ({place}) is not read, because {reason}"));
+                let (label, reason) = (target.label.clone(), format!("{}: {reason}", target.place));
+                targets.unread.push(UnreadTarget { label, reason });
             }
         }
     }
@@ -88,14 +88,14 @@ fn fetch_targets(session: &mut Session) -> Result<FoundTargets, Failure> {
 fn readable(
     target: &TargetSummary,
     leader_inventory: &BackupInventory,
-) -> Result<TargetSpec, UnreadTarget> {
+) -> Result<TargetSpec, UnreadReason> {
     let is_safe = |url: &&str| TargetUrl::parse(url).is_ok_and(|url| url.is_safe_from_node());
-    let url = target.url.as_deref().filter(is_safe).ok_or(UnreadTarget::NoUrl)?;
-    let spec = target.complete(TargetSpec::read(Path::new(url))?.pop().ok_or(UnreadTarget::NoUrl)?);
+    let url = target.url.as_deref().filter(is_safe).ok_or(UnreadReason::NoUrl)?;
+    let spec = target.complete(TargetSpec::read(Path::new(url))?.pop().ok_or(UnreadReason::NoUrl)?);
     if spec.location.address.kind == "file" {
         check_same_dir(&spec, leader_inventory)?;
     } else if spec.id() != target.id {
-        return Err(UnreadTarget::OtherLocation);
+        return Err(UnreadReason::OtherLocation);
     }
     Ok(spec)
 }
@@ -106,9 +106,9 @@ fn readable(
 fn check_same_dir(
     spec: &TargetSpec,
     leader_inventory: &BackupInventory,
-) -> Result<(), UnreadTarget> {
+) -> Result<(), UnreadReason> {
     let local = inventory([(spec.location.clone(), None)].into_iter(), || None, &Stop::default());
-    let local = local.targets.first().ok_or(UnreadTarget::OtherDir)?;
+    let local = local.targets.first().ok_or(UnreadReason::OtherDir)?;
     let remote = leader_inventory
         .targets
         .iter()
@@ -131,8 +131,8 @@ fn check_same_dir(
     {
         return Ok(());
     }
-    let (time, cluster) = remote.and_then(newest).ok_or(UnreadTarget::NoBackup)?;
+    let (time, cluster) = remote.and_then(newest).ok_or(UnreadReason::NoBackup)?;
     // The leader may have taken another backup since it responded.
     let is_same = newest(local).is_some_and(|latest| latest.0 >= time && latest.1 == cluster);
-    if is_same { Ok(()) } else { Err(UnreadTarget::OtherDir) }
+    if is_same { Ok(()) } else { Err(UnreadReason::OtherDir) }
 }

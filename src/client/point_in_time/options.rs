@@ -49,12 +49,12 @@ impl PointInTimeOptions {
         output: Option<&Path>,
         session: &mut Session,
     ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
-        let locations = self.origin.locations(session)?;
+        let (locations, options) = self.origin.selection(session)?;
         let dir = output.map(output_dir).transpose()?.unwrap_or_else(inspect::temp_file_dir);
         let (path, temp_dir) = temp_dir_in(&dir)?;
         let file = path.join("copy.db");
         show_logged_warnings();
-        let (options, stop) = (self.origin.timeline_options(), Stop::default());
+        let stop = Stop::default();
         let (kind, fetched) = if let Some(pin) = pin {
             ("pinned", restore::fetch_pin(&locations, pin, &file, &stop))
         } else {
@@ -83,7 +83,7 @@ impl PointInTimeOptions {
         session: &mut Session,
     ) -> Result<Lineage, Failure> {
         let (timeline, is_named) = match state {
-            FoundState::Archive(state) => (state.archive.timeline(), state.is_named),
+            FoundState::Archive(state) => (state.archive.timeline(), state.archive.abandons_others),
             FoundState::Node(NodeState { timeline: Some(name), .. }) => (name.as_str(), false),
             FoundState::Node(state) => return Ok(state.sources.clone()),
         };

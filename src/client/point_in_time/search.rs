@@ -9,12 +9,11 @@
 //! archive after the requested time.
 
 use std::path::{Path, PathBuf};
-use std::sync::Once;
 use std::time::Duration;
 
 use super::cluster_targets::targets_required;
 use super::state::StateInArchive;
-use super::targets::{ARCHIVE_VARIABLE, config_file, targets};
+use super::targets::{ARCHIVE_VARIABLE, FoundTargets, config_file, targets};
 use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
@@ -37,7 +36,7 @@ pub(in crate::client) const WAIT_MAX: Duration = Duration::from_mins(1);
 pub(in crate::client) const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// The options that name an archive.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(in crate::client) struct ArchiveOptions {
     /// Read the archive at this URL or in this file of targets, instead of the cluster's undo log
     #[arg(long, value_name = "URL|FILE")]
@@ -45,11 +44,17 @@ pub(in crate::client) struct ArchiveOptions {
     /// The timeline, as quorlite backups lists it; needed for a diverged one or another cluster's
     #[arg(long, value_name = "NAME")]
     timeline: Option<String>,
+    /// With --timeline: use the end of that timeline itself, even if another has followed it
+    #[arg(long, requires = "timeline")]
+    exact: bool,
+    /// Do not read the target with this label, although it may have later writes; may be repeated
+    #[arg(long = "skip-target", value_name = "LABEL")]
+    skipped: Vec<String>,
 }
 
 impl ArchiveOptions {
     pub(in crate::client) fn is_given(&self) -> bool {
-        self.from.is_some() || self.timeline.is_some()
+        self.from.is_some() || self.timeline.is_some() || !self.skipped.is_empty()
     }
 
     /// Whether `QUORLITE_ARCHIVE` is set.
@@ -58,7 +63,12 @@ impl ArchiveOptions {
     }
 
     pub(in crate::client) fn with_from(from: Option<&Path>) -> Self {
-        Self { from: from.map(Path::to_owned), timeline: None }
+        Self { from: from.map(Path::to_owned), ..Self::default() }
+    }
+
+    /// Returns these options with `--exact`, for a command that is about one timeline's entries.
+    pub(in crate::client) fn exactly(&self) -> Self {
+        Self { exact: true, ..self.clone() }
     }
 
     pub(in crate::client) fn is_url(&self) -> bool {
@@ -87,6 +97,8 @@ impl ArchiveOptions {
         let from =
             self.from.iter().map(|source| advice!("--from {}", target_url::reader_part(source)));
         let timeline = self.timeline.iter().map(|name| advice!("--timeline {}", name));
+        let skipped = self.skipped.iter().map(|label| advice!("--skip-target={}", label));
+        let timeline = timeline.chain(self.exact.then(|| advice!("--exact"))).chain(skipped);
         let keys =
             settings.identity_files.iter().map(|file| advice!("--identity {}", file.display()));
         settings.with_connection_options(Advice::default().and(from).and(timeline).and(keys))
@@ -98,32 +110,44 @@ impl ArchiveOptions {
         &self,
         session: &mut Session,
     ) -> Result<Vec<TargetLocation>, Failure> {
-        // Warn only once, because a command may look up its targets several times.
-        static WARNED: Once = Once::new();
-        let resolved = targets(self.from.as_deref(), session)?;
-        WARNED.call_once(|| resolved.unread.iter().for_each(warn));
-        let locations: Vec<_> = resolved.specs.into_iter().map(|spec| spec.location).collect();
+        Ok(self.selection(session)?.0)
+    }
+
+    /// Like [`Self::locations`], together with the options for the restore planner.
+    pub(super) fn selection(
+        &self,
+        session: &mut Session,
+    ) -> Result<(Vec<TargetLocation>, TimelineOptions), Failure> {
+        let FoundTargets { specs, mut unread } = targets(self.from.as_deref(), session)?;
+        let mut locations: Vec<_> = specs.into_iter().map(|spec| spec.location).collect();
+        let labels = locations.iter().map(|location| &location.label);
+        let labels: Vec<_> = labels.chain(unread.iter().map(|target| &target.label)).collect();
+        if let Some(label) = self.skipped.iter().find(|label| !labels.contains(label)) {
+            return Err(Failure::usage(format!(
+                "--skip-target: there is no target {label}. The labels are {labels:?}"
+            )));
+        }
+        locations.retain(|location| !self.skipped.contains(&location.label));
+        unread.retain(|target| !self.skipped.contains(&target.label));
+        if locations.is_empty() {
+            return Err(Failure::usage("--skip-target leaves no target that can be read"));
+        }
         if locations.iter().any(TargetLocation::has_keys) {
             private_dir::enter()?;
         }
-        Ok(locations)
+        let options = TimelineOptions {
+            timeline: self.timeline.clone(),
+            is_exact: self.exact,
+            unread,
+            command: command_line(),
+            ..TimelineOptions::default()
+        };
+        Ok((locations, options))
     }
 
     fn open_all(&self, session: &mut Session) -> Result<ArchiveSet, Failure> {
-        Ok(ArchiveSet::open(
-            &self.locations(session)?,
-            self.timeline_options(),
-            &Stop::default(),
-            &mut warn,
-        )?)
-    }
-
-    pub(super) fn timeline_options(&self) -> TimelineOptions {
-        TimelineOptions {
-            timeline: self.timeline.clone(),
-            command: command_line(),
-            ..TimelineOptions::default()
-        }
+        let (locations, options) = self.selection(session)?;
+        Ok(ArchiveSet::open(&locations, options, &Stop::default(), &mut warn)?)
     }
 
     /// Opens the timeline that the live cluster writes, if these targets have it.
@@ -161,7 +185,7 @@ impl ArchiveOptions {
     ) -> Result<Archive, Failure> {
         let mut archives = self.open_all(session)?;
         // Prefer the live cluster's timeline, because the entry number comes from its `history`.
-        if archives.timelines().count() > 1
+        if archives.is_ambiguous()
             && matches!(moment, Moment::Before(_))
             && live_cluster::prefer_own_timelines(&mut archives, &mut session.client)
         {

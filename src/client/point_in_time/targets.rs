@@ -12,7 +12,7 @@ use crate::client::inspect;
 use crate::client::session::Session;
 use crate::common::util::target_url::{TargetUrl, url_in};
 use crate::recovery::backup::TargetSpec;
-use crate::recovery::restore::{ArchiveError, Downloads, FetchError, TargetLocation};
+use crate::recovery::restore::{ArchiveError, Downloads, FetchError, TargetLocation, UnreadTarget};
 
 /// The environment variable that is the default for `--from`.
 pub(super) const ARCHIVE_VARIABLE: &str = "QUORLITE_ARCHIVE";
@@ -25,8 +25,8 @@ pub(in crate::client) fn config_file(from: Option<&Path>) -> Option<PathBuf> {
 #[derive(Default)]
 pub(in crate::client) struct FoundTargets {
     pub(in crate::client) specs: Vec<TargetSpec>,
-    /// A message for each target of the cluster that this client cannot read.
-    pub(in crate::client) unread: Vec<String>,
+    /// The targets of the cluster that this client cannot read.
+    pub(in crate::client) unread: Vec<UnreadTarget>,
 }
 
 /// Finds at least one target. If there is only one, its requests wait for an outage to end.

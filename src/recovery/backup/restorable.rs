@@ -13,15 +13,17 @@ use std::time::{Duration, Instant};
 use super::error::BackupError;
 use super::host::BackupHost;
 use super::run::BackupRunner;
+use super::status::Board;
 use super::target_status::TargetStatus;
 use crate::common::findings::FindingKind;
 use crate::common::os;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::engine::db::lineage::{Ancestor, Lineage};
+use crate::node::Handle;
 use crate::recovery::backends::BackendKind;
 use crate::recovery::restore::catalogue::Catalogue;
-use crate::recovery::restore::{self, ArchiveError, LiveState, TimelineDivergence};
+use crate::recovery::restore::{self, ArchiveError, LiveState, Point, TimelineDivergence};
 
 /// How often a leader reads the catalogue (the target's list of backups) between its backups. Each
 /// read is one request.
@@ -48,12 +50,11 @@ impl TargetStatus {
         {
             return Ok(None);
         }
-        let live = || LiveState {
-            version: host.position(),
-            timeline: self.archive(|log| log.timeline()),
-            replaces: host.replaced(),
-        };
-        restore::find_divergence(self.location(), &live, stop)
+        restore::find_divergence(self.location(), &|| self.live_state(host), stop)
+    }
+
+    fn live_state(&self, host: &dyn BackupHost) -> LiveState {
+        LiveState { timeline: self.archive(|log| log.timeline()), ..live_state(host) }
     }
 
     /// Sets the finding about a diverged timeline, or clears it with `None`. Logs it when it first
@@ -67,6 +68,44 @@ impl TargetStatus {
             log::error!("{}: {text}; {fix}", self.destination);
         }
         self.set_finding(FindingKind::NotRestorable, problem);
+    }
+}
+
+/// What a cluster knows about itself, apart from any target.
+pub(super) fn live_state(host: &dyn BackupHost) -> LiveState {
+    LiveState { version: host.position(), timeline: None, replaces: host.replaced() }
+}
+
+impl Board {
+    /// Fails unless `state`, which is from the node's undo log, is the only state for `time`. After
+    /// a rollback, the undo log shows no write for a period in which the archive has some.
+    pub(crate) fn check_no_fork(
+        &self,
+        node: &Handle,
+        state: Point,
+        time: i64,
+    ) -> Result<(), ArchiveError> {
+        let own = format!(
+            "This cluster's own state for that time is {state}: get it with --before {}",
+            state.entry + 1
+        );
+        for target in self.archives() {
+            let (location, place) = (target.plan.location(), &target.destination);
+            let live = || target.live_state(node);
+            let text = match restore::forked_timeline_at(&location, (state, time), &live) {
+                Ok(None) => continue,
+                Ok(Some(name)) => format!(
+                    "two timelines cover that time: {place} has writes that this cluster has lost \
+                     in a rollback or a takeover. To get them, give the client --timeline {name}"
+                ),
+                Err(error) => format!(
+                    "the cluster was restarted or changed its leader after that time, and {place} \
+                     cannot show whether writes were lost then ({error})"
+                ),
+            };
+            return Err(ArchiveError::Usage(format!("{text}. {own}")));
+        }
+        Ok(())
     }
 }
 

@@ -222,6 +222,7 @@ impl BackupRunner {
             self.forget_lost(catalogue, &lost);
         }
         self.status.record_backup(&entry, spent);
+        crate::recovery::restore::remove_new_target_marker(&self.plan.address);
         self.apply_retention(catalogue);
         Ok(BackupOutcome::Taken)
     }

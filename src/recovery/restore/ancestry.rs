@@ -116,14 +116,6 @@ fn abandoned_timelines<'s>(
         other.head() != chosen.head() && !other.0.iter().all(|state| state.has_skipped_log())
     });
     if is_named {
-        if let Some(later) = others.iter().find(|other| other.outranks(chosen)) {
-            log::warn!(
-                "the timeline {} has replaced {}, whose writes are left out. To get them, give \
-                 that name as the timeline",
-                later.name(),
-                chosen.name()
-            );
-        }
         return others;
     }
     let is_newest =

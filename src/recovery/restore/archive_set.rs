@@ -19,6 +19,7 @@ use super::planner::{
     self, ArchiveFacts, LogSearch, NamedBy, PlanInput, PlanRefusal, PlanWarning, RestorePlan,
     SearchOutcome,
 };
+use super::presence::{UnreadTarget, read_target};
 use super::reader::Archive;
 use super::rebuild::{BuiltState, Step, clear_dir};
 use super::store::ArchiveError;
@@ -31,8 +32,9 @@ pub(crate) type WarningSink<'a> = &'a mut dyn FnMut(String);
 /// The open archives of all targets. There is at least one.
 pub(crate) struct ArchiveSet {
     locations: Vec<TargetLocation>,
-    /// The archives of each location. The list is empty for a target that does not respond.
+    /// The archives of each location. The list is empty for a target that is `unread`.
     targets: Vec<Vec<Archive>>,
+    unread: Vec<UnreadTarget>,
     options: TimelineOptions,
     /// Whether the running cluster has specified which timelines it writes.
     is_named_by_cluster: bool,
@@ -57,30 +59,31 @@ impl ArchiveSet {
         warn: WarningSink<'_>,
     ) -> Result<Self, ArchiveError> {
         let (mut targets, mut failures) = (Vec::new(), Vec::new());
-        let has_log = locations.iter().any(|location| !location.has_no_log);
         for location in locations {
-            let mut archives = Vec::new();
-            if !has_log || !location.has_no_log {
-                match open_timelines(location, options.timeline.as_deref(), stop) {
-                    Ok(opened) => archives = opened,
-                    Err(error) => failures.push((&location.label, error)),
-                }
+            let opened = match options.timeline.as_deref() {
+                None if locations.len() > 1 => read_target(location, stop),
+                name => open_timelines(location, name, stop),
+            };
+            targets.push(opened.unwrap_or_else(|error| {
+                failures.push((location, error));
+                Vec::new()
+            }));
+        }
+        if targets.iter().all(Vec::is_empty) {
+            let last = failures.pop();
+            for (location, reason) in failures {
+                warn(UnreadTarget::new(location, &reason).to_string());
             }
-            targets.push(archives);
+            // If no target has failed, all hold only full backups, and any of them reports that.
+            targets[0] =
+                last.map_or_else(|| open_timelines(&locations[0], None, stop), |it| Err(it.1))?;
+            failures = Vec::new();
         }
-        let fatal = if targets.iter().all(Vec::is_empty) { failures.pop() } else { None };
-        // A named timeline exists at only one target, so the other targets are expected to fail.
-        if options.timeline.is_none() || fatal.is_some() {
-            for (label, reason) in failures {
-                warn(format!("target {label} is left out, and may have a later state: {reason}"));
-            }
-        }
-        if let Some((_, reason)) = fatal {
-            return Err(reason);
-        }
+        let unread = failures.iter().map(|(at, reason)| UnreadTarget::new(at, reason)).collect();
         Ok(Self {
             locations: locations.to_vec(),
             targets,
+            unread,
             options,
             is_named_by_cluster: false,
             stop: stop.clone(),
@@ -89,6 +92,11 @@ impl ArchiveSet {
 
     pub(crate) fn timelines(&self) -> impl Iterator<Item = &Archive> {
         self.targets.iter().flatten()
+    }
+
+    /// Whether there is more to choose from than one timeline.
+    pub(crate) fn is_ambiguous(&self) -> bool {
+        self.timelines().count() > 1 || self.options.require_read(&self.unread).is_err()
     }
 
     /// Keeps only the timelines that the running cluster writes, as selected by `is_wanted`. If
@@ -122,6 +130,14 @@ impl ArchiveSet {
         moment: Moment,
         warn: WarningSink<'_>,
     ) -> Result<Archive, FetchError> {
+        if moment == Moment::Latest && self.options.may_follow() && !self.is_named_by_cluster {
+            let options = self.options.follow(&self.locations, &self.stop)?;
+            return Self::open(&self.locations, options, &self.stop, warn)?.pick(moment, warn);
+        }
+        // A timeline that was named exists at only one target, so the others do not matter.
+        if self.named_by() == NamedBy::Nobody {
+            self.options.require_read(&self.unread)?;
+        }
         let (listings, contents) =
             if self.needs_catalogues(moment) { self.contents() } else { Default::default() };
         if moment == Moment::Latest
@@ -135,7 +151,9 @@ impl ArchiveSet {
         match planner::plan_restore(&read.input) {
             Ok(plan) => {
                 let source = read.into_source(plan, warn);
-                Ok(Archive { has_other_targets: self.locations.len() > 1, ..source })
+                let (has_other_targets, abandons_others) =
+                    (self.locations.len() > 1, self.options.abandons_others());
+                Ok(Archive { has_other_targets, abandons_others, ..source })
             }
             Err(refusal) => Err(read.explain(refusal, &listings, &self.options)),
         }
@@ -285,13 +303,13 @@ impl ReadArchives<'_> {
                 let file = listings[backup.target].backend.locate(&backup.backup.name);
                 let timeline = &log_end.backup.name;
                 let end = Point { entry: log_end.backup.index, time: log_end.backup.taken_at };
-                FetchError::Archive(ArchiveError::Usage(format!(
+                FetchError::BackupIsLater(format!(
                     "the archive ends at {end}, but {file} of {} is later. Get that with restore \
                      --newest-copy, or the end of the archive with --timeline={timeline} \
                      --before {}",
                     local_time(backup.backup.taken_at),
                     end.entry + 1
-                )))
+                ))
             }
             PlanRefusal::AmbiguousEntry(ids) => {
                 self.ask_to_choose(&ids, "each with its own entry numbers")
@@ -341,7 +359,10 @@ impl Archive {
 
     fn hint_for_end(&self, end: Point) -> String {
         let (target, timeline) = (self.target_name(), self.timeline());
-        format!("{target} has the state after {end}: get it with --timeline={timeline}")
+        let next = end.entry + 1;
+        format!(
+            "{target} has the state after {end}: get it with --timeline={timeline} --before {next}"
+        )
     }
 
     pub(crate) fn cluster(&self) -> Option<&str> {

@@ -11,6 +11,7 @@ use super::catalogue::BackupRecord;
 use super::descent::TimelineStates;
 use super::error::FetchError;
 use super::moment::local_time;
+use super::presence::UnreadTarget;
 use super::reader::Archive;
 use crate::engine::db::database_bytes_after;
 use crate::replication::command::{Changes, Command, Work};
@@ -20,6 +21,13 @@ use crate::replication::command::{Changes, Command, Work};
 pub(crate) struct TimelineOptions {
     /// The timeline that the user has named.
     pub(crate) timeline: Option<String>,
+    /// Whether the name means the end of that very timeline, and not what continues it; see
+    /// `named`.
+    pub(crate) is_exact: bool,
+    /// Whether the restore is that of a node's start, which records the name for later starts.
+    pub(crate) is_start: bool,
+    /// The targets that the caller knows of, but cannot open.
+    pub(crate) unread: Vec<UnreadTarget>,
     /// Set if the user named an earlier timeline that this one continues. That choice was made
     /// before, so it abandons no further timelines now.
     pub(crate) is_old_choice: bool,
@@ -35,6 +43,13 @@ impl TimelineOptions {
     pub(crate) fn abandons_others(&self) -> bool {
         self.timeline.is_some() && !self.is_old_choice
     }
+
+    /// The user's command without its `--timeline`, so that another one can be added.
+    pub(super) fn command_without_name(&self) -> String {
+        let Some(name) = &self.timeline else { return self.command.clone() };
+        let command = self.command.replace(&format!(" --timeline={name}"), "");
+        command.replace(&format!(" --timeline {name}"), "")
+    }
 }
 
 pub(super) fn diverged_error(
@@ -42,14 +57,24 @@ pub(super) fn diverged_error(
     archives: &[&Archive],
     options: &TimelineOptions,
 ) -> FetchError {
-    let mut text =
+    FetchError::Diverged(format!(
         "several clusters have written here, or one was rolled back, and none descends from the \
-         others. Nothing was changed. Choose a timeline with --timeline:"
-            .to_owned();
-    for timeline in diverged {
+         others. Nothing was changed. Choose a timeline with --timeline:{}",
+        list_choices(diverged, archives, options)
+    ))
+}
+
+/// Describes each timeline on a new line, followed by the command that restores it.
+pub(super) fn list_choices(
+    timelines: &[TimelineStates<'_>],
+    archives: &[&Archive],
+    options: &TimelineOptions,
+) -> String {
+    let mut text = String::new();
+    for timeline in timelines {
         let first =
             timeline.0.iter().map(|state| state.backup.taken_at).filter(|time| *time > 0).min();
-        let mut command = options.command.clone();
+        let mut command = options.command_without_name();
         if timeline.logs().next().is_none() {
             command = command.replace("--at latest", "--newest-copy");
         }
@@ -57,7 +82,7 @@ pub(super) fn diverged_error(
             (timeline.name(), local_time(first.unwrap_or(0)), describe_end(timeline, archives));
         write!(text, "\n  {name}  from {from}, {end}\n    {command} --timeline={name}").ok();
     }
-    FetchError::Diverged(text)
+    text
 }
 
 /// Describes the timeline's last write, and the size of the database after it. Figures from an

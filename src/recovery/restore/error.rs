@@ -15,6 +15,15 @@ pub(crate) enum FetchError {
     /// Several timelines have diverged, and only the user can choose. The text lists them.
     #[error("{0}")]
     Diverged(String),
+    /// Some targets were read, but not all. `targets` has a line for each of the others.
+    #[error(
+        "{targets}\nAn unread target may have later writes, so nothing was changed. Make it \
+         available, or use only the other targets:\n    {command}"
+    )]
+    Unread { targets: String, command: String },
+    /// The end of the log was requested, but a full backup has later writes.
+    #[error("{0}")]
+    BackupIsLater(String),
     #[error("no timeline with a backup has the name {0}")]
     NoTimeline(String),
     #[error(transparent)]
@@ -52,14 +61,14 @@ impl FetchError {
             || matches!(self, Self::Unusable { unusable, .. } if unusable.cause == UnusableCause::LocalDisk)
     }
 
-    /// Whether the user must supply a key or choose a timeline. The backups may well be intact
-    /// then.
+    /// Whether the user must supply a key, or choose a timeline or the targets. The backups may
+    /// well be intact then.
     pub(crate) fn needs_user(&self) -> bool {
         match self {
             Self::Unusable { unusable, .. } => {
                 matches!(unusable.cause, UnusableCause::Key | UnusableCause::Foreign)
             }
-            Self::Key(_) | Self::Diverged(_) | Self::NoTimeline(_) => true,
+            Self::Key(_) | Self::Diverged(_) | Self::NoTimeline(_) | Self::Unread { .. } => true,
             Self::Archive(error) => error.is_locked(),
             _ => false,
         }
@@ -81,10 +90,11 @@ impl From<FetchError> for ArchiveError {
         match error {
             FetchError::Archive(error) => error,
             FetchError::Unusable { place, unusable } => unusable.at(&place),
-            FetchError::Diverged(_) | FetchError::NoTimeline(_) | FetchError::Key(_) => {
-                Self::Usage(text)
-            }
-            FetchError::Backend(_) => Self::Target(text),
+            FetchError::Diverged(_)
+            | FetchError::BackupIsLater(_)
+            | FetchError::NoTimeline(_)
+            | FetchError::Key(_) => Self::Usage(text),
+            FetchError::Backend(_) | FetchError::Unread { .. } => Self::Target(text),
             FetchError::Local(_) => Self::Local(text),
             _ => Self::Damaged(text),
         }

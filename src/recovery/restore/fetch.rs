@@ -4,20 +4,22 @@
 //! `descent` chooses the newest timeline (a series of states of one cluster), and its backups are
 //! tried newest first. Each is downloaded, decompressed and checked. A missing or damaged backup is
 //! skipped in favour of the next one. The search stops if a key or a choice of timeline is needed,
-//! or if the local disk fails, because an older backup would then lose data needlessly.
+//! if a target is unread (see `presence`), or if the local disk fails, because an older backup
+//! would then lose data needlessly.
 
 use std::path::Path;
 
 use super::ancestry;
+use super::catalogue::BackupRecord;
 use super::checksum::RecordedChecksum;
 use super::choices::TimelineOptions;
 use super::contents::TargetContents;
 use super::descent::{StoredState, TimelineStates};
 use super::download::{UnusableCause, download_checked};
-use super::emptiness::check_access;
 use super::error::FetchError;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
+use super::presence::{UnreadTarget, check_access};
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
 use crate::engine::db::lineage::Lineage;
@@ -57,7 +59,7 @@ impl BackupCandidates {
     /// opened.
     pub(crate) fn from_locations(
         locations: &[TargetLocation],
-        options: TimelineOptions,
+        mut options: TimelineOptions,
         stop: &Stop,
     ) -> Result<Self, ArchiveError> {
         let mut listings = Vec::new();
@@ -67,10 +69,7 @@ impl BackupCandidates {
                 Err(error) if listings.is_empty() && number == locations.len() => {
                     return Err(error);
                 }
-                Err(error) => log::warn!(
-                    "target {} is left out, and may have a newer backup: {error}",
-                    location.label
-                ),
+                Err(error) => options.unread.push(UnreadTarget::new(location, &error)),
             }
         }
         Ok(Self::new(listings, options, stop))
@@ -87,19 +86,36 @@ impl BackupCandidates {
         chosen.unwrap_or_else(|| plain.collect::<Vec<_>>().join(" or "))
     }
 
-    /// Returns the states at the targets. The first call reads the targets.
-    fn contents(&mut self) -> &mut TargetContents {
-        self.contents
-            .get_or_insert_with(|| TargetContents::read(&mut self.listings, Vec::new(), &self.stop))
+    /// Reads the targets, unless that is done. Fails if one is unread.
+    fn read(&mut self) -> Result<(), FetchError> {
+        if self.contents.is_some() {
+            return Ok(());
+        }
+        let mut contents = TargetContents::read(&mut self.listings, Vec::new(), &self.stop);
+        let mut unread = Vec::new();
+        if self.listings.len() > 1 {
+            for (target, listing) in self.listings.iter().enumerate() {
+                let error = contents.check_read(target, listing).err();
+                unread.extend(error.map(|error| UnreadTarget::new(&listing.location, &error)));
+            }
+        }
+        if self.listings.len() == 1 || unread.len() == self.listings.len() {
+            // No target could be used instead, so the error is the target's own.
+            if let Some((_, error)) = contents.failures.pop() {
+                return Err(error);
+            }
+            unread.clear();
+        }
+        self.options.require_read(&unread)?;
+        self.options = self.options.resolve_name(&contents)?;
+        self.contents = Some(contents);
+        Ok(())
     }
 
-    /// Chooses the best remaining backup, which may turn out to be missing. Each unreadable target
-    /// makes one call fail with its error.
-    fn choose(&mut self) -> Result<Option<StoredState>, FetchError> {
+    /// Chooses the best remaining backup, which may turn out to be missing.
+    pub(super) fn choose(&mut self) -> Result<Option<StoredState>, FetchError> {
         self.chosen = None;
-        if !self.contents().failures.is_empty() {
-            return Err(self.contents().failures.remove(0).1);
-        }
+        self.read()?;
         let contents = self.contents.as_mut().expect("it was just read");
         while let Some(timeline) = contents.choose(&self.options)? {
             if let Some(best) = timeline.backups().find(|backup| !backup.has_failed) {
@@ -166,8 +182,7 @@ impl BackupCandidates {
                 state.has_failed |= is_target || state.backup == chosen.backup;
             }
         }
-        !contents.failures.is_empty()
-            || contents.states.iter().any(|state| !state.is_log && !state.has_failed)
+        contents.states.iter().any(|state| !state.is_log && !state.has_failed)
     }
 
     /// Fetches the newest intact backup into `path`, in bounded memory. On failure `path` is not
@@ -175,7 +190,7 @@ impl BackupCandidates {
     pub(crate) fn fetch(mut self, path: &Path) -> Result<FetchedBackup, FetchError> {
         let (locations, staged, mut first_error) =
             (self.describe(), durable::temporary_path(path), None);
-        self.warn_of_empty_targets();
+        self.read()?;
         loop {
             let error = match self
                 .open()
@@ -202,19 +217,20 @@ impl BackupCandidates {
             } else {
                 None
             };
-            let has_more = match fault {
-                Some(fault) => self.reject(fault == UnusableCause::Reading),
-                None => self.mark_failed(true),
-            };
+            let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
+            let is_bucket = listing.is_some_and(|it| it.backend.kind() == BackendKind::Bucket);
+            // The newest backup may well be intact, and only its target has stopped responding.
+            if fault.is_none() || fault == Some(UnusableCause::Reading) && is_bucket {
+                if let Some(listing) = listing.filter(|_| self.listings.len() > 1) {
+                    self.options.require_read(&[UnreadTarget::new(&listing.location, &error)])?;
+                }
+                return Err(first_error.unwrap_or(error));
+            }
+            let has_more = self.mark_failed(false);
             if fault == Some(UnusableCause::LocalDisk) || self.stop.is_set() || !has_more {
                 return Err(first_error.unwrap_or(error));
             }
-            match fault {
-                Some(_) => log::error!("{error}; an older one is tried"),
-                None => {
-                    log::error!("{error}; that target is left out, and may have a newer backup");
-                }
-            }
+            log::error!("{error}; an older one is tried");
             first_error.get_or_insert(error);
         }
         Err(first_error.unwrap_or_else(|| self.not_found_error(locations)))
@@ -222,7 +238,7 @@ impl BackupCandidates {
 
     /// The error for a search that has found no backup.
     fn not_found_error(&self, locations: String) -> FetchError {
-        let answers = self.listings.iter().try_for_each(|listing| check_access(&*listing.backend));
+        let answers = self.listings.iter().try_for_each(check_access);
         match (answers, &self.options.timeline) {
             (Err(refusal), _) => refusal.into(),
             (Ok(()), Some(name)) => FetchError::NoTimeline(name.clone()),
@@ -231,11 +247,16 @@ impl BackupCandidates {
     }
 
     /// Fetches the best backup into `path`, without falling back to an older one.
-    pub(super) fn newest(&mut self, path: &Path) -> Result<StoredState, FetchError> {
+    pub(crate) fn newest(
+        &mut self,
+        path: &Path,
+    ) -> Result<(BackupRecord, FetchedBackup), FetchError> {
         let best = self.choose()?.ok_or_else(|| self.not_found_error(self.describe()))?;
         let opened = self.listings[best.target].open(&best.backup.name)?;
-        self.check(opened.ok_or_else(|| self.not_found_error(self.describe()))?, path)?;
-        Ok(best)
+        let bytes =
+            self.check(opened.ok_or_else(|| self.not_found_error(self.describe()))?, path)?;
+        let (location, ancestry) = (self.describe(), self.ancestry.clone());
+        Ok((best.backup, FetchedBackup { bytes, location, ancestry, taken_at: None }))
     }
 
     /// Unpacks the chosen backup into `path` and checks it. Returns the size of the database.
@@ -244,35 +265,6 @@ impl BackupCandidates {
         let identities = self.listings[target].location.identities()?;
         download_checked(stream, path, self.checksum(), &identities, &self.stop)
             .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })
-    }
-
-    /// Warns about each of several targets that has no backup, because an unmounted disk looks
-    /// empty.
-    fn warn_of_empty_targets(&mut self) {
-        self.contents();
-        if self.listings.len() <= 1 {
-            return;
-        }
-        let Some(contents) = &self.contents else { return };
-        for (target, BackupListing { backend, .. }) in self.listings.iter().enumerate() {
-            let mut states =
-                contents.states.iter().filter(|state| state.target == target).peekable();
-            let is_missing = || backend.stat(backend.name()).is_err();
-            if states.peek().is_some()
-                && states.all(|state| state.backup.taken_at == 0)
-                && is_missing()
-            {
-                if let Err(error) = check_access(&**backend) {
-                    log::warn!("{error}; that target is left out, and may have a newer backup");
-                    continue;
-                }
-                let backend = backend.locate(backend.name());
-                log::warn!(
-                    "there is no backup at {backend}; if that target is unavailable, it may have a \
-                     newer one"
-                );
-            }
-        }
     }
 
     /// Warns about writes that the restored backup may not have, and about guesses made in choosing
@@ -323,9 +315,7 @@ impl BackupCandidates {
             // state if it is named.
             log::warn!(
                 "the archive may have later writes than the backup that is restored. To get them, \
-                 give the client --at latest --timeline={timeline} before anything is written. \
-                 For -auto-restore, add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the \
-                 file and begin with a new data directory"
+                 give the client --at latest --timeline={timeline} before anything is written"
             );
         }
     }

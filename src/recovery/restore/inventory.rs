@@ -176,7 +176,7 @@ pub(crate) fn inventory(
         }
         let pins = pins::list(&*listing.backend);
         if error.is_none() && described.is_empty() && pins.is_empty() {
-            let refusal = super::emptiness::check_access(&*listing.backend).err();
+            let refusal = super::presence::check_access(listing).err();
             error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |error| error.to_string()));
         }
         let (label, place) =

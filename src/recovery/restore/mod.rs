@@ -29,6 +29,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `backup_list` | reading and writing a long list of backups piece by piece |
 //! | `catalogue`, `index`, `log_file` | the file formats |
 //! | `location`, `store` | the targets of a configuration; access to an archive's files |
 //! | `file_fingerprint`, `loss` | how the daily check recognises a file; the losses it found |
@@ -68,6 +69,7 @@
 
 mod ancestry;
 mod archive_set;
+mod backup_list;
 pub(crate) mod catalogue;
 mod catalogue_sum;
 mod checksum;

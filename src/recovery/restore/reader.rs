@@ -43,6 +43,8 @@ pub struct Archive {
     pub(crate) reindexes: bool,
     /// Whether the archive was chosen among several targets.
     pub(super) has_other_targets: bool,
+    /// Whether a restore from this archive declares all other timelines abandoned.
+    pub(crate) abandons_others: bool,
     /// Whether the planner knows that nothing was written between the archive's end and the
     /// requested time.
     pub(super) is_complete: bool,
@@ -64,6 +66,7 @@ impl Archive {
             reserve,
             reindexes: false,
             has_other_targets: false,
+            abandons_others: false,
             is_complete: false,
             fallbacks,
             successor,
@@ -82,21 +85,32 @@ impl Archive {
         timeline: Option<&str>,
         stop: &Stop,
     ) -> Result<Vec<Self>, ArchiveError> {
+        let all = Self::existing(store, timeline, stop)?;
+        if all.is_empty() { Err(Self::none_error(store)) } else { Ok(all) }
+    }
+
+    fn none_error(store: &ArchiveStore) -> ArchiveError {
+        ArchiveError::Damaged(format!(
+            "the target has no archive {} with a backup. If it is a disk, mount it. Check the \
+             directory and the name. For a target without \"log\": \"10s\", use restore \
+             --newest-copy. If only its file timelines is lost, give the NAME of a file NAME.index \
+             there to --timeline, with --exact",
+            store.path("")
+        ))
+    }
+
+    /// Like [`Self::all`], but there may be none.
+    pub(super) fn existing(
+        store: &ArchiveStore,
+        timeline: Option<&str>,
+        stop: &Stop,
+    ) -> Result<Vec<Self>, ArchiveError> {
         let known = KnownTimelines::read(store, timeline)?;
         let mut names = known.names();
         names.retain(|name| !store.skipped.contains(name));
         let indexes = known.open(&names)?;
         let mut all: Vec<Self> =
             indexes.into_iter().map(|index| Self::new(store, index, stop)).collect();
-        if all.is_empty() {
-            return Err(ArchiveError::Damaged(format!(
-                "the target has no archive {} with a backup. If it is a disk, mount it. Check the \
-                 directory and the name. For a target without \"log\": \"10s\", use restore \
-                 --newest-copy. If only its file timelines is lost, give the NAME of a file \
-                 NAME.index there to --timeline",
-                store.path("")
-            )));
-        }
         let checks = all.iter().filter_map(|archive| archive.index.check.as_ref());
         let earlier: Vec<_> = checks.flat_map(|check| check.earlier.clone()).collect();
         for earlier_loss in earlier {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::contents::TargetContents;
-use super::descent::{self, StoredState, TimelineStates};
+use super::descent::{StoredState, TimelineStates};
 use super::index::is_name;
 use super::location::TargetLocation;
 use super::store::{ArchiveError, ArchiveStore};
@@ -242,15 +242,4 @@ fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<S
     later
         .sort_by_cached_key(|timeline| all.iter().filter(|other| timeline.outranks(other)).count());
     later.iter().map(|timeline| timeline.head().data_version.cluster.clone()).collect()
-}
-
-/// Returns the time at which another cluster last wrote to this target, if `cluster` has stored
-/// nothing there yet.
-pub(crate) fn last_foreign_write(location: TargetLocation, cluster: &str) -> Option<i64> {
-    let states = states_if_shared(&[location], cluster, &Stop::default());
-    if states.iter().any(|state| state.data_version.cluster == cluster) {
-        return None;
-    }
-    let newest = descent::top_ranked(&states);
-    newest.iter().flat_map(|timeline| &timeline.0).map(|state| state.backup.taken_at).max()
 }

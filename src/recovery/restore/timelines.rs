@@ -194,8 +194,8 @@ impl<'s> KnownTimelines<'s> {
 
     fn unreadable(&self, damage: &ArchiveDamage) -> ArchiveError {
         ArchiveError::Damaged(format!(
-            "{damage}. Name another timeline of {} with --timeline, or give one of the backups to quorlite \
-             restore",
+            "{damage}. Name another timeline of {} with --timeline and --exact, or give one of the \
+             backups to quorlite restore",
             self.store.path(TIMELINES)
         ))
     }

@@ -2,7 +2,7 @@
 //!
 //! It restores the newest state into a temporary directory and checks the database. With an archive
 //! (the Raft log at the target), it also checks that the previous backup plus the log reproduces
-//! the newest backup.
+//! the newest backup. It asks the same planner as a restore, and fails whenever that refuses.
 
 use std::path::Path;
 
@@ -10,8 +10,11 @@ use super::archive_set::ArchiveSet;
 use super::choices::TimelineOptions;
 use super::error::FetchError;
 use super::fetch::BackupCandidates;
+use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::{Moment, Point};
+use super::reader::Archive;
+use super::settings_file::StoredSettings;
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
 
@@ -25,14 +28,11 @@ pub(crate) struct VerifiedBackup {
     pub(crate) end: Option<Point>,
     /// The older backup from which the log was shown to reproduce the newest one.
     pub(crate) verified_from: Option<String>,
-    /// If timelines have diverged, the message with which a restore would ask the user to choose.
-    /// The timeline that was stored last is verified in that case.
-    pub(crate) question: Option<String>,
 }
 
-/// Checks the newest backup, and the archive if the target has a log. It works in the empty
-/// directory `temp_dir`. Unlike a restore, it never falls back to an older backup. `command` is the
-/// start of the commands that are suggested for diverged timelines.
+/// Checks the newest backup, and the archive if the target holds one or `has_log` says that it
+/// should. It works in the empty directory `temp_dir`. Unlike a restore, it never falls back to an
+/// older backup. `command` is the start of the commands that a refusal suggests.
 pub(crate) fn verify(
     location: &TargetLocation,
     has_log: bool,
@@ -40,38 +40,81 @@ pub(crate) fn verify(
     temp_dir: &Path,
 ) -> Result<VerifiedBackup, ArchiveError> {
     let (stop, locations) = (Stop::default(), std::slice::from_ref(location));
-    let verify = |accepts_any| -> Result<VerifiedBackup, FetchError> {
-        let flag = if has_log { "--at latest" } else { "--newest-copy" };
-        let options = TimelineOptions {
-            command: format!("{command} {flag}"),
-            accepts_any,
-            ..TimelineOptions::default()
+    let verify = || -> Result<VerifiedBackup, FetchError> {
+        let (verified, cluster) = match plan(locations, has_log, command, &stop)? {
+            NewestState::Log(archive) => {
+                let (backup, end, verified_from) = archive.verify(temp_dir)?;
+                let (time, end) = (Some(end.time), Some(end));
+                let cluster = archive.cluster().unwrap_or_default().to_owned();
+                (VerifiedBackup { backup, time, end, verified_from }, cluster)
+            }
+            NewestState::Backup(mut candidates) => {
+                let (record, _) = candidates.newest(&temp_dir.join("copy"))?;
+                let time = Some(record.taken_at).filter(|time| *time > 0);
+                let cluster = record.cluster().to_owned();
+                (
+                    VerifiedBackup { backup: record.name, time, end: None, verified_from: None },
+                    cluster,
+                )
+            }
         };
-        if has_log {
-            let archive = ArchiveSet::open(locations, options, &stop, &mut drop)?
-                .pick(Moment::Latest, &mut drop)?;
-            let (backup, end, verified_from) = archive.verify(temp_dir)?;
-            let (time, end) = (Some(end.time), Some(end));
-            return Ok(VerifiedBackup { backup, time, end, verified_from, question: None });
+        // A restore into a new cluster needs the settings too, unless its key is only for the data.
+        match StoredSettings::read(locations, &cluster, &stop) {
+            Err(error) if !error.is_locked() => Err(error.into()),
+            Ok(_) | Err(_) => Ok(verified),
         }
-        let backup = BackupCandidates::from_locations(locations, options, &stop)?
-            .newest(&temp_dir.join("copy"))?
-            .backup;
-        let time = Some(backup.taken_at).filter(|time| *time > 0);
-        Ok(VerifiedBackup {
-            backup: backup.name,
-            time,
-            end: None,
-            verified_from: None,
-            question: None,
-        })
     };
-    Ok(match verify(false) {
-        Err(FetchError::Diverged(question)) => {
-            VerifiedBackup { question: Some(question), ..verify(true)? }
-        }
+    Ok(match verify() {
         // Retention may have deleted a file during the first attempt.
-        Err(FetchError::Archive(ArchiveError::Damaged(_))) => verify(true)?,
+        Err(FetchError::Archive(ArchiveError::Damaged(_))) => verify()?,
         first => first?,
     })
+}
+
+/// Fails if a restore from all these targets would be refused. Each of them may be valid by itself,
+/// and yet hold another cluster than the others.
+pub(crate) fn verify_together(
+    locations: &[TargetLocation],
+    has_log: bool,
+    command: &str,
+) -> Result<(), ArchiveError> {
+    if let NewestState::Backup(mut candidates) =
+        plan(locations, has_log, command, &Stop::default())?
+    {
+        candidates.choose()?;
+    }
+    Ok(())
+}
+
+/// Where the newest state at the targets is.
+enum NewestState {
+    Log(Box<Archive>),
+    Backup(Box<BackupCandidates>),
+}
+
+fn plan(
+    locations: &[TargetLocation],
+    has_log: bool,
+    command: &str,
+    stop: &Stop,
+) -> Result<NewestState, FetchError> {
+    let options = |flag| TimelineOptions {
+        command: format!("{command} {flag}"),
+        ..TimelineOptions::default()
+    };
+    let mut has_archive = has_log;
+    for location in locations {
+        has_archive =
+            has_archive || BackupListing::for_location(location, stop)?.has_archive(stop)?;
+    }
+    if has_archive {
+        let archives = ArchiveSet::open(locations, options("--at latest"), stop, &mut drop)?;
+        match archives.pick(Moment::Latest, &mut drop) {
+            // The log was turned off, and full backups have been taken since.
+            Err(FetchError::BackupIsLater(_)) if !has_log => {}
+            picked => return Ok(NewestState::Log(Box::new(picked?))),
+        }
+    }
+    let candidates = BackupCandidates::from_locations(locations, options("--newest-copy"), stop)?;
+    Ok(NewestState::Backup(Box::new(candidates)))
 }

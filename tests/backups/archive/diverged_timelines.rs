@@ -77,7 +77,7 @@ fn after_an_empty_restart_the_printed_command_restores_the_rows_and_the_timeline
         &["--timeline=", "quorlite backups"],
     );
     let (status, _, stderr) = client(&test_target, &["verify"]);
-    assert!(status == 0 && stderr.contains("a restore would ask"), "{stderr}");
+    assert!(status == 2 && offered_timelines(&stderr).len() == 2, "{stderr}");
     assert_eq!(listed(&test_target)["has_rivals"], true);
     let host = new.http().to_string();
     let (status, _, question) =
@@ -383,8 +383,7 @@ fn a_named_timeline_is_not_restored_from_an_archive_older_than_its_last_backup()
     let nas_timeline = name(1);
     fs::remove_dir_all(test_target.sibling("usb")).unwrap();
     assert_eq!(client(&test_target, &["backups"]).0, 3);
-    assert_eq!(
-        restored(&test_target, &["--newest-copy", "--timeline", nas_timeline.as_str().unwrap()]),
-        Ok(last)
-    );
+    let newest = ["--newest-copy", "--timeline", nas_timeline.as_str().unwrap()];
+    assert_refused(restored(&test_target, &newest), 3, &["--skip-target=usb"]);
+    assert_eq!(restored(&test_target, &[&newest[..], &["--skip-target=usb"]].concat()), Ok(last));
 }

@@ -10,7 +10,7 @@ use super::diverged_timelines::{
     LATEST, auto_restore_flags, offered_timelines, run_client_on, write_and_back_up,
 };
 use super::{
-    archive_fields, assert_refused, await_archived, contents, restored, restored_after,
+    archive_fields, assert_refused, await_archived, client, contents, restored, restored_after,
     start_archiving,
 };
 use crate::backups::test_target::TestTarget;
@@ -39,10 +39,12 @@ fn the_advice_after_restoring_a_backup_recovers_the_archived_writes() {
     write_and_back_up(&old, &target);
     let lost = write_to_log(&old);
     drop(old);
-    let new = start_restored(&target, &json!({}));
+    let new =
+        Options::default().flags(&["-auto-backup", &target.config(&archive_fields())]).start();
+    let (_, _, log) = client(&target, &["-H", &new.http().to_string(), "restore", "--newest-copy"]);
+    run_client_on(&new, &target, &["backups", "now"]);
     assert_ne!(contents(&new), lost);
     assert_eq!(restored(&target, &LATEST), Ok(lost.clone()));
-    let log = new.log();
     let advice = log.split_once("give the client ").unwrap().1.split(' ').take(3);
     run_client_on(&new, &target, &["restore"].into_iter().chain(advice).collect::<Vec<_>>());
     assert_eq!(contents(&new), lost);

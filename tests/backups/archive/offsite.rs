@@ -121,7 +121,9 @@ fn an_unavailable_target_blocks_neither_the_other_target_nor_a_restore() {
         metrics.contains("alarm{target=\"usb\"} 1")
             && metrics.contains("alarm{target=\"vault\"} 0")
     );
-    assert_eq!(restored(&usb, &["--at", "latest", "--identity", &key]), Ok(contents(&server)));
+    let latest = ["--at", "latest", "--identity", &key, "--skip-target=usb"];
+    assert_refused(restored(&usb, &latest[..4]), 3, &["--skip-target=usb"]);
+    assert_eq!(restored(&usb, &latest), Ok(contents(&server)));
     let (code, stdout, stderr) = client(&usb, &["verify", "--identity", &key]);
     assert!(
         code == 3 && stdout.contains("target vault") && stderr.contains("target usb"),
@@ -195,8 +197,8 @@ fn a_new_node_restores_the_newest_intact_backup_of_all_targets() {
     assert_eq!(client(&slow, &["restore", "--newest-copy", "--yes", "-H", &host]).0, 0);
     assert_eq!((contents(&fresh), restored(&slow, &["--newest-copy"])), (new.clone(), Ok(new)));
     fs::rename(quick.dir(), quick.sibling("away")).unwrap();
-    let log = Options::default().flags(&["-auto-restore", &file]).start().log();
-    assert!(log.contains("if that target is unavailable"), "{log}");
+    let mut refused = Options::default().flags(&["-auto-restore", &file]).build();
+    assert!(!refused.start_or_exit() && refused.log().contains("target 2 was not read"));
     fs::rename(quick.sibling("away"), quick.dir()).unwrap();
     quick.backups().iter().for_each(|name| fs::write(quick.dir().join(name), "bad").unwrap());
     assert_eq!(contents(&Options::default().flags(&["-auto-restore", &file]).start()), old);

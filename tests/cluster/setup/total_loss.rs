@@ -234,7 +234,10 @@ fn a_restore_fails_if_its_user_may_load_the_rows_but_not_take_the_settings() {
 
 /// Starts a host without a persistent disk, which backs up to the target and restores from it.
 fn spawn_diskless(site: &Offsite, query: &str, more: &[&str]) -> SetupNode {
-    fs::create_dir_all(site.temp_dir.path().join("target")).unwrap();
+    let target = site.temp_dir.path().join("target");
+    if fs::create_dir(&target).is_ok() {
+        fs::write(target.join(".quorlite-new"), "").unwrap();
+    }
     let backup = format!("{}?{}", site.url, site.encrypted());
     let restore = format!("{}?identity_file={}{query}", site.url, site.key);
     let mut node = SetupNode::new();

@@ -3,3 +3,4 @@
 
 mod boots;
 mod takeovers;
+mod targets;

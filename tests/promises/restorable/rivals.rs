@@ -98,11 +98,9 @@ fn claim_after(mishap: impl Fn(&Site) -> Server, given_up: &str) {
         enter(&server, "quorlite backups now").expect();
         site.assert_restorable(&server);
         let restore = advised(&output.stderr, "quorlite restore");
-        assert_eq!(
-            site.restore(restore.split(' ').find(|word| word.starts_with("--timeline")).unwrap())
-                .unwrap(),
-            given_up
-        );
+        let named = restore.split(' ').find(|word| word.starts_with("--timeline")).unwrap();
+        assert!(site.restore(named).unwrap_err().contains("--exact"));
+        assert_eq!(site.restore(&format!("{named} --exact")).unwrap(), given_up);
         drop(server);
         site.assert_restorable(&site.boot("").start());
     }

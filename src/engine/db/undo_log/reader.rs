@@ -135,6 +135,16 @@ impl UndoReader {
         self.position(entry).map(|position| position.point())
     }
 
+    /// Whether a new Raft term began between the time of `state` and the next later entry.
+    pub(crate) fn is_between_terms(&self, state: UndoPoint) -> bool {
+        let term = |entry| self.position(entry).ok().map(|position| position.id.term);
+        // An entry without a time of its own has that of the entry before it.
+        let same_time = (self.oldest().entry..=state.entry)
+            .rev()
+            .take_while(|entry| self.point(*entry).is_ok_and(|point| point.time == state.time));
+        same_time.last().and_then(term) != term(self.newest().entry.min(state.entry + 1))
+    }
+
     /// Returns the database as it was after `entry`. All records that this needs are verified
     /// first.
     pub(crate) fn state(&self, entry: Index) -> Result<Arc<dyn StatePages>, UndoError> {

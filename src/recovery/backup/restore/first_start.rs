@@ -2,29 +2,33 @@
 //! same targets.
 //!
 //! At that start there is nothing to restore yet, so the node should start empty. It does so only
-//! if every target responds and shows that it has no backup. A missing bucket or directory never
-//! counts as empty, and neither does a directory on a disk that is listed in `/etc/fstab` but not
-//! mounted.
+//! if every target is known to be new. A bucket is new if it responds and lists no backup. An empty
+//! directory may be the mount point of a missing disk, so it is new only if it also has the marker
+//! file that `restore::presence` describes.
 
 use std::path::Path;
 
 use crate::common::os::{self, fs};
+use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::NAME_DEFAULT;
 use crate::recovery::backends::{BackendError, BackendPurpose, CATALOGUE, LOG, versions};
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::backup::shared::destination::TargetDestination;
-use crate::recovery::restore::TargetLocation;
+use crate::recovery::restore::{TargetLocation, new_target_marker};
 
 /// The error for a target directory that may be on a disk which is not mounted.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0} is missing or not mounted, so it is not known whether there are backups. Mount its disk. \
-     For the very first start, create the directory on it"
+    "{dir} has no backup, and is not known to be new: its disk may be missing or not mounted. Mount \
+     it. For the very first start, create the directory on that disk, and run: {command}"
 )]
-pub(crate) struct MissingDirectory(String);
+pub(crate) struct MissingDirectory {
+    dir: String,
+    command: Advice,
+}
 
-/// Whether `targets` is not empty, none of them holds a backup, and the `-auto-backup`
+/// Whether `targets` is not empty, all of them are known to be new, and the `-auto-backup`
 /// configuration at `backup` lists them all.
 pub(super) fn is_first_start(
     targets: &[TargetLocation],
@@ -38,16 +42,21 @@ pub(super) fn is_first_start(
     let written = TargetSpec::read(backup).unwrap_or_default();
     let mut result = Ok(true);
     for target in targets {
-        match destination(target) {
-            wanted if written.iter().all(|spec| destination(&spec.location) != wanted) => {
-                return Ok(false);
-            }
-            TargetDestination::Directory { dir, .. } if is_absent(&dir) => {
-                result = Err(MissingDirectory(dir.display().to_string()));
-            }
-            _ if is_empty(target, stop) == Ok(true) => {}
-            // The restore itself reports a target that does not respond.
-            _ => return Ok(false),
+        let wanted = destination(target);
+        if written.iter().all(|spec| destination(&spec.location) != wanted) {
+            return Ok(false);
+        }
+        let (dir, marker) = (target.address.directory(), new_target_marker(&target.address));
+        let is_absent = dir.as_deref().is_some_and(is_absent);
+        // The restore itself reports a target that does not respond.
+        if !is_absent && is_empty(target, stop) != Ok(true) {
+            return Ok(false);
+        }
+        if let Some((dir, marker)) = dir.zip(marker)
+            && (is_absent || !fs::is_present(&marker))
+        {
+            let command = advice!("touch {}", marker.display());
+            result = Err(MissingDirectory { dir: dir.display().to_string(), command });
         }
     }
     result

@@ -8,10 +8,12 @@
 //! The first leader loads its backup through a log entry that can replace only an empty database.
 //! The other nodes then see data and discard their backups.
 //!
-//! The configuration may specify a point in time (a `Moment`) to rebuild from the archive (the Raft
-//! log stored between backups). A node that joins a cluster may be replacing a lost member, long
-//! after that point has expired from the archive. Such a node starts without the backup, and fails
-//! only if it becomes the leader of an empty cluster.
+//! If a target holds an archive (the Raft log stored between backups), the node replays it, to its
+//! end or to the point in time (`Moment`) that the configuration specifies.
+//!
+//! A node that joins a cluster may be replacing a lost member, long after that point has expired
+//! from the archive. Such a node starts without the backup, and fails only if it becomes the leader
+//! of an empty cluster.
 //!
 //! `quorlited adopt` puts an existing database into the same directory, from where it is loaded
 //! even without `-auto-restore`.
@@ -19,7 +21,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file; refusing a command that would overwrite the backup |
-//! | `first_start` | whether the backup targets are known to be empty |
+//! | `first_start` | whether the backup targets are known to be new |
 //! | `install` | the thread that waits until the backup can be loaded, or is not needed |
 //! | `settings` | the users and settings that an encrypted target holds |
 
@@ -41,8 +43,8 @@ use crate::engine::db::lineage::{Ancestor, Lineage};
 use crate::recovery::backup::config::{ConfigFileError, read_file};
 use crate::recovery::backup::shared::access;
 use crate::recovery::restore::{
-    self, ArchiveError, ArchiveSet, BackupCandidates, BuiltState, FetchError, Moment, Step,
-    TargetLocation, TimeError, TimelineOptions,
+    self, ArchiveError, ArchiveSet, BackupCandidates, BackupListing, FetchError, FetchedBackup,
+    Moment, Step, TargetLocation, TimeError, TimelineOptions,
 };
 use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::{copies, durable};
@@ -67,10 +69,13 @@ const ORIGIN: &str = "origin";
 
 /// The prefix of the advice for a user who must choose between diverged timelines (histories of the
 /// data).
-const ADVICE: &str = "add to the file of -auto-restore,";
+const ADVICE: &str = "add to the file of -auto-restore:";
 
-/// Advice on how to restore only the newest full backup from a target that has an archive.
+/// Advice for a configuration that asks for a log, at a target that has only full backups.
 const WITHOUT_LOG: &str = "a file of -auto-restore that has no \"log\", or log=off in its URL";
+
+/// Advice on how to give up the writes in an archive that cannot be replayed.
+const BY_HAND: &str = "quorlite restore --newest-copy, after a start without -auto-restore";
 
 /// A marker file for a database from `quorlited adopt`. It describes the state of the original
 /// database.
@@ -185,7 +190,12 @@ impl Restore {
         stop: &Stop,
     ) -> Result<Option<Self>, AutoRestoreError> {
         let is_moment = matches!(plan.goal, RestoreGoal::Moment(..));
-        let fetched = self.fetch_goal(plan.goal, plan.timeline, plan.settings_at, stop);
+        let fetched = self.fetch_goal(
+            plan.goal,
+            (plan.timeline, plan.continues_on_failure),
+            plan.settings_at,
+            stop,
+        );
         let fetched =
             fetched.map_err(|error| error.with_directory(self.dir.parent().unwrap_or(&self.dir)));
         let fetch_error = if let Err(AutoRestoreError::Fetch(fetch_error)) = &fetched {
@@ -194,12 +204,20 @@ impl Restore {
             None
         };
         let lacks_settings = matches!(fetched, Err(AutoRestoreError::Settings(_)));
-        let needs_user = lacks_settings || fetch_error.is_some_and(FetchError::needs_user);
-        // Diverged timelines must not keep a member with a new disk from joining its cluster.
-        let is_ambiguous =
-            matches!(fetch_error, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
-        let may_wait =
-            joins && (is_moment && !plan.continues_on_failure || is_ambiguous || lacks_settings);
+        let has_found_log = matches!(fetched, Err(AutoRestoreError::FoundLog(_)));
+        let needs_user =
+            lacks_settings || has_found_log || fetch_error.is_some_and(FetchError::needs_user);
+        // A choice that only the user can make must not keep a member with a new disk from joining
+        // its cluster.
+        let is_ambiguous = matches!(
+            fetch_error,
+            Some(FetchError::Diverged(_) | FetchError::NoTimeline(_) | FetchError::Unread { .. })
+        );
+        let may_wait = joins
+            && (is_moment && !plan.continues_on_failure
+                || is_ambiguous
+                || lacks_settings
+                || has_found_log);
         stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
         let error = match fetched {
             Ok(()) => return Ok(Some(self)),
@@ -225,13 +243,10 @@ impl Restore {
     fn fetch_goal(
         &self,
         goal: RestoreGoal,
-        timeline: Option<String>,
+        (timeline, continues_on_failure): (Option<String>, bool),
         settings_at: Vec<TargetLocation>,
         stop: &Stop,
     ) -> Result<(), AutoRestoreError> {
-        let option =
-            if matches!(goal, RestoreGoal::Moment(..)) { "--at latest" } else { "--newest-copy" };
-        let command = format!("{ADVICE} with {option}:");
         let mut settings = SettingsSource {
             locations: settings_at,
             is_named: timeline.is_some(),
@@ -239,7 +254,12 @@ impl Restore {
             stop: stop.clone(),
         };
         let choice = timeline.as_deref().map(Ancestor::choice);
-        let mut options = TimelineOptions { timeline, command, ..TimelineOptions::default() };
+        let options = TimelineOptions {
+            timeline,
+            is_start: true,
+            command: ADVICE.to_owned(),
+            ..TimelineOptions::default()
+        };
         let cache = restore::Downloads::new(&self.dir);
         TargetLocation::cache_all(&mut settings.locations, &cache);
         let (file, mut origin) = match goal {
@@ -248,23 +268,11 @@ impl Restore {
                     listings.iter_mut().map(|listing| &mut listing.location),
                     &cache,
                 );
-                let locations: Vec<_> =
-                    listings.iter().map(|listing| listing.location.clone()).collect();
-                let options = options.for_start(&locations, stop)?;
-                self.fetch_backup(BackupCandidates::new(listings, options, stop))?
+                self.fetch_newest(listings, options, continues_on_failure, &mut settings)?
             }
             RestoreGoal::Moment(mut locations, moment) => {
-                let moment = moment?;
                 TargetLocation::cache_all(&mut locations, &cache);
-                if moment == Moment::Latest {
-                    options = options.for_start_at_end(&mut locations, stop)?;
-                }
-                for (same, location) in settings.locations.iter_mut().zip(&locations) {
-                    same.skipped.clone_from(&location.skipped);
-                }
-                let (built, origin) = self.rebuild(&locations, options, moment, stop)?;
-                settings.had_foreign_keys = built.has_foreign_keys;
-                (built.path, origin)
+                self.rebuild(locations, options, moment?, &mut settings)?
             }
         };
         origin.add_notes(choice);
@@ -272,15 +280,47 @@ impl Restore {
         Ok(durable::remove_dir_tree(&self.dir.join(TEMP_DIR))?)
     }
 
-    /// Downloads the newest backup, and returns its path and lineage.
-    fn fetch_backup(
+    /// Fetches the newest state for a configuration that mentions no log, and returns its path and
+    /// lineage. The targets decide whether there is a log to replay.
+    fn fetch_newest(
         &self,
-        candidates: BackupCandidates,
+        listings: Vec<BackupListing>,
+        options: TimelineOptions,
+        continues_on_failure: bool,
+        settings: &mut SettingsSource,
     ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
-        log::info!("auto-restore: fetching {}", candidates.describe());
-        let staged = self.dir.join(FETCHED);
-        let restore::FetchedBackup { bytes, location: place, ancestry, .. } =
-            candidates.fetch(&staged)?;
+        let (stop, staged) = (settings.stop.clone(), self.dir.join(FETCHED));
+        let mut replayed = None;
+        for listing in &listings {
+            if listing
+                .has_archive(&stop)
+                .or_else(|error| if listings.len() > 1 { Ok(true) } else { Err(error) })?
+            {
+                let locations = listings.iter().map(|listing| listing.location.clone()).collect();
+                replayed = Some(self.rebuild(locations, options.clone(), Moment::Latest, settings));
+                break;
+            }
+        }
+        let mut candidates = BackupCandidates::new(listings, options, &stop);
+        let fetched = match replayed {
+            None => {
+                log::info!("auto-restore: fetching {}", candidates.describe());
+                candidates.fetch(&staged)?
+            }
+            // The log was turned off. An older backup may not have all writes of that log.
+            Some(Err(AutoRestoreError::Fetch(FetchError::BackupIsLater(_)))) => {
+                candidates.newest(&staged)?.1
+            }
+            Some(Err(AutoRestoreError::Fetch(error))) if !error.is_local() => {
+                // `continue_on_failure` applies only if no backup can be fetched either.
+                if continues_on_failure {
+                    candidates.fetch(&staged)?;
+                }
+                return Err(AutoRestoreError::FoundLog(error));
+            }
+            Some(result) => return result,
+        };
+        let FetchedBackup { bytes, location: place, ancestry, .. } = fetched;
         log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
         Ok((staged, ancestry))
     }
@@ -303,22 +343,29 @@ impl Restore {
         Lineage::parse(&fs::read_to_string(self.dir.join(ORIGIN)).unwrap_or_default())
     }
 
-    /// Builds the state at `moment` from the archives, and returns it with its lineage.
+    /// Builds the state at `moment` from the archives, and returns its path and lineage.
     fn rebuild(
         &self,
-        locations: &[TargetLocation],
-        options: TimelineOptions,
+        mut locations: Vec<TargetLocation>,
+        mut options: TimelineOptions,
         moment: Moment,
-        stop: &Stop,
-    ) -> Result<(BuiltState, Lineage), AutoRestoreError> {
-        for location in locations {
+        settings: &mut SettingsSource,
+    ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
+        let stop = &settings.stop;
+        for location in &locations {
             location.identities().map_err(FetchError::from)?;
         }
+        if moment == Moment::Latest {
+            options = options.follow_skipping_closed(&mut locations, stop)?;
+        }
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
-        let is_named = options.abandons_others();
-        let archive = ArchiveSet::open(locations, options, stop, warn)?.pick(moment, warn)?;
+        let archive = ArchiveSet::open(&locations, options, stop, warn)?.pick(moment, warn)?;
+        for (same, location) in settings.locations.iter_mut().zip(&locations) {
+            same.skipped.clone_from(&location.skipped);
+        }
         let (point, _) = archive.locate_confirmed(moment, |_, _| false)?;
-        let origin = restore::ancestry(locations, archive.timeline(), point.entry, is_named, stop);
+        let (timeline, is_named) = (archive.timeline(), archive.abandons_others);
+        let origin = restore::ancestry(&locations, timeline, point.entry, is_named, stop);
         archive.others().into_iter().for_each(&mut *warn);
         let place = archive.at_target();
         log::info!("auto-restore: building the state after {point} from the archive{place}");
@@ -329,7 +376,8 @@ impl Restore {
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         };
         let built = archive.rebuild_with_fallbacks(point, &scratch, on_step, warn)?;
-        Ok((built, origin))
+        settings.had_foreign_keys = built.has_foreign_keys;
+        Ok((built.path, origin))
     }
 
     fn backup_path(&self) -> PathBuf {
@@ -354,11 +402,14 @@ pub(crate) enum AutoRestoreError {
     Config(#[from] ConfigFileError),
     #[error(transparent)]
     Time(#[from] TimeError),
-    #[error("{}", as_fields(&.0.to_string()))]
+    #[error("{}", describe(.0, None))]
     Fetch(#[from] FetchError),
     /// The configuration implies the end of the log, so the advice cannot be to leave out `at`.
-    #[error("{}", as_fields(&.0.to_string().replace("restore --newest-copy", WITHOUT_LOG)))]
+    #[error("{}", describe(.0, Some(WITHOUT_LOG)))]
     EndOfLog(FetchError),
+    /// The configuration mentions no log, but a target holds one that cannot be replayed.
+    #[error("{}", describe(.0, Some(BY_HAND)))]
+    FoundLog(FetchError),
     #[error(
         "the users and settings cannot be read: {0}. Without them, anybody might be able to access \
          the data. Start the node again, or restore only the data: add \"settings\": false to the \
@@ -385,7 +436,7 @@ impl AutoRestoreError {
 
     /// Whether a list of the backups would help the user.
     pub(crate) const fn points_to_backups(&self) -> bool {
-        matches!(self, Self::Fetch(_) | Self::EndOfLog(_))
+        matches!(self, Self::Fetch(_) | Self::EndOfLog(_) | Self::FoundLog(_))
     }
 }
 
@@ -393,6 +444,20 @@ impl From<ArchiveError> for AutoRestoreError {
     fn from(error: ArchiveError) -> Self {
         Self::Fetch(error.into())
     }
+}
+
+/// Words an error for `-auto-restore`. `newest_backup` says how to restore without the log.
+fn describe(error: &FetchError, newest_backup: Option<&str>) -> String {
+    if let FetchError::Unread { targets, .. } = error {
+        return format!(
+            "{}\nAn unread target may have later writes. Make it available, or remove it from the \
+             file of -auto-restore",
+            as_fields(targets)
+        );
+    }
+    let text = error.to_string();
+    let Some(advice) = newest_backup else { return as_fields(&text) };
+    text.split("restore --newest-copy").map(as_fields).collect::<Vec<_>>().join(advice)
 }
 
 /// Rewrites advice about the client's options into advice about the fields of the configuration
@@ -405,7 +470,7 @@ fn as_fields(text: &str) -> String {
     let text: String = text.split_inclusive([' ', '\n']).map(field).collect();
     text.replace("with restore --newest-copy", "by leaving out \"at\"")
         .replace("use restore --newest-copy", "leave out the point in time")
-        .replace("with --newest-copy", "without \"at\"")
+        .replace("--exact", "\"before\"")
         .replace("--before", "\"before\":")
         .replace("--at latest", "\"at\": \"latest\"")
         .replace("--identity", "\"identity_file\"")

@@ -141,10 +141,14 @@ pub(crate) fn idle_restores(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
     beaten.map(|(idle, _)| ranking.all[*idle].clone()).collect()
 }
 
-/// Like [`top_ranked`], among the timeline with this name and the timelines that continue it. A
-/// cluster whose start was configured with the same name counts even if its claim to replace that
-/// timeline is void.
-pub(crate) fn continuations<'s>(name: &str, states: &'s [StoredState]) -> Vec<TimelineStates<'s>> {
+/// Like [`top_ranked`], among the timeline with this name and the timelines that continue it. For a
+/// node's start (`is_start`), a cluster whose start was configured with the same name counts even
+/// if its claim to replace that timeline is void.
+pub(crate) fn continuations<'s>(
+    name: &str,
+    is_start: bool,
+    states: &'s [StoredState],
+) -> Vec<TimelineStates<'s>> {
     let (named_head, choice) = (
         TimelineStates::named(name, states).map(|timeline| timeline.head()),
         Ancestor::choice(name),
@@ -152,11 +156,12 @@ pub(crate) fn continuations<'s>(name: &str, states: &'s [StoredState]) -> Vec<Ti
     let (mut chain, mut rest): (Vec<_>, Vec<_>) =
         TimelineStates::all(states).into_iter().partition(|timeline| {
             Some(timeline.head()) == named_head
-                || timeline
-                    .0
-                    .iter()
-                    .flat_map(|state| state.ancestors())
-                    .any(|ancestor| *ancestor == choice)
+                || is_start
+                    && timeline
+                        .0
+                        .iter()
+                        .flat_map(|state| state.ancestors())
+                        .any(|ancestor| *ancestor == choice)
         });
     while let Some(at) = rest.iter().position(|new| chain.iter().any(|old| new.continues(old))) {
         chain.push(rest.remove(at));

@@ -12,6 +12,7 @@ use super::{ArchiveFacts, LogSearch, PlanRefusal, PlanWarning, RestorePlan, Sear
 use crate::common::util::clock_record::ClockSetback;
 use crate::recovery::restore::descent::TimelineStates;
 use crate::recovery::restore::moment::{Moment, Point};
+use crate::recovery::restore::store::ArchiveError;
 
 /// How suitable an archive is for the requested point in time. A later variant is better than any
 /// earlier one.
@@ -62,6 +63,16 @@ pub(super) fn best_of<'a>(
         && let Some(plan) = damaged_but_later(best, others)
     {
         return Ok(plan);
+    }
+    if matches!(search_of(best).outcome, SearchOutcome::EndsAt(_)) {
+        // A target that has stopped responding may go further.
+        for other in others {
+            if let SearchOutcome::Fails { error: error @ ArchiveError::Target(_), .. } =
+                &search_of(other).outcome
+            {
+                return Err(error.clone().into());
+            }
+        }
     }
     Ok(with_fallbacks(best, others))
 }
