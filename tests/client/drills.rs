@@ -103,6 +103,8 @@ fn an_option_that_would_be_ignored_is_refused() {
         ("watch --until 1 -f csv", "<SQL>"),
         ("diff --from x a.db live", "need a point in time"),
         ("hash-password --password-file a.db", "hash-password < FILE"),
+        ("bench --customers 5", "--workload shop"),
+        ("bench --workload insert --size 1M", "backup or load"),
         ("--batch man", "only to the shell"),
     ] {
         run(&server, line).fails(2, words);

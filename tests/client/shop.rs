@@ -125,7 +125,8 @@ fn a_server_that_is_slower_than_the_measurement_gets_a_rate() {
         reply("200 OK", &[], b"{}")
     });
     let address = fake.address.to_string();
-    let arguments = briefly(&[&address, "--workload", "insert", "--json"]);
+    let arguments =
+        ["bench", &address, "--workload", "insert", "--clients", "2", "--seconds", "0.1", "--json"];
     let text = quorlite_alone(home.path(), &arguments).run().expect();
     let report: Value = serde_json::from_str(&text).unwrap();
     let rate = report["lines"][0]["requests_per_second"].as_f64().unwrap();

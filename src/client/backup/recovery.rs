@@ -47,7 +47,7 @@ impl<'a> KeptCopy<'a> {
     }
 
     /// Returns the command that restores the file. A dump cannot simply be executed, because its
-    /// tables already exist, so it is restored by table or through `diff --sql`.
+    /// tables already exist, so it replaces the database or is restored by table.
     fn restore(&self) -> String {
         let restore = self.with_keys(advice!("quorlite restore {}", self.path));
         let Some(dump) = self.sidecar.as_ref().filter(|sidecar| sidecar.is_dump()) else {
@@ -55,8 +55,7 @@ impl<'a> KeptCopy<'a> {
         };
         let tables = dump.tables().unwrap_or_else(|| vec!["NAME"]);
         if tables.is_empty() {
-            let run = self.settings.with_connection_options(advice!("quorlite restore -"));
-            return format!("{} | {run}", self.diff().and([advice!("--sql")]));
+            return restore.and([advice!("--replace")]).to_string();
         }
         restore.and(tables.iter().map(|table| advice!("--table={}", table))).to_string()
     }

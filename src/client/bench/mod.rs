@@ -102,13 +102,13 @@ pub(super) struct BenchCommand {
     /// The workloads to run [default: all except load, hrana and shop]
     #[arg(long, value_name = "NAME,...")]
     workload: Option<String>,
-    /// Bytes to back up and load, with an optional suffix K, M, G or T
-    #[arg(long, value_name = "BYTES", default_value = "100M", value_parser = read_size)]
-    size: u64,
+    /// Bytes to back up and load, with an optional suffix K, M, G or T [default: 100M]
+    #[arg(long, value_name = "BYTES", value_parser = read_size)]
+    size: Option<u64>,
     /// The number of customers for shop-*, with a tenth as many items and five times as many sales
-    #[arg(long, value_name = "N", default_value = "100000",
-        value_parser = clap::value_parser!(u64).range(1..=CUSTOMERS_MAX))]
-    customers: u64,
+    /// [default: 100000]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=CUSTOMERS_MAX))]
+    customers: Option<u64>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -117,9 +117,20 @@ pub(super) struct BenchCommand {
 /// More connections would measure the client rather than the server.
 const CLIENTS_MAX: i64 = 4096;
 
+/// The defaults of `--size` and `--customers`.
+const SIZE_BYTES: u64 = 100 << 20;
+const CUSTOMERS: u64 = 100_000;
+
 impl BenchCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let workloads = workload::select(self.workload.as_deref())?;
+        let uses = |dataset| workloads.iter().any(|workload| workload.dataset() == dataset);
+        if self.size.is_some() && !uses(Dataset::Bytes) {
+            return Err(Failure::usage("--size needs the workload backup or load"));
+        }
+        if self.customers.is_some() && !uses(Dataset::Shop) {
+            return Err(Failure::usage("--customers needs a shop workload: add --workload shop"));
+        }
         let url = match &self.url {
             Some(text) => BenchUrl::parse(text)?,
             None => BenchUrl::from_settings(session.client.settings())?,
@@ -175,12 +186,15 @@ fn measure_all(
             let dataset = workload.dataset();
             if dataset == Dataset::Empty || prepared != Some(dataset) {
                 show(&format!("{}: preparing", workload.name));
-                foreign_keys = if dataset == Dataset::Shop {
-                    Some(server.open_shop(Shop { customers: settings.customers })?)
-                } else {
-                    server.prepare(dataset, settings.size)?;
-                    None
-                };
+                foreign_keys =
+                    if dataset == Dataset::Shop {
+                        Some(server.open_shop(Shop {
+                            customers: settings.customers.unwrap_or(CUSTOMERS),
+                        })?)
+                    } else {
+                        server.prepare(dataset, settings.size.unwrap_or(SIZE_BYTES))?;
+                        None
+                    };
                 prepared = Some(dataset);
             }
             show(&format!("{}, {clients} clients", workload.name));
@@ -213,7 +227,7 @@ fn measure(
     number: usize,
     foreign_keys: Option<bool>,
 ) -> Result<ReportLine, Failure> {
-    let shop = Shop { customers: settings.customers };
+    let shop = Shop { customers: settings.customers.unwrap_or(CUSTOMERS) };
     let figures = match workload.kind {
         WorkloadKind::Backup(parameters) => transfers::measure_backup(server, parameters)?,
         WorkloadKind::Load => transfers::measure_load(server)?,

@@ -237,7 +237,10 @@ fn a_benchmark_that_fails_has_the_status_of_its_cause() {
             _ => answers[0].clone(),
         });
         let url = format!("http://{}", fake.address);
-        let arguments = ["bench", &url, "--workload", workload, "--size", "1", "--seconds", "0.1"];
+        let mut arguments = vec!["bench", &url, "--workload", workload, "--seconds", "0.1"];
+        if workload.starts_with("backup") || workload == "load" {
+            arguments.extend(["--size", "1"]);
+        }
         let temporary = home.path().to_str().unwrap();
         let ran = run(home.path(), &arguments, &[("TMPDIR", temporary)]);
         assert_eq!(ran.status, Some(status), "{workload}: {ran:?}");
