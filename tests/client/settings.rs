@@ -78,7 +78,7 @@ fn invalid_values_and_access_to_the_host_are_refused() {
     let before = settings(&server, "").expect();
     for (words, status, reason) in [
         ("set memory-max 1G", 1, "no setting has that name"),
-        ("set fk on", 1, "PRAGMA foreign_keys"),
+        ("set fk sometimes", 1, "true or false"),
         ("set tx-idle-timeout 5", 1, "a duration"),
         ("set recursive-triggers", 2, "set NAME VALUE"),
         ("set cdc-config absent.json", 8, "absent.json"),

@@ -1,6 +1,6 @@
 //! The reference implementation of the differential test: plain SQLite with its default settings,
 //! and a new connection for each request. It adds the manual's rules for a request: the cluster's
-//! foreign keys do not apply to DROP and ALTER, and an error ends the request's own transaction.
+//! foreign keys do not apply to DROP and ALTER, and an error in its own transaction ends the request.
 //!
 //! It shares only the types of statements and results with Quorlite.
 
@@ -20,7 +20,7 @@ use super::grammar::SEARCHES;
 pub(super) type Answer = Vec<StatementResult>;
 
 const ROLLED_BACK: &str = "rolled back, because a later statement of its transaction has failed";
-const SKIPPED: &str = "not run, because an earlier statement of its transaction has failed";
+const NOT_RUN: &str = "not run, because an earlier statement has failed in a transaction";
 
 /// The part of an error that reports a counter which the request has not set.
 pub(super) const UNSET_COUNTER: &str = "() is unknown";
@@ -48,14 +48,9 @@ impl Plain {
         if request.transaction {
             connection.execute_batch("BEGIN").unwrap();
         }
-        let (mut answer, mut uncommitted, mut is_skipping) = (Vec::new(), Vec::new(), false);
+        let (mut answer, mut uncommitted) = (Vec::new(), Vec::new());
         for statement in &request.statements {
             let begins = |words: &[&str]| words.iter().any(|word| statement.sql.starts_with(word));
-            if is_skipping {
-                is_skipping = !begins(&["COMMIT", "RELEASE"]);
-                answer.push(StatementResult::Failed(SKIPPED.to_owned()));
-                continue;
-            }
             let is_on = self.foreign_keys && !begins(&["DROP", "ALTER"]);
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on).unwrap();
             let (was_open, total) = (!connection.is_autocommit(), connection.total_changes());
@@ -64,13 +59,12 @@ impl Plain {
                 return answer;
             }
             if has_failed(&answer) && was_open {
-                for position in uncommitted.drain(..) {
+                for position in uncommitted {
                     answer[position] = StatementResult::Failed(ROLLED_BACK.to_owned());
                 }
-                if !connection.is_autocommit() {
-                    connection.execute_batch("ROLLBACK").unwrap();
-                }
-                is_skipping = !begins(&["COMMIT", "RELEASE"]);
+                answer
+                    .resize(request.statements.len(), StatementResult::Failed(NOT_RUN.to_owned()));
+                return answer;
             } else if connection.is_autocommit() {
                 uncommitted.clear();
             } else if connection.total_changes() != total || begins(&["CREATE", "DROP", "ALTER"]) {

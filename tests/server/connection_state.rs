@@ -117,7 +117,7 @@ fn a_request_that_would_lose_its_state_runs_nothing() {
         (&["PRAGMA ignore_check_constraints=ON"], true),
         (&["PRAGMA recursive_triggers=ON"], true),
         (&["PRAGMA case_sensitive_like=ON", harmless], false),
-        (&[copy, "DELETE FROM parent"], false),
+        (&[copy, "DELETE FROM parent", "SELECT * FROM parent"], false),
         (&["PRAGMA legacy_alter_table=OFF"], false),
         (&["PRAGMA cache_size=100", "PRAGMA analysis_limit=5"], false),
     ];
@@ -175,10 +175,11 @@ fn the_setting_overrides_the_flag_until_it_is_unset() {
         let row = row.unwrap();
         json!([row["value"], row["source"], server.value("PRAGMA foreign_keys")])
     };
+    server.execute(&[FAMILY]);
     assert_eq!(listed(&server), json!([true, "flag", 1]));
     quorlite(&server, &["settings", "set", "fk", "false"]).run().expect();
     server.restart();
-    server.execute(&[FAMILY, "DELETE FROM p"]);
+    server.execute(&["DELETE FROM p"]);
     assert_eq!(
         (listed(&server), children(&server)),
         (json!([false, "cluster", 0]), json!("1,2,3"))

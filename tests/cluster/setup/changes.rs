@@ -109,7 +109,8 @@ fn init_says_how_to_turn_foreign_keys_off() {
     let (code, _, err) = run_command(&mut node.set_up("init", &["-fk=false"]));
     assert_eq!(code, Some(1), "{err}");
     node.client(&["ready", "--wait", "2m"]);
-    node.client(&["execute", err.rsplit('\'').nth(1).unwrap()]);
+    assert!(err.contains("run quorlite settings set fk false"), "{err}");
+    node.client(&["settings", "set", "fk", "false"]);
     node.client(&["execute", "INSERT INTO t VALUES(1, 2)"]);
     expect_success(run_command(&mut node.set_up("init", &["-fk=false"])));
 }

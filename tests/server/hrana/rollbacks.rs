@@ -71,10 +71,12 @@ fn a_request_without_a_session_fails_exactly_the_writes_that_the_node_rolls_back
         (&[ADD, "BEGIN", ADD, endless, ADD, "COMMIT"], "..xxxx", 1),
         (&[ADD, endless, ADD], ".x.", 2),
         (&["BEGIN", ADD, explicit_rollback, ADD], ".xxx", 0),
-        (&[ADD, "BEGIN", ADD, "nonsense", ADD, "COMMIT", ADD], "..xxxx.", 2),
+        (&[ADD, "BEGIN", ADD, "nonsense", ADD, "COMMIT", ADD], "..xxxxx", 1),
         (&["SAVEPOINT a", ADD, "nonsense", "SAVEPOINT b", "RELEASE b", ADD], ".xxxxx", 0),
-        (&["BEGIN; nonsense; COMMIT", ADD], "x.", 1),
-        (&["nonsense; BEGIN", ADD, "COMMIT; BEGIN", ADD, "END", ADD], "xxxxx.", 1),
+        (&["BEGIN; nonsense; COMMIT", ADD], "xx", 0),
+        (&["nonsense; BEGIN", ADD, "COMMIT"], "xxx", 0),
+        (&["BEGIN TRANSACTON", ADD, "COMMIT"], "xxx", 0),
+        (&["BEGIN", ADD, "COMMIT", "nonsense", ADD], "...x.", 2),
     ] {
         for route in ["execute", "request"] {
             server.execute(&["DELETE FROM orders"]);

@@ -181,13 +181,6 @@ impl Authorizer {
         self.code.load(Ordering::Relaxed)
     }
 
-    /// Whether the last error was caused by a limit on time, disk space or memory.
-    pub(super) fn has_met_limit(&self) -> bool {
-        use rusqlite::ffi::{SQLITE_FULL, SQLITE_INTERRUPT, SQLITE_NOMEM};
-        let code = self.code.load(Ordering::Relaxed) & 0xff;
-        matches!(code, SQLITE_INTERRUPT | SQLITE_FULL | SQLITE_NOMEM)
-    }
-
     /// Classifies the last error, whose text is `message`.
     pub(in crate::engine::db) fn cause(&self, message: &str) -> Option<SqlCause> {
         SqlCause::classify(Some(codes::name(self.code.load(Ordering::Relaxed))), message)

@@ -26,12 +26,8 @@ impl Executor<'_> {
         let is_lost = was_open
             && self.connection.is_autocommit()
             && !self.authorizer.in_request_transaction.get();
-        if is_lost && let Some(uncommitted) = self.uncommitted {
-            if result.is_ok() {
-                uncommitted.borrow_mut().end_transaction();
-            } else if self.authorizer.has_met_limit() {
-                uncommitted.borrow_mut().is_aborted = true;
-            }
+        if is_lost && result.is_ok() {
+            self.uncommitted.inspect(|writes| writes.borrow_mut().end_transaction());
         }
         match &result {
             Err(ExecError::Failed(message))

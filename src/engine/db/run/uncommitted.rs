@@ -12,8 +12,6 @@ pub(in crate::engine::db) struct UncommittedWrites {
     text: usize,
     /// The texts that have written in the open transaction.
     writers: Vec<usize>,
-    /// Whether a resource limit has ended the transaction.
-    pub(in crate::engine::db) is_aborted: bool,
 }
 
 impl UncommittedWrites {

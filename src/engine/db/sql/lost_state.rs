@@ -9,7 +9,7 @@
 //!
 //! * A pragma is not lost if it keeps the value of a new request, or if the request has set and
 //!   used the same pragma before, as a migration does between `foreign_keys=OFF` and `ON`.
-//! * Filling and indexing a temporary table does not use it, unless the request also does other
+//! * Changing and indexing a temporary table does not use it, unless the request also does other
 //!   work, for which the table's constraints may serve as a check.
 
 use super::class::{self, StatementClass};
@@ -114,9 +114,13 @@ impl RequestScan {
             }
             StatementClass::Create
                 if self.prepares_temporary_table(sql, "ON") && scan::has_word(sql, "INDEX") => {}
-            StatementClass::Insert if self.prepares_temporary_table(sql, "INTO") => {
-                self.use_state()
+            StatementClass::Insert | StatementClass::Change
+                if self.prepares_temporary_table(sql, keyword_before_target(sql, class)) =>
+            {
+                self.use_state();
             }
+            // A script may begin with `DROP TABLE IF EXISTS`, in order to create the table anew.
+            StatementClass::Drop if self.temporary_tables.is_empty() && drops_temporary(sql) => {}
             _ => self.do_work(),
         }
     }
@@ -131,7 +135,14 @@ impl RequestScan {
                 let default = name == "recursive_triggers" && settings.recursive_triggers;
                 self.set(name, is_on(value), default);
             }
-            (P::Query | P::Action, _) | (P::FileSetting, Some(_)) => self.do_work(),
+            (P::Query, _) => {
+                // No such query depends on `foreign_keys`, but many people turn it on for a check.
+                let lost = (FOREIGN_KEYS, false);
+                let is_lost = self.unused_pragmas.contains(&lost);
+                self.do_work();
+                self.unused_pragmas.extend(is_lost.then_some(lost));
+            }
+            (P::Action, _) | (P::FileSetting, Some(_)) => self.do_work(),
             _ => {}
         }
     }
@@ -166,6 +177,18 @@ impl RequestScan {
             && name_after(sql, keyword).is_some_and(is_temporary)
             && !scan::has_word(sql, "RETURNING")
     }
+}
+
+fn keyword_before_target(sql: &str, class: StatementClass) -> &'static str {
+    match class {
+        StatementClass::Insert => "INTO",
+        _ if class::statement(sql).next().is_some_and(|token| token.is_word("DELETE")) => "FROM",
+        _ => "UPDATE",
+    }
+}
+
+fn drops_temporary(sql: &str) -> bool {
+    name_after(sql, "TABLE").is_some_and(|(schema, _)| schema.as_deref() == Some("temp"))
 }
 
 /// Returns the schema and the name that follow the first `keyword`, in lower case.
@@ -212,6 +235,16 @@ mod tests {
             ("DELETE FROM u; CREATE TEMP TABLE t(a CHECK(a)); INSERT INTO t VALUES(1)", None),
             ("CREATE TEMP TABLE t(a); DROP TABLE t", None),
             ("CREATE TABLE temperature(a)", None),
+            (
+                "CREATE TEMP TABLE t(a); DELETE FROM t; UPDATE temp.t SET a = 1",
+                Some(TemporaryObject),
+            ),
+            ("CREATE TEMP TABLE t(a); DELETE FROM u WHERE a IN (SELECT a FROM t)", None),
+            (
+                "DROP TABLE IF EXISTS temp.t; CREATE TEMP TABLE t(a); INSERT INTO t VALUES(1)",
+                Some(TemporaryObject),
+            ),
+            ("PRAGMA foreign_keys=OFF; PRAGMA table_info(t)", Some(ForeignKeys(false))),
         ] {
             assert_eq!(LostState::find([sql].into_iter(), settings, false), expected, "{sql}");
             let pieces = Splitter::pieces(sql);

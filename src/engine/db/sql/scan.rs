@@ -8,6 +8,7 @@
 use super::class::StatementClass;
 use super::lexer::{head, non_blank};
 use super::pragmas::Pragma;
+use super::splitter::Splitter;
 
 /// Whether `sql` holds only whitespace, comments and semicolons.
 pub(in crate::engine::db) fn is_blank(sql: &str) -> bool {
@@ -65,6 +66,12 @@ fn mentions_rollback(sql: &str) -> bool {
     let mut ends =
         memchr::memchr2_iter(b'k', b'K', bytes).filter_map(|at| bytes[..=at].last_chunk::<8>());
     ends.any(|word| word.eq_ignore_ascii_case(b"ROLLBACK"))
+}
+
+/// Whether a statement of `sql` starts with BEGIN or SAVEPOINT, even if the rest is misspelt.
+pub(in crate::engine::db) fn has_begin(sql: &str) -> bool {
+    let mut heads = Splitter::pieces(sql).into_iter().filter_map(head);
+    heads.any(|token| StatementClass::for_keyword(token).begins())
 }
 
 /// Whether the first statement is a PRAGMA.

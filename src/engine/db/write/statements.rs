@@ -4,8 +4,8 @@
 //! With the `transaction` flag, all statements run in one transaction that ends at the first
 //! failure. Without it, each statement commits on its own, unless the SQL opens a transaction
 //! itself. If the request leaves that transaction open, or a statement fails inside it, the
-//! transaction is rolled back and its writes are reported as failed. Its remaining statements do
-//! not run, because they would commit one by one.
+//! transaction is rolled back and its writes are reported as failed. The rest of the request does not
+//! run, because it may rely on those writes, for example by deleting rows that they had copied.
 
 use std::cell::RefCell;
 
@@ -18,19 +18,15 @@ use crate::engine::db::run::counters::UNSET_COUNTERS;
 use crate::engine::db::run::execute::ExecError;
 use crate::engine::db::run::fault::{self, Fault};
 use crate::engine::db::run::outcome::{Outcome, StatementResult};
-use crate::engine::db::sql::class::StatementClass;
 use crate::engine::db::sql::foreign_keys::ForeignKeysTracker;
-use crate::engine::db::sql::nesting::TransactionNesting;
-use crate::engine::db::sql::splitter::Splitter;
-use crate::replication::command::{Batch, Statement};
+use crate::engine::db::sql::scan;
+use crate::replication::command::Batch;
 
 const LEFT_OPEN: &str = "the transaction that the request left open was rolled back";
 
 const ROLLED_BACK: &str = "rolled back, because a later statement of its transaction has failed";
 
-const SKIPPED: &str = "not run, because an earlier statement of its transaction has failed";
-
-const NOT_RUN: &str = "not run, because an earlier statement exceeded a limit in a transaction";
+const NOT_RUN: &str = "not run, because an earlier statement has failed in a transaction";
 
 impl Applier {
     /// Runs one request by calling `run`, and fills in the request's report.
@@ -104,37 +100,24 @@ impl Applier {
     fn run_texts(&mut self, batch: &Batch, stops_on_error: bool) -> Result<Vec<Outcome>, Fault> {
         let texts = &batch.statements;
         let mut outcomes = Vec::with_capacity(texts.len());
-        // The transactions that the first `followed` texts ask for. A failure may have prevented
-        // their BEGIN or ended them early, so the connection's own state does not tell.
-        let (mut nesting, mut followed) = (TransactionNesting::default(), 0);
-        while outcomes.len() < texts.len() {
-            let position = outcomes.len();
+        for (position, text) in texts.iter().enumerate() {
             if let Some(writes) = &mut self.uncommitted {
                 writes.get_mut().begin_text(position);
             }
+            let was_open = self.is_in_transaction();
             outcomes.push(self.run_at(batch, position).map_err(ExecError::into_fault)?);
-            let writes = match &self.uncommitted {
-                Some(writes) if has_failed(&outcomes[position]) => writes.take(),
-                _ => continue,
-            };
-            self.rollback()?;
-            if stops_on_error {
+            // The failure may have prevented the text's own BEGIN, or have ended its transaction.
+            let ends_request = has_failed(&outcomes[position])
+                && (stops_on_error || was_open || scan::has_begin(&text.sql));
+            if ends_request && let Some(writes) = &self.uncommitted {
+                self.rollback()?;
+                if !stops_on_error {
+                    writes.borrow().fail(&mut outcomes, ROLLED_BACK);
+                    let result = StatementResult::Failed(NOT_RUN.to_owned());
+                    outcomes.resize(texts.len(), Outcome { result, seconds: None });
+                }
                 break;
             }
-            writes.fail(&mut outcomes, ROLLED_BACK);
-            if writes.is_aborted {
-                outcomes.resize(texts.len(), not_run(NOT_RUN));
-                break;
-            }
-            texts[followed..=position].iter().for_each(|text| follow(&mut nesting, text));
-            while nesting.is_open()
-                && let Some(text) = texts.get(outcomes.len())
-            {
-                follow(&mut nesting, text);
-                self.end_text(text, false);
-                outcomes.push(not_run(SKIPPED));
-            }
-            followed = outcomes.len();
         }
         Ok(outcomes)
     }
@@ -171,16 +154,6 @@ impl Applier {
         }
         Ok(outcomes)
     }
-}
-
-fn follow(nesting: &mut TransactionNesting, text: &Statement) {
-    for sql in Splitter::pieces(&text.sql) {
-        nesting.follow(StatementClass::from_sql(sql), sql);
-    }
-}
-
-fn not_run(reason: &str) -> Outcome {
-    Outcome { result: StatementResult::Failed(reason.to_owned()), seconds: None }
 }
 
 fn fail_last(outcomes: &mut [Outcome], message: &str) {
