@@ -1,26 +1,36 @@
-//! Prevents a restored cluster, such as one made for a restore drill, from adding a backup target
-//! that the original cluster is still writing to.
+//! Prevents a cluster from adding a backup target that belongs to another one.
+//!
+//! A cluster may take a target over only if it has a *claim*: it was restored from a timeline at
+//! that target, or has taken over from it. Any other cluster would make the timelines diverge, so
+//! that no plain restore works. A restore drill has a claim too, and is refused if the original
+//! cluster has written since the restore.
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::node::Handle;
+use crate::recovery::backup::restorable::live_state;
 use crate::recovery::backup::shared::record::TargetError;
 use crate::recovery::backup::spec::TargetSpec;
-use crate::recovery::restore::{last_foreign_write, local_time};
+use crate::recovery::restore::{OtherWriter, local_time, other_writer};
 
 impl TargetSpec {
-    /// Fails if another cluster has written to this target since this cluster's database was
-    /// created or restored. For an earlier write it returns only a warning, because an idle cluster
-    /// cannot be distinguished from a lost one.
+    /// Fails if the target holds another cluster on which this one has no claim, or which has
+    /// written since this one was restored. Otherwise returns a warning about that cluster, because
+    /// an idle one cannot be distinguished from a lost one.
     pub(crate) fn check_no_other_writer(
         &self,
         node: &Handle,
     ) -> Result<Option<String>, TargetError> {
         let location = self.plan(node.folder())?.location();
-        let Some(written) = last_foreign_write(location, &node.cluster_name()) else {
+        let Some(OtherWriter { last_write: written, is_claimed }) =
+            other_writer(location, &live_state(node))
+        else {
             return Ok(None);
         };
         let (place, time) = (self.place(), local_time(written));
+        if !is_claimed {
+            return Err(TargetError::OtherCluster { place, time });
+        }
         if database_created_at(node).is_some_and(|created| written > created) {
             return Err(TargetError::InUse { place, time });
         }

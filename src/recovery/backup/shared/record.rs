@@ -83,6 +83,13 @@ pub(crate) enum TargetError {
          this with --force"
     )]
     InUse { place: String, time: String },
+    #[error(
+        "{place} holds the backups of another cluster, which last wrote there at {time}. Give each \
+         cluster its own target. To recover that cluster, first run `quorlite restore --from URL`. \
+         If it is gone and this cluster has the right data, add the target with --force, and then \
+         run `quorlite backups claim`"
+    )]
+    OtherCluster { place: String, time: String },
     /// The message explains which change of the host's file is not in effect.
     #[error("{0}")]
     Held(String),
