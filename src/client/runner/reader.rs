@@ -308,6 +308,7 @@ pub(in crate::client) fn unreadable(name: &str, error: &io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::util::streams;
 
     fn items(text: &str, syntax: Syntax) -> Vec<String> {
         let reader =
@@ -366,20 +367,23 @@ mod tests {
 
     #[test]
     fn only_a_statement_that_selects_rows_to_change_waits_during_a_pause() {
-        for (sql, kind) in [
-            ("SELECT 1", ItemKind::Statement),
-            ("INSERT INTO t VALUES(1)", ItemKind::Statement),
-            ("DROP TABLE t", ItemKind::Statement),
-            ("nonsense", ItemKind::Statement),
-            ("DELETE FROM t WHERE a", ItemKind::Pause),
-            ("WITH x AS (SELECT 1) UPDATE t SET a = 1", ItemKind::Pause),
-            ("INSERT INTO t SELECT * FROM u", ItemKind::Pause),
-            ("CREATE TABLE t AS SELECT 1", ItemKind::Pause),
+        for (sql, waits) in [
+            ("SELECT 1", false),
+            ("INSERT INTO t VALUES(1)", false),
+            ("DROP TABLE t", false),
+            ("nonsense", false),
+            ("DELETE FROM t WHERE a", true),
+            ("WITH x AS (SELECT 1) UPDATE t SET a = 1", true),
+            ("INSERT INTO t SELECT * FROM u", true),
+            ("CREATE TABLE t AS SELECT 1", true),
         ] {
-            let source = Box::new(io::Cursor::new(format!("{sql}\n")));
-            // The first item is the pause before anything has been read.
-            let second = InputReader::new("", source, Syntax::Lines, || true).nth(1);
-            assert_eq!(second.unwrap().unwrap().kind, kind, "{sql}");
+            // A read after the line would block, so here it fails.
+            let blocked = streams::from_fn(|_: &mut [u8]| Err(io::Error::other("no more input")));
+            let source = Box::new(io::Cursor::new(format!("{sql}\n")).chain(blocked));
+            let first = InputReader::new("", source, Syntax::Lines, || true)
+                .find(|item| !matches!(item, Ok(InputItem { kind: ItemKind::Pause, .. })));
+            let text = first.unwrap().ok().map(|item| item.text);
+            assert_eq!(text, (!waits).then(|| format!("{sql}\n")));
         }
     }
 
