@@ -132,7 +132,7 @@ pub(crate) enum ExistingTables {
 /// The error for SQL text that may run only in a database without tables.
 pub(crate) const HAS_TABLES: &str = "the database already has tables, and SQL text would add to \
     them instead of replacing them; nothing was changed. To replace the whole database, use \
-    quorlite restore --replace. To add to it, use quorlite script --transaction";
+    `quorlite restore --replace FILE`. To add to it, use `quorlite script --transaction FILE`";
 
 impl StateMachine {
     /// Records the changed rows of all later drafts.
