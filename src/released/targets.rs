@@ -238,7 +238,7 @@ impl Target for Adapter<target::BackupTarget> {
     }
 
     fn catalogue(&mut self) -> TextResult<Option<Vec<u8>>> {
-        stringify_error(self.0.catalogue())
+        Ok(stringify_error(self.0.catalogue())?.map(|bytes| bytes.to_vec()))
     }
 
     fn hides_catalogue(&self) -> bool {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 
 use crate::common::os;
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::recovery::backends::{
     BackendError, BackendKind, BoxedReader, FileMetadata, FileRole, PutRequest, StorageBackend,
 };
@@ -130,9 +131,9 @@ impl StorageBackend for FaultyBackend {
         self.inner.get(name)
     }
 
-    fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
+    fn read_compact(&self, name: &str) -> Result<CompactBytes, BackendError> {
         self.read_step()?;
-        self.inner.read(name)
+        self.inner.read_compact(name)
     }
 
     fn list(

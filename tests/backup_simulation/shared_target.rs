@@ -127,7 +127,7 @@ fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
         let mut catalogue = Catalogue::default();
         catalogue.begin(BackupRecord { sequence: 1, is_taken, version, ..entry("they-1-1") });
         catalogue.begin(BackupRecord { sequence: 2, ..entry("we-1-1") });
-        runner.target.save_catalogue(&catalogue.to_bytes(), &mut || Ok(())).unwrap();
+        runner.target.save_catalogue(catalogue.summed(), &mut || Ok(())).unwrap();
         let loaded = runner.load().unwrap();
         assert_eq!((loaded.records.len(), loaded.others.len()), (0, 1));
         assert!(dir.path().join("1_b").exists());

@@ -26,6 +26,7 @@ mod installing;
 mod interactions;
 mod long_responses;
 mod lost_pages;
+mod many_backups;
 mod members;
 mod memory;
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(crate) struct ArchiveStatus {
     /// The index as it is stored at the target. `None` unless this node writes the archive.
     pub(super) index: Option<ArchiveIndex>,
     /// The backups in the catalogue with their timelines. `None` until the catalogue is read.
-    pub(crate) backups: Option<Vec<(String, BaseBackup)>>,
+    pub(crate) backups: Option<Vec<(Arc<String>, BaseBackup)>>,
     /// The entry of the newest backup that retention has begun to delete together with its log.
     pub(super) retired: u64,
     /// Later backups in the index that retention has begun to delete. Their log is kept.
@@ -127,7 +127,7 @@ impl SharedArchiveStatus {
 impl ArchiveStatus {
     /// The catalogue's backups of a timeline, if the catalogue is known.
     pub(super) fn backups_of(&self, timeline: &str) -> Option<Vec<BaseBackup>> {
-        let backups = self.backups.as_ref()?.iter().filter(|(name, _)| name == timeline);
+        let backups = self.backups.as_ref()?.iter().filter(|(name, _)| **name == timeline);
         Some(backups.map(|(_, base)| base.clone()).collect())
     }
 
@@ -202,7 +202,7 @@ impl ArchiveStatus {
         let newest_first = self.backups.iter().flatten().rev();
         !newest_first
             .take_while(|(_, base)| !self.is_cold(index, base))
-            .any(|(timeline, base)| *timeline == index.timeline && self.is_sufficient(index, base))
+            .any(|(timeline, base)| **timeline == index.timeline && self.is_sufficient(index, base))
     }
 
     /// Whether this backup is intact, and no break, loss or cold file requires a later one.
@@ -293,7 +293,7 @@ impl ArchiveStatus {
             return true;
         }
         let mut backups =
-            self.backups.iter().flatten().filter(|(timeline, _)| *timeline == index.timeline);
+            self.backups.iter().flatten().filter(|(timeline, _)| **timeline == index.timeline);
         let entry = backups.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
         self.retired = self.retired.max(entry);
         false

@@ -532,7 +532,7 @@ mod tests {
         archiver.lead().unwrap();
         let timeline = archiver.writer.as_ref().unwrap().index.timeline.clone();
         let catalogue = |backups: &[BaseBackup]| {
-            let backups = backups.iter().map(|backup| (timeline.clone(), backup.clone()));
+            let backups = backups.iter().map(|backup| (Arc::new(timeline.clone()), backup.clone()));
             status.with(|status| status.backups = Some(backups.collect()));
         };
         let store = archiver.store.clone();

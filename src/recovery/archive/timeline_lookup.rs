@@ -217,7 +217,7 @@ impl SharedArchiveStatus {
         let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
         let store =
             ArchiveStore::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
-        Ok(Archive::all(&store, Some(timeline), stop)?.remove(0))
+        Ok(Archive::all(&store.folding(), Some(timeline), stop)?.remove(0))
     }
 }
 

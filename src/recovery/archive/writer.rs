@@ -15,7 +15,7 @@
 //! * A *break* (a load or a gap, across which the log cannot be replayed) or a backward step of the
 //!   clock is in the index before the entries after it are stored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -390,28 +390,35 @@ impl ArchiveWriter {
         backups: &[BaseBackup],
         retired: u64,
     ) -> Result<(), ArchiveWriteError> {
-        let names = |all: &[BaseBackup]| -> BTreeSet<_> {
-            all.iter().map(|backup| backup.name.clone()).collect()
+        // The name of a deleted backup may be reused, even for the same entry.
+        let is_same = |base: &BaseBackup, backup: &BaseBackup| {
+            let digests = base.sha256.as_ref().zip(backup.sha256.as_ref());
+            base.name == backup.name
+                && base.start == backup.start
+                && digests.is_none_or(|(old, new)| old == new)
         };
+        let bases = &self.index.bases;
+        // This runs at every tick, and the lists are nearly always equal.
+        let common =
+            bases.iter().zip(backups).take_while(|(base, backup)| is_same(base, backup)).count();
+        let (bases, backups) = (bases[common..].to_vec(), &backups[common..]);
+        let by_name: BTreeMap<_, _> = bases.iter().map(|base| (&base.name, base)).collect();
         for backup in backups {
-            // The name of a deleted backup may be reused, even for the same entry.
-            let is_same = |base: &BaseBackup| {
-                let digests = base.sha256.as_ref().zip(backup.sha256.as_ref());
-                base.name == backup.name
-                    && base.start == backup.start
-                    && digests.is_none_or(|(old, new)| old == new)
-            };
-            if !self.index.bases.iter().any(is_same) {
-                self.index.forget_base(&backup.name, retired);
-                self.index.bases.push(backup.clone());
-                self.index.bases.sort_by_cached_key(BaseBackup::entry);
+            let base = by_name.get(&backup.name);
+            if !base.is_some_and(|base| is_same(base, backup)) {
+                if base.is_some() {
+                    self.index.forget_base(&backup.name, retired);
+                }
+                let at = self.index.bases.partition_point(|base| base.entry() <= backup.entry());
+                self.index.bases.insert(at, backup.clone());
             }
         }
-        for name in &(&names(&self.index.bases) - &names(backups)) - &self.uncatalogued {
-            if self.store.has(&name)? {
-                self.uncatalogued.insert(name);
+        let listed: BTreeSet<_> = backups.iter().map(|backup| &backup.name).collect();
+        for name in by_name.into_keys().filter(|name| !listed.contains(name)) {
+            if self.uncatalogued.contains(name) || self.store.has(name)? {
+                self.uncatalogued.insert(name.clone());
             } else {
-                self.index.forget_base(&name, retired);
+                self.index.forget_base(name, retired);
             }
         }
         if self.index.bases == self.saved.bases { Ok(()) } else { self.save() }

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use md5::{Digest as _, Md5};
 
+use crate::common::util::compact_bytes::CompactBytes;
+
 /// Appended to the configured name of backups to form the name of their catalogue.
 pub(crate) const CATALOGUE: &str = ".catalogue.json";
 
@@ -90,9 +92,14 @@ pub(crate) trait StorageBackend: Send + Sync {
     /// Opens a file. The stream fails if the transfer is truncated.
     fn get(&self, name: &str) -> Result<BoxedReader, BackendError>;
 
-    /// Reads all of a small file, such as a catalogue, into memory.
+    /// Reads all of a small file into memory.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        Ok(crate::common::util::streams::read_prefix(self.get(name)?, u64::MAX)?)
+        Ok(self.read_compact(name)?.to_vec())
+    }
+
+    /// Like [`Self::read`], for a file that may be large, such as a catalogue.
+    fn read_compact(&self, name: &str) -> Result<CompactBytes, BackendError> {
+        Ok(CompactBytes::read(self.get(name)?, u64::MAX)?)
     }
 
     /// Lists, in any order, the files whose names begin with `prefix` and have no further `/`.
@@ -193,10 +200,11 @@ pub(crate) struct FileMetadata {
 
 impl FileMetadata {
     /// Whether a checksum shows that the file has this content. An ETag is usually the MD5.
-    pub(crate) fn confirms(&self, content: &[u8]) -> bool {
-        let md5 = crate::common::util::hex::encode(&Md5::digest(content));
+    pub(crate) fn confirms(&self, content: &CompactBytes) -> bool {
+        let md5 = content.pieces().fold(Md5::new(), Md5::chain_update).finalize();
+        let md5 = crate::common::util::hex::encode(&md5);
         self.version.as_ref().is_some_and(|version| version.trim_matches('"') == md5)
-            || self.crc32c == Some(crc32c::crc32c(content))
+            || self.crc32c == Some(content.crc32c(0, content.length()))
     }
 }
 

@@ -26,6 +26,7 @@ use super::backend::{
 };
 use super::series;
 use crate::common::os;
+use crate::common::util::compact_bytes::CompactBytes;
 
 /// The versions of one list, by their numbers.
 type Versions = BTreeMap<u64, ListedFile>;
@@ -267,8 +268,8 @@ impl StorageBackend for VersionedBackend {
         self.fetch(name, |name| self.backend.get(name))
     }
 
-    fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        self.fetch(name, |name| self.backend.read(name))
+    fn read_compact(&self, name: &str) -> Result<CompactBytes, BackendError> {
+        self.fetch(name, |name| self.backend.read_compact(name))
     }
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {

@@ -20,6 +20,7 @@
 //! timelines (the histories of the clusters that used the target before) are checked too. This
 //! needs a listing, and downloads their log once. A loss in an earlier timeline causes no backup.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::error::BackupError;
@@ -28,7 +29,7 @@ use super::target_status::TargetStatus;
 use crate::common::os;
 use crate::recovery::archive::LogCheck;
 use crate::recovery::restore::ArchiveError;
-use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::catalogue::{BackupOutline, BackupRecord, Catalogue};
 use crate::recovery::restore::index::{ArchiveIndex, BaseBackup};
 use crate::recovery::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
 
@@ -130,28 +131,35 @@ impl BackupRunner {
     fn find_losses(&mut self, check: &mut LogCheck) -> Result<ArchiveCheck, DailyCheckError> {
         let (unix_ms, catalogue) = (os::unix_milliseconds(), self.load()?);
         let expired = check.read_expired()?;
-        let backups = catalogue.taken().filter_map(|backup| Some((backup, backup.base()?)));
-        let backups = backups.filter(|(_, (timeline, _))| *timeline == check.index.timeline);
-        let backups: Vec<_> = backups.map(|(backup, (_, base))| (backup, base)).collect();
+        let (outlines, timeline) = (catalogue.outlines(), check.index.timeline.clone());
+        let backups = outlines.iter().filter_map(|backup| {
+            let (_, base) = backup.base.as_ref().filter(|base| *base.0 == timeline)?;
+            Some((&**backup, base))
+        });
+        let backups: Vec<_> = backups.collect();
+        let records = catalogue
+            .all_taken()
+            .filter(|backup| backup.log.as_ref().is_some_and(|log| log.timeline == timeline));
         let oldest =
             backups.iter().position(|(_, base)| base.entry() >= expired).unwrap_or(backups.len());
         let can_list = check.can_list()?;
         let (first, checks_all) = self.first_guaranteed(&backups, can_list);
         let start = first.max(oldest);
-        let (mut losses, mut intact) = (Vec::new(), Vec::new());
-        for (at, (backup, base)) in
-            backups.iter().enumerate().skip(if checks_all { 0 } else { first })
+        let (mut losses, mut intact) = (Vec::new(), BTreeSet::new());
+        for (at, ((_, base), backup)) in
+            backups.iter().zip(records).enumerate().skip(if checks_all { 0 } else { first })
         {
+            let backup = &*backup;
             let is_read = at == start || at + BACKUPS_READ_MAX >= backups.len();
             if self.matches_record(backup)? && (!is_read || self.has_same_digest(backup)?) {
                 self.status.record_lookup(backup, true);
-                intact.push(&backup.name);
+                intact.insert(&base.name);
                 continue;
             }
             self.status.record_lookup(backup, false);
             losses.push(loss_of(base));
         }
-        let base = backups.get(start).map(|(_, base)| base);
+        let base = backups.get(start).map(|(_, base)| *base);
         losses.extend(base.map(|base| check.losses_after(base)).transpose()?.unwrap_or_default());
         let expired = check.read_expired()?;
         losses.retain(|loss| loss.is_backup || loss.last > expired);
@@ -175,7 +183,7 @@ impl BackupRunner {
         // An earlier loss that this check did not examine stays recorded until it expires.
         for old in known {
             let is_unseen = if old.is_backup {
-                old.found_entry > expired && !intact.contains(&&old.file)
+                old.found_entry > expired && !intact.contains(&old.file)
             } else {
                 old.last > expired && base.is_none_or(|base| old.first <= base.entry())
             };
@@ -239,7 +247,7 @@ impl BackupRunner {
                 let mut is_missed = !store.has_versions();
                 for backup in catalogue.taken_by_others() {
                     is_missed |= backup.log.as_ref().is_some_and(|log| log.timeline == *timeline)
-                        && !self.is_before_span(age_of(backup))
+                        && !self.is_before_span(age_of(&backup.outline()))
                         && store.has(&backup.name)?;
                 }
                 let loss = if is_missed { check.lost_timeline(timeline)? } else { None };
@@ -283,8 +291,11 @@ impl BackupRunner {
                 .find(|backup| backup.name == base.name)
         };
         let since = |time| os::unix_milliseconds().saturating_sub(time);
-        let is_old =
-            |base: &BaseBackup| self.is_before_span(record(base).map_or(since(base.time), age_of));
+        let is_old = |base: &BaseBackup| {
+            self.is_before_span(
+                record(base).map_or(since(base.time), |backup| age_of(&backup.outline())),
+            )
+        };
         let bases = &index.bases[index.bases.iter().rposition(is_old).unwrap_or(0)..];
         let last = match index
             .file_count()
@@ -327,7 +338,7 @@ impl BackupRunner {
     /// loss.
     fn first_guaranteed(
         &self,
-        backups: &[(&BackupRecord, BaseBackup)],
+        backups: &[(&BackupOutline, &BaseBackup)],
         can_list: bool,
     ) -> (usize, bool) {
         let newest = backups.len().saturating_sub(1);
@@ -362,8 +373,8 @@ pub(super) fn is_old(last: i64) -> bool {
 
 /// The age in milliseconds. The age counted by the leaders is preferred, because the clock may have
 /// jumped.
-fn age_of(backup: &BackupRecord) -> i64 {
-    backup.age.map_or(os::unix_milliseconds().saturating_sub(backup.taken_at), |age| age.ms)
+fn age_of(backup: &BackupOutline) -> i64 {
+    backup.age_ms.unwrap_or_else(|| os::unix_milliseconds().saturating_sub(backup.taken_at))
 }
 
 fn loss_of(base: &BaseBackup) -> ArchiveLoss {

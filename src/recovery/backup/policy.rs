@@ -15,7 +15,7 @@
 //! the span. For a span of less than 8 days, an eighth of the span takes the place of the day.
 //! Backups from before the span was configured are kept for one whole span.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::civil::{Date, DateTime};
@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use super::timetable::civil;
 use crate::common::fields::{self, ConfigError, Fields};
 use crate::common::{duration, os};
-use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::catalogue::{BackupOutline, BackupRecord, Catalogue};
 
 /// Ages are updated this many times per span, within the bounds below. Each update writes the
 /// catalogue.
@@ -46,6 +46,21 @@ pub(super) enum RemovalKind {
     /// The log is kept. The backup may be removed only if the log can rebuild it from the previous
     /// backup.
     Redundant,
+}
+
+/// The backups to remove, by their sequence numbers and names.
+#[derive(Default)]
+pub(super) struct Removals(BTreeMap<(u64, String), RemovalKind>);
+
+impl Removals {
+    /// `None` if the backup stays.
+    pub(super) fn kind(&self, backup: &BackupRecord) -> Option<RemovalKind> {
+        self.0.get(&(backup.sequence, backup.name.clone())).copied()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
 }
 
 /// Maps a time to the first day of its period.
@@ -125,34 +140,41 @@ impl RetentionPolicy {
         &self,
         catalogue: &'c Catalogue,
     ) -> Vec<(&'c BackupRecord, RemovalKind)> {
-        let intact = catalogue.taken().rev().filter(|backup| !backup.is_broken);
-        let (extra, scheduled): (Vec<&BackupRecord>, Vec<&BackupRecord>) =
+        let removals = self.removals(catalogue);
+        catalogue.taken().filter_map(|backup| Some((backup, removals.kind(backup)?))).collect()
+    }
+
+    /// Like [`Self::removable`], including the folded backups of a node's catalogue.
+    pub(super) fn removals(&self, catalogue: &Catalogue) -> Removals {
+        let outlines = catalogue.outlines();
+        let all = outlines.iter().map(AsRef::<BackupOutline>::as_ref);
+        let intact = all.clone().rev().filter(|backup| !backup.is_broken);
+        let (extra, scheduled): (Vec<&BackupOutline>, Vec<&BackupOutline>) =
             intact.partition(|backup| backup.is_extra);
         let mut kept = self.retained(&scheduled);
         let log_start = self.log_start(&scheduled, &kept);
         let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), within: None, ..*self };
         // Without a log, no other file can restore the state of an extra backup.
         let without_log =
-            extra.iter().filter(|backup| backup.log.is_none() && self.is_in_span(backup));
+            extra.iter().filter(|backup| backup.base.is_none() && self.is_in_span(backup));
         kept.extend(without_log.map(|backup| backup.sequence));
         kept.extend(for_extra.retained(&extra).range(log_start..));
-        let protected = [catalogue.newest(), catalogue.newest_verified()];
+        let protected = [all.clone().next_back(), all.clone().rfind(|backup| backup.is_verified)];
         kept.extend(protected.into_iter().flatten().map(|backup| backup.sequence));
 
-        let mut removable = Vec::new();
-        let mut previous: Option<&BackupRecord> = None;
-        for backup in catalogue.taken() {
-            let can_replay = previous.is_some_and(|previous| {
-                !previous.is_broken && previous.encrypted_to == backup.encrypted_to
-            });
+        let mut removable = Removals::default();
+        let mut previous: Option<&BackupOutline> = None;
+        for backup in all {
+            let can_replay = previous
+                .is_some_and(|previous| !previous.is_broken && previous.keys == backup.keys);
             previous = Some(backup);
             if kept.contains(&backup.sequence) {
                 continue;
             }
-            if backup.sequence < log_start || (backup.log.is_none() && !backup.is_broken) {
-                removable.push((backup, RemovalKind::Expired));
+            if backup.sequence < log_start || (backup.base.is_none() && !backup.is_broken) {
+                removable.0.insert((backup.sequence, backup.name.clone()), RemovalKind::Expired);
             } else if can_replay && !backup.is_broken {
-                removable.push((backup, RemovalKind::Redundant));
+                removable.0.insert((backup.sequence, backup.name.clone()), RemovalKind::Redundant);
             }
         }
         removable
@@ -160,20 +182,20 @@ impl RetentionPolicy {
 
     /// Whether the backup may be younger than the span. One update period is added, because a clock
     /// jump can add that much to the age.
-    fn is_in_span(&self, backup: &BackupRecord) -> bool {
-        let age = backup.age.map_or(0, |age| age.ms);
+    fn is_in_span(&self, backup: &BackupOutline) -> bool {
+        let age = backup.age_ms.unwrap_or(0);
         self.within.is_some_and(|span| age < os::milliseconds(span + count_period(span)))
     }
 
     /// How many of the newest backups `count` and `within` keep. This may exceed the number of
     /// backups.
-    fn newest_kept(&self, newest_first: &[&BackupRecord]) -> usize {
+    fn newest_kept(&self, newest_first: &[&BackupOutline]) -> usize {
         let in_span = newest_first.iter().take_while(|backup| self.is_in_span(backup)).count();
         to_usize(self.count).max(in_span + usize::from(self.within.is_some()))
     }
 
     /// The sequence numbers of the backups that one of the rules keeps.
-    fn retained(&self, newest_first: &[&BackupRecord]) -> BTreeSet<u64> {
+    fn retained(&self, newest_first: &[&BackupOutline]) -> BTreeSet<u64> {
         let newest = newest_first.iter().take(self.newest_kept(newest_first));
         let mut kept: BTreeSet<u64> = newest.map(|backup| backup.sequence).collect();
         let periods: [(u64, PeriodStart); 3] =
@@ -186,7 +208,7 @@ impl RetentionPolicy {
 
     /// The sequence number with which the recovery window begins. It is 0 while the target has
     /// fewer backups or days than are to be kept.
-    fn window_start(&self, newest_first: &[&BackupRecord]) -> u64 {
+    fn window_start(&self, newest_first: &[&BackupOutline]) -> u64 {
         let counted = newest_first.get(self.newest_kept(newest_first).saturating_sub(1));
         let by_count = counted.map_or(0, |backup| backup.sequence);
         if self.daily == 0 {
@@ -199,7 +221,7 @@ impl RetentionPolicy {
     /// The sequence number before which the log and the extra backups expire. It belongs to the
     /// successor of the newest backup that is removed before the recovery window, and is 0 if there
     /// is no such backup.
-    fn log_start(&self, newest_first: &[&BackupRecord], kept: &BTreeSet<u64>) -> u64 {
+    fn log_start(&self, newest_first: &[&BackupOutline], kept: &BTreeSet<u64>) -> u64 {
         let window_start = self.window_start(newest_first);
         for [newer, older] in newest_first.array_windows() {
             if older.sequence < window_start && !kept.contains(&older.sequence) {
@@ -221,11 +243,11 @@ fn span_of(value: &Value) -> Option<Duration> {
 
 /// The sequence number of the last backup of each period, the newest first.
 fn last_of_each(
-    newest_first: &[&BackupRecord],
+    newest_first: &[&BackupOutline],
     period_start: PeriodStart,
 ) -> impl Iterator<Item = u64> {
     let mut seen = BTreeSet::new();
-    let period = move |backup: &BackupRecord| {
+    let period = move |backup: &BackupOutline| {
         civil(backup.scheduled_at.unwrap_or(backup.taken_at)).map(period_start)
     };
     newest_first

@@ -14,6 +14,7 @@ use super::run::{BackupRunner, may_replace, stamp};
 use super::target::Found;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::recovery::backends::{self, BackendError, BackendKind};
 use crate::recovery::restore;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, CatalogueError};
@@ -33,13 +34,18 @@ impl BackupRunner {
         let read =
             self.target.catalogue().inspect_err(|_| stats::add(Stat::UploadSumsFailed, 1))?;
         let Some(bytes) = read else { return self.without_catalogue() };
-        match Catalogue::parse(&bytes) {
+        match self.parse(&bytes) {
             Ok(catalogue) => Ok(catalogue.for_timeline(&self.host.position())),
             Err(CatalogueError::Newer) => {
                 Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
             Err(CatalogueError::Damaged(reason)) => self.replace_damaged(reason),
         }
+    }
+
+    /// The catalogue of a command is not folded, because the nodes hand it to readers as a whole.
+    fn parse(&self, bytes: &CompactBytes) -> Result<Catalogue, CatalogueError> {
+        Catalogue::read(bytes, self.plan.address.kind != "exec")
     }
 
     /// Handles a missing catalogue. Uses the cached one if the credentials may not read the
@@ -87,8 +93,7 @@ impl BackupRunner {
         *catalogue = read;
         change(catalogue);
         let (origin, term) = (&*self.host, self.term);
-        self.target
-            .save_catalogue(&catalogue.to_summed_bytes(), &mut || may_replace(origin, term))?;
+        self.target.save_catalogue(catalogue.summed(), &mut || may_replace(origin, term))?;
         self.cached_catalogue = Some(catalogue.clone());
         Ok(())
     }
@@ -120,7 +125,8 @@ impl BackupRunner {
                 continue;
             }
             let is_claimed =
-                catalogue.taken().chain(&catalogue.others).any(|other| other.name == entry.name);
+                catalogue.taken().chain(&catalogue.others).any(|other| other.name == entry.name)
+                    || catalogue.folded_names().contains(&**name);
             if self.plan.timestamp && !is_claimed {
                 cleared = cleared.and(self.target.backend.remove(&entry.name));
             }
@@ -152,7 +158,7 @@ impl BackupRunner {
         }
         self.term = self.host.confirm_lead().ok()?;
         let Some(bytes) = self.target.catalogue().ok()? else { return self.store_lost_catalogue() };
-        let mut catalogue = Catalogue::parse(&bytes).ok()?.for_timeline(&self.host.position());
+        let mut catalogue = self.parse(&bytes).ok()?.for_timeline(&self.host.position());
         self.record_sign_of_life(&mut catalogue);
         Some(catalogue)
     }
@@ -200,17 +206,16 @@ impl BackupRunner {
         if self.plan.timestamp || self.target.backend.kind() != BackendKind::Folder {
             return Ok(());
         }
-        let bytes = backends::optional(self.target.backend.read(&self.target.catalogue_name()))?;
+        let bytes =
+            backends::optional(self.target.backend.read_compact(&self.target.catalogue_name()))?;
         // A lost catalogue has no entry that could be completed.
-        let Some(Ok(mut catalogue)) = bytes.as_deref().map(Catalogue::parse) else { return Ok(()) };
+        let Some(Ok(mut catalogue)) = bytes.map(|bytes| self.parse(&bytes)) else { return Ok(()) };
         for entry in &mut catalogue.records {
             if !entry.is_taken && entry.sequence == begun.sequence && entry.tag == begun.tag {
                 entry.stored_sha256 = sha256.cloned();
             }
         }
-        self.target.save_catalogue(&catalogue.to_summed_bytes(), &mut || {
-            may_replace(&*self.host, self.term)
-        })
+        self.target.save_catalogue(catalogue.summed(), &mut || may_replace(&*self.host, self.term))
     }
 
     /// Returns the completed record for `begun` if a file has its name and matches no other record.

@@ -63,7 +63,9 @@ impl BackupRunner {
         let unusable = |error: ConfigError| ArchiveError::Usage(error.to_string());
         let backend = address.open(BackendPurpose::Archive, stop).map_err(unusable)?;
         let store = ArchiveStore::new(address, self.plan.keys.clone(), stop).map_err(unusable)?;
-        let mut location = self.plan.location();
+        // The folded backups take no part. Fewer backups only make `keep` retain more, and the
+        // others are unfolded as these go.
+        let mut location = self.plan.location().folding();
         location.skipped = restore::closed_logs(&location, catalogue, stop);
         for log in old.iter().chain(catalogue.taken()).filter_map(|backup| backup.log.as_ref()) {
             location.skipped.remove(&log.timeline);
@@ -93,7 +95,7 @@ impl BackupRunner {
         let cleared = if self.plan.is_append_only {
             self.find_pruned(catalogue, &mut removed)
         } else if let Some(keep) = self.plan.keep
-            && !keep.removable(catalogue).is_empty()
+            && keep.removals(catalogue).count() > 0
         {
             self.remove_old(keep, catalogue, &mut removed)
         } else {
@@ -103,7 +105,7 @@ impl BackupRunner {
             log::warn!("cannot remove old backups yet: {error}");
             self.has_failed_removal = true;
         }
-        let forget = |latest: &mut Catalogue| removed.iter().for_each(|name| latest.forget(name));
+        let forget = |latest: &mut Catalogue| latest.forget_all(&removed);
         if !removed.is_empty()
             && let Err(error) = self.update(catalogue, forget)
         {
@@ -119,7 +121,7 @@ impl BackupRunner {
         removed: &mut Vec<String>,
     ) -> Result<(), BackupError> {
         let Some(newest) = catalogue.newest() else { return Ok(()) };
-        let suspects = self.absent(catalogue.taken().map(|entry| entry.name.clone()))?;
+        let suspects = self.absent(catalogue.outlines().iter().map(|entry| entry.name.clone()))?;
         if !self.has_newest(newest)? {
             return Ok(());
         }
@@ -128,7 +130,7 @@ impl BackupRunner {
         let missing = self.absent(suspects)?;
         // Backups that were removed by hand must not count as kept.
         let mut present = catalogue.clone();
-        missing.iter().for_each(|name| present.forget(name));
+        present.forget_all(&missing);
         // A single backup may have been written to the mount point of a missing disk.
         if present.taken().count() < 2 {
             return Ok(());
@@ -136,10 +138,24 @@ impl BackupRunner {
         let is_complete = missing.is_empty();
         *removed = missing;
         // Backups that were changed must not count as kept either.
-        for backup in present.records.iter_mut().filter(|backup| backup.is_taken) {
-            backup.is_broken = !self.is_stored(backup)?;
+        let mut misjudged = BTreeSet::new();
+        for backup in present.all_taken() {
+            if backup.is_broken == self.is_stored(&backup)? {
+                misjudged.insert(backup.name.clone());
+            }
         }
-        for (entry, removal) in keep.removable(&present) {
+        if !misjudged.is_empty() {
+            present.edit_all(|backup, is_other| {
+                backup.is_broken ^=
+                    !is_other && backup.is_taken && misjudged.contains(&backup.name);
+                true
+            });
+        }
+        let removals = keep.removals(&present);
+        let removable =
+            present.all_taken().filter_map(|backup| Some((removals.kind(&backup)?, backup)));
+        for (removal, entry) in removable.take(removals.count()) {
+            let entry = &*entry;
             let name = &entry.name;
             let is_stored = self.is_stored(entry)?;
             if self.anchors_diverged_timeline(entry, &present) {
@@ -180,7 +196,7 @@ impl BackupRunner {
                 other.sequence > backup.sequence && timeline(other).as_ref() == Some(&name)
             })
             && restore::may_be_ahead_of(
-                &self.plan.location(),
+                &self.plan.location().folding(),
                 &name,
                 &self.host.position(),
                 &self.stop,
@@ -200,16 +216,16 @@ impl BackupRunner {
         if !stored.contains(&newest.name) {
             return Ok(());
         }
-        let expired = self.plan.keep.map(|keep| keep.removable(catalogue)).unwrap_or_default();
+        let expired = self.plan.keep.map(|keep| keep.removals(catalogue)).unwrap_or_default();
         let mut is_oldest = true;
-        for backup in catalogue.taken() {
+        for backup in catalogue.all_taken() {
             if stored.contains(&backup.name) || self.target.find(&backup.name)? != Found::Absent {
                 is_oldest = false;
                 continue;
             }
             // If a backup was lost and not pruned, the log around it must stay so that its state
             // can be rebuilt.
-            let is_retired = is_oldest || expired.contains(&(backup, RemovalKind::Expired));
+            let is_retired = is_oldest || expired.kind(&backup) == Some(RemovalKind::Expired);
             if !(is_retired && self.status.archive(|log| log.refuses_removal(&backup.name))) {
                 removed.push(backup.name.clone());
             }

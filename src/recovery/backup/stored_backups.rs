@@ -75,7 +75,11 @@ impl BackupRunner {
     /// disk may be mounted again.
     pub(super) fn record_findings(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
         let mut broken = Vec::new();
-        for backup in catalogue.taken().filter(|backup| !backup.is_broken) {
+        if self.compared.is_empty() && !self.status.has_missed_any() {
+            return Ok(());
+        }
+        for backup in catalogue.all_taken().filter(|backup| !backup.is_broken) {
+            let backup = &*backup;
             if self.status.has_missed(backup)
                 && !self.is_stored(backup)?
                 && matches!(self.target.find(&backup.name)?, Found::Bytes(_))
@@ -90,20 +94,20 @@ impl BackupRunner {
             let is_new = backup.version.as_ref() != Some(&file.version);
             (is_new && !status.has_missed(backup)).then(|| file.version.clone())
         };
-        let mut records = catalogue.taken().chain(catalogue.taken_by_others());
-        let has_new_version = records.any(|backup| new_version(backup).is_some());
-        drop(records);
+        let has_new_version = catalogue.all_taken().any(|backup| new_version(&backup).is_some())
+            || catalogue.taken_by_others().any(|backup| new_version(backup).is_some());
         if has_new_version || !broken.is_empty() {
             let mut recorded = Vec::new();
             saved = self.update(catalogue, |latest| {
-                for backup in latest.records.iter_mut().chain(&mut latest.others) {
+                latest.edit_all(|backup, _| {
                     backup.is_broken |= broken.contains(backup);
                     if let Some(version) = new_version(backup).filter(|_| backup.is_taken) {
                         // Up to release 0.7.0, a new ETag alone made a backup count as broken.
                         (backup.version, backup.is_broken) = (Some(version), false);
                         recorded.push(backup.name.clone());
                     }
-                }
+                    true
+                });
             });
             for name in recorded.iter().filter(|_| saved.is_ok()) {
                 compared.remove(name);

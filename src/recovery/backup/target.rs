@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use super::local_catalogue::{Keeper, ReplicatedCatalogue};
 use crate::common::fields::ConfigError;
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
+use crate::common::util::streams;
 use crate::recovery::archive::Peers;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
 use crate::recovery::backends::{
@@ -162,14 +164,18 @@ impl BackupTarget {
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
-    pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, BackendError> {
+    pub(crate) fn catalogue(&mut self) -> Result<Option<CompactBytes>, BackendError> {
         let name = self.catalogue_name();
         let facts = match &mut self.home {
-            CatalogueHome::Directory => return backends::optional(self.backend.read(&name)),
-            CatalogueHome::Nodes(catalogue) => return Ok(catalogue.newest()?),
+            CatalogueHome::Directory => {
+                return backends::optional(self.backend.read_compact(&name));
+            }
+            CatalogueHome::Nodes(catalogue) => {
+                return Ok(catalogue.newest()?.as_deref().map(Into::into));
+            }
             CatalogueHome::Bucket(facts) => facts,
         };
-        match self.backend.read(&name) {
+        match self.backend.read_compact(&name) {
             Ok(bytes) => {
                 facts.record(TargetFact::ReadableCatalogue, "yes");
                 self.hides_catalogue = false;
@@ -205,12 +211,12 @@ impl BackupTarget {
     /// Replaces the catalogue atomically.
     pub(crate) fn save_catalogue(
         &self,
-        mut bytes: &[u8],
+        mut bytes: impl Read,
         may_replace: MayReplace<'_>,
     ) -> Result<(), BackendError> {
         if let CatalogueHome::Nodes(catalogue) = &self.home {
             may_replace()?;
-            return Ok(catalogue.save(bytes)?);
+            return Ok(catalogue.save(&streams::read_prefix(bytes, u64::MAX)?)?);
         }
         let (name, source) = (&self.catalogue_name(), &mut bytes);
         self.backend.put(PutRequest { name, content: FileRole::Catalogue, source, may_replace })

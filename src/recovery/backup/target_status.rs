@@ -20,7 +20,7 @@ use crate::engine::db::lineage::Lineage;
 use crate::recovery::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::recovery::backends::BackupDisk;
 use crate::recovery::restore::TargetLocation;
-use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, rfc3339};
+use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, UNFOLDED, rfc3339};
 
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -31,7 +31,7 @@ const NO_IDENTITY: &str = "verification after each backup, and time travel in th
 
 /// How many of the newest backups the overview lists. An open console fetches them every few
 /// seconds.
-const LISTED_MAX: usize = 200;
+const LISTED_MAX: usize = UNFOLDED;
 
 /// The kinds of findings (reported problems) that appear as `warning` in the status.
 const WARNINGS: &[FindingKind] = &[
@@ -261,6 +261,10 @@ impl TargetStatus {
         self.with(|state| state.missed.contains(&key(backup)))
     }
 
+    pub(super) fn has_missed_any(&self) -> bool {
+        self.with(|state| !state.missed.is_empty())
+    }
+
     /// Updates the status from a freshly read catalogue.
     pub(super) fn record_catalogue(&self, catalogue: &Catalogue) {
         self.with(|state| {
@@ -277,7 +281,8 @@ impl TargetStatus {
     /// Updates the counts and lists that derive from the catalogue, and passes its backups to the
     /// archive.
     pub(super) fn record_kept(&self, catalogue: &Catalogue) {
-        let bases = catalogue.taken().filter_map(BackupRecord::base);
+        let all = catalogue.outlines();
+        let bases = all.iter().filter_map(|backup| backup.base.clone());
         self.archive(|log| {
             log.backups = Some(bases.collect());
             log.is_newest_without_log =
@@ -287,7 +292,7 @@ impl TargetStatus {
         self.with(|state| {
             state.catalogue = (self.plan.address.kind == "exec").then(|| catalogue.clone());
             state.sequence = catalogue.sequence;
-            state.kept = catalogue.taken().count();
+            state.kept = all.len();
             let replaced = &state.replaced;
             let (earlier, others): (Vec<_>, Vec<_>) =
                 catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
@@ -306,9 +311,18 @@ impl TargetStatus {
                 ..backup
             };
             state.listed = listed.cloned().map(brief).collect();
-            state.missed.retain(|missed| catalogue.taken().any(|backup| key(backup) == *missed));
-            let backups = catalogue.taken().chain(&catalogue.others);
-            state.unencrypted = backups.filter(|backup| backup.encrypted_to.is_empty()).count();
+            state.missed.retain(|(name, time)| {
+                all.iter().any(|backup| backup.taken_at == *time && backup.name == *name)
+            });
+            state.unencrypted = all.iter().filter(|backup| backup.keys.is_none()).count()
+                + catalogue.others.iter().filter(|backup| backup.encrypted_to.is_empty()).count();
+            for (backup, cluster, is_left) in catalogue.folded_others() {
+                let is_earlier = state.replaced.iter().any(|replaced| replaced == cluster);
+                state.earlier += usize::from(is_earlier);
+                state.others += usize::from(!is_earlier);
+                state.diverged += usize::from(!is_earlier && is_left && cluster == version.cluster);
+                state.unencrypted += usize::from(backup.keys.is_none());
+            }
         });
     }
 

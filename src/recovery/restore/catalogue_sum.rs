@@ -5,32 +5,42 @@
 //! releases ignore the key and drop it when they rewrite the file, so a catalogue without it is
 //! accepted.
 
+use std::io::{self, Read};
+
 use super::catalogue::{Catalogue, CatalogueError};
+use crate::common::util::compact_bytes::CompactBytes;
 
 /// The bytes with which a catalogue that has a checksum begins.
 const KEY: &str = "{\n  \"crc32c\": ";
 
-/// The start of the file up to and including the checksum of `rest`.
-fn head(rest: &[u8]) -> String {
-    format!("{KEY}\"{:08x}\",", crc32c::crc32c(rest))
+/// The start of the file up to and including the checksum.
+fn head(crc32c: u32) -> Vec<u8> {
+    format!("{KEY}\"{crc32c:08x}\",").into_bytes()
 }
 
 impl Catalogue {
-    pub(crate) fn to_summed_bytes(&self) -> Vec<u8> {
-        let rest = &self.to_bytes()[1..];
-        [head(rest).as_bytes(), rest].concat()
+    /// The content of the file, with its checksum.
+    pub(crate) fn summed(&self) -> impl Read + use<> {
+        let bytes = self.to_compact();
+        io::Cursor::new(head(bytes.crc32c(1, bytes.length()))).chain(bytes.reader(1))
     }
 
-    /// Like [`Self::parse`], but also verifies the checksum. It is meant for readers that can work
-    /// without a catalogue.
     pub(super) fn parse_summed(bytes: &[u8]) -> Result<Self, CatalogueError> {
-        if bytes.starts_with(KEY.as_bytes())
-            && let Some((stored, rest)) = bytes.split_at_checked(head(&[]).len())
-            && stored != head(rest).as_bytes()
+        Self::read_summed(&bytes.into(), false)
+    }
+
+    /// Like [`Self::read`], but also verifies the checksum. It is meant for readers that can work
+    /// without a catalogue.
+    pub(super) fn read_summed(bytes: &CompactBytes, folds: bool) -> Result<Self, CatalogueError> {
+        let start = head(0).len() as u64;
+        let stored = bytes.part(0, start);
+        if stored.starts_with(KEY.as_bytes())
+            && bytes.length() >= start
+            && stored != head(bytes.crc32c(start, bytes.length()))
         {
             return Err(CatalogueError::Damaged("its checksum does not match".to_owned()));
         }
-        Self::parse(bytes)
+        Self::read(bytes, folds)
     }
 }
 
@@ -41,7 +51,7 @@ mod tests {
     #[test]
     fn a_flipped_bit_never_parses_as_a_different_catalogue() {
         let catalogue = Catalogue { sequence: 7, ..Catalogue::default() };
-        let bytes = catalogue.to_summed_bytes();
+        let bytes = io::read_to_string(catalogue.summed()).unwrap().into_bytes();
         assert_eq!(Catalogue::parse_summed(&bytes).as_ref(), Ok(&catalogue));
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes.clone();

@@ -71,10 +71,11 @@ impl LiveState {
 /// stored on the nodes. `live` is called after the target has been read, so that the target cannot
 /// hold a later write of this cluster.
 pub(crate) fn find_divergence(
-    (mut location, known): (TargetLocation, Option<Catalogue>),
+    (location, known): (TargetLocation, Option<Catalogue>),
     live: &dyn Fn() -> LiveState,
     stop: &Stop,
 ) -> Result<Option<TimelineDivergence>, ArchiveError> {
+    let mut location = location.folding();
     let catalogue = known.clone().or_else(|| location.store(stop).ok()?.catalogue());
     let mut closed = closed_logs(&location, &catalogue.unwrap_or_default(), stop);
     closed.remove(&live().timeline.unwrap_or_default());

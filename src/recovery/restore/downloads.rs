@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::common::os;
 use crate::common::os::fs::{self, File};
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::streams;
 use crate::recovery::backends::{BackendError, BackendKind, BoxedReader, StorageBackend, versions};
 
@@ -32,6 +33,8 @@ pub(crate) struct Downloads {
     cache: Option<Arc<DownloadCache>>,
     /// A prefix for the keys, which separates targets whose files have the same names.
     target: String,
+    /// Whether a long catalogue is folded when it is read; see `catalogue::folding`.
+    pub(super) folds: bool,
 }
 
 struct DownloadCache {
@@ -47,12 +50,12 @@ struct DownloadCache {
 impl Downloads {
     /// Creates a cache on the disk of `dir`. If that directory is not writable, nothing is cached.
     pub(crate) fn new(dir: &Path) -> Self {
-        Self { cache: DownloadCache::create(dir).ok().map(Arc::new), target: String::new() }
+        Self { cache: DownloadCache::create(dir).ok().map(Arc::new), ..Self::default() }
     }
 
     /// Returns a view of the same cache with a separate namespace.
     pub(crate) fn scoped(&self, name: &str) -> Self {
-        Self { cache: self.cache.clone(), target: format!("{}\n{name}", self.target) }
+        Self { target: format!("{}\n{name}", self.target), ..self.clone() }
     }
 
     /// Like [`StorageBackend::get`]. A file is cached once it has been read to its end.
@@ -70,8 +73,21 @@ impl Downloads {
         backend: &dyn StorageBackend,
         name: &str,
     ) -> Result<Vec<u8>, BackendError> {
-        let file = self.open(backend, name, &|| Ok(Box::new(io::Cursor::new(backend.read(name)?))));
-        Ok(streams::read_prefix(file?, u64::MAX)?)
+        Ok(self.read_compact(backend, name)?.to_vec())
+    }
+
+    /// Like [`StorageBackend::read_compact`].
+    pub(super) fn read_compact(
+        &self,
+        backend: &dyn StorageBackend,
+        name: &str,
+    ) -> Result<CompactBytes, BackendError> {
+        if self.cache.is_none() {
+            return backend.read_compact(name);
+        }
+        let file =
+            self.open(backend, name, &|| Ok(Box::new(backend.read_compact(name)?.reader(0))));
+        Ok(CompactBytes::read(file?, u64::MAX)?)
     }
 
     fn open(

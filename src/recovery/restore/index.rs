@@ -15,14 +15,19 @@
 //! upload. The run before it holds the *merged files*: its file N replaces the small files from
 //! `N * SMALL_FILES_MAX` on.
 
-use std::ops::Range;
+use std::io::Read;
+use std::ops::{Deref, Range};
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::json;
 
+use super::backup_list;
 use super::loss::ArchiveCheck;
 use crate::common::fields::lenient;
 use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
+use crate::common::util::compact_bytes::CompactBytes;
+use crate::common::util::interner::Interner;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::start::Start;
 
@@ -98,6 +103,17 @@ pub(crate) struct TakeoverRecord {
 /// A backup that entries can be applied to.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct BaseBackup {
+    /// Shared among all copies of the index and the catalogue, which may list many backups.
+    #[serde(flatten, deserialize_with = "read_base", serialize_with = "write_base")]
+    stored: Arc<StoredBase>,
+    /// The result of verifying this backup against the log.
+    #[serde(flatten)]
+    pub(crate) proof: ReplayCheck,
+}
+
+/// The part of a [`BaseBackup`] that never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct StoredBase {
     pub(crate) name: String,
     /// When the database reached this state, in milliseconds since 1970.
     #[serde(rename = "unix_ms")]
@@ -108,9 +124,36 @@ pub(crate) struct BaseBackup {
     /// The backup's position in the log, and what else a replay needs in order to start from it.
     #[serde(with = "stored_start")]
     pub(crate) start: Start,
-    /// The result of verifying this backup against the log.
-    #[serde(flatten)]
-    pub(crate) proof: ReplayCheck,
+}
+
+impl StoredBase {
+    fn shared(self) -> Arc<Self> {
+        static ALL: Interner<StoredBase> = Interner::new();
+        ALL.share((self.name.clone(), self.time, self.sha256.clone()), self)
+    }
+}
+
+fn read_base<'de, D: Deserializer<'de>>(fields: D) -> Result<Arc<StoredBase>, D::Error> {
+    StoredBase::deserialize(fields).map(StoredBase::shared)
+}
+
+fn write_base<S: Serializer>(base: &StoredBase, serializer: S) -> Result<S::Ok, S::Error> {
+    base.serialize(serializer)
+}
+
+impl Deref for BaseBackup {
+    type Target = StoredBase;
+
+    fn deref(&self) -> &StoredBase {
+        &self.stored
+    }
+}
+
+#[cfg(test)]
+impl std::ops::DerefMut for BaseBackup {
+    fn deref_mut(&mut self) -> &mut StoredBase {
+        Arc::make_mut(&mut self.stored)
+    }
 }
 
 /// The result of verifying a backup: whether the previous backup plus the log gave the same pages.
@@ -154,7 +197,10 @@ impl BaseBackup {
     pub(crate) fn new(name: String, taken_at: i64, sha256: Option<String>, start: Start) -> Self {
         // A database that has never received a request has no clock value yet.
         let time = if start.standing.clock == 0 { taken_at } else { start.standing.clock };
-        Self { name, time, sha256, start, proof: ReplayCheck::Untried }
+        Self {
+            stored: StoredBase { name, time, sha256, start }.shared(),
+            proof: ReplayCheck::Untried,
+        }
     }
 
     pub(crate) fn entry(&self) -> u64 {
@@ -343,14 +389,23 @@ impl ArchiveIndex {
         self.verifiable(archived).find(|[_, new]| new.proof == ReplayCheck::Untried)
     }
 
-    pub(crate) fn to_json(&self) -> Value {
-        json!(self)
+    /// Appends the index as JSON.
+    pub(super) fn write(&self, to: &mut CompactBytes) {
+        let rest = json!(Self { bases: Vec::new(), ..self.clone() }).to_string();
+        backup_list::write(to, &rest, "", self.bases.iter().map(|base| json!(base).to_string()));
     }
 
+    #[cfg(test)]
     pub(crate) fn parse(timeline: &str, bytes: &[u8]) -> Option<Self> {
-        // A `Value` allows a key twice, which a struct would refuse.
-        let value = serde_json::from_slice(bytes).ok()?;
-        let index = Self { timeline: timeline.to_owned(), ..serde_json::from_value(value).ok()? };
+        Self::read(timeline, bytes)
+    }
+
+    pub(super) fn read(timeline: &str, source: impl Read) -> Option<Self> {
+        let mut bases = Vec::new();
+        let rest =
+            backup_list::read(source, &mut |text| bases.push(backup_list::parse(text))).ok()?;
+        let (timeline, bases) = (timeline.to_owned(), bases.into_iter().collect::<Option<_>>()?);
+        let index = Self { timeline, bases, ..serde_json::from_value(rest).ok()? };
         index.runs.iter().all(|run| is_name(&run.name)).then_some(index)
     }
 }
@@ -411,7 +466,9 @@ mod tests {
     const GOLDEN: &str = include_str!("index.golden.json").trim_ascii_end();
 
     fn rewritten(text: &str) -> Option<String> {
-        Some(ArchiveIndex::parse("t", text.as_bytes())?.to_json().to_string())
+        let mut bytes = CompactBytes::default();
+        ArchiveIndex::parse("t", text.as_bytes())?.write(&mut bytes);
+        String::from_utf8(bytes.to_vec()).ok()
     }
 
     #[test]

@@ -82,15 +82,17 @@ impl BackupListing {
         if self.is_single {
             return Ok(self.node_catalogue.clone().unwrap_or_default());
         }
-        match self.location.downloads.read(&*self.backend, &file) {
-            Ok(bytes) => Catalogue::parse_summed(&bytes).or_else(|error| {
-                let place = self.backend.locate(&file);
-                if error == CatalogueError::Newer || !self.can_do_without_catalogue() {
-                    return Err(FetchError::Catalogue { place, reason: error, name });
-                }
-                warn_once(&format!("{place} is not understood ({error})"));
-                Ok(Catalogue::default())
-            }),
+        match self.location.downloads.read_compact(&*self.backend, &file) {
+            Ok(bytes) => {
+                Catalogue::read_summed(&bytes, self.location.downloads.folds).or_else(|error| {
+                    let place = self.backend.locate(&file);
+                    if error == CatalogueError::Newer || !self.can_do_without_catalogue() {
+                        return Err(FetchError::Catalogue { place, reason: error, name });
+                    }
+                    warn_once(&format!("{place} is not understood ({error})"));
+                    Ok(Catalogue::default())
+                })
+            }
             Err(BackendError::Missing(_) | BackendError::Denied(_)) => {
                 Ok(self.node_catalogue.clone().unwrap_or_default())
             }
@@ -125,13 +127,15 @@ impl BackupListing {
         let (plain, files) = (self.backend.name().to_owned(), self.list());
         let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
         let is_shown = |name: &str| names.is_empty() || names.contains(name);
-        let mut backups = catalogue.files();
+        let (mut backups, folded) = (catalogue.files(), catalogue.folded_names());
         backups.retain(|backup| backup.is_taken || is_shown(&backup.name));
         let is_new =
             |backups: &[BackupRecord], name: &str| backups.iter().all(|backup| backup.name != name);
+        let mut known: BTreeSet<String> =
+            backups.iter().map(|backup| backup.name.clone()).collect();
         for archive in archives {
             for backup in archive.backups() {
-                if is_new(&backups, &backup.name) {
+                if !folded.contains(&*backup.name) && known.insert(backup.name.clone()) {
                     // An index does not store `claims` and `alive_at`, which the ranking needs.
                     let is_ranked =
                         archives.len() > 1 && backup.index == archive.last_backup_entry();
@@ -141,8 +145,9 @@ impl BackupListing {
                 }
             }
         }
-        let known: BTreeSet<String> = backups.iter().map(|backup| backup.name.clone()).collect();
-        let unknown = files.iter().filter(|file| !known.contains(&file.name));
+        let unknown = files
+            .iter()
+            .filter(|file| !known.contains(&file.name) && !folded.contains(&*file.name));
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
             .collect();

@@ -91,6 +91,13 @@ impl TargetLocation {
         }
     }
 
+    /// Makes readers fold a long catalogue, as a node must; see `catalogue::folding`. They then see
+    /// only the first and the newest backups of each timeline.
+    pub(crate) fn folding(mut self) -> Self {
+        self.downloads.folds = true;
+        self
+    }
+
     pub(crate) fn has_keys(&self) -> bool {
         !self.given_identities.is_empty() || !self.identity_files.is_empty()
     }

@@ -18,6 +18,7 @@ use std::io::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::common::util::clock_record::{ClockRecord, DatedEntry};
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::node::body_of;
 use crate::replication::command::{Command, HEAD_LENGTH, clock_step};
 use crate::replication::raft::{EntryId, EntryKind};
@@ -29,6 +30,9 @@ const VERSION_ENCRYPTED: u32 = 2;
 
 /// Limit on the size of a file, compressed or not. The largest request is less than half of it.
 pub(crate) const BYTES_MAX: u64 = 1 << 30;
+
+/// Limit on the first line of an envelope, which is far more than a file name can have.
+const HEAD_BYTES_MAX: u64 = 4096;
 
 /// The fastest level, because the leader compresses concurrently with its writes.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
@@ -99,45 +103,81 @@ pub(crate) enum EnvelopeContent<'b> {
 /// Puts content into an envelope.
 pub(crate) fn seal(name: &str, content: &EnvelopeContent<'_>) -> Vec<u8> {
     let (head, content) = match content {
-        EnvelopeContent::Unencrypted(content) => (format!("{MAGIC} {VERSION} {name}\n"), content),
+        EnvelopeContent::Unencrypted(content) => (unencrypted_head(name), content),
         EnvelopeContent::Encrypted(summary, content) => {
             let summary = serde_json::json!(summary);
             (format!("{MAGIC} {VERSION_ENCRYPTED} {name}\n{summary}\n"), content)
         }
     };
     let mut bytes = [head.as_bytes(), content].concat();
-    bytes.extend(trailer(&bytes).into_bytes());
+    bytes.extend(trailer(crc32c::crc32c(&bytes)).into_bytes());
     bytes
 }
 
-/// Checks an envelope and returns its content.
-pub(crate) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<EnvelopeContent<'b>, FileDefect> {
-    let (sealed, end) = bytes.split_at(bytes.len().saturating_sub(trailer(&[]).len()));
-    if end != trailer(sealed).as_bytes() {
+/// Like [`seal`], for the unencrypted content that `write` appends, which may be large.
+pub(super) fn seal_compact(name: &str, write: impl FnOnce(&mut CompactBytes)) -> CompactBytes {
+    let mut bytes = CompactBytes::from(unencrypted_head(name).as_bytes());
+    write(&mut bytes);
+    bytes.push(trailer(bytes.crc32c(0, bytes.length())).as_bytes());
+    bytes
+}
+
+/// Like [`unseal`], for the result of [`seal_compact`].
+pub(super) fn unseal_compact(
+    name: &str,
+    bytes: &CompactBytes,
+) -> Result<impl Read + use<>, FileDefect> {
+    let end = bytes.length().saturating_sub(trailer(0).len() as u64);
+    if bytes.part(end, u64::MAX) != trailer(bytes.crc32c(0, end)).as_bytes() {
         return Err(FileDefect::Checksum);
     }
+    let (start, is_encrypted) = read_head(name, &bytes.part(0, end.min(HEAD_BYTES_MAX)))?;
+    if is_encrypted {
+        return Err(FileDefect::Content);
+    }
+    Ok(bytes.reader(start as u64).take(end - start as u64))
+}
+
+fn unencrypted_head(name: &str) -> String {
+    format!("{MAGIC} {VERSION} {name}\n")
+}
+
+/// Checks the first line of an envelope. Returns where the content starts, and whether it is
+/// encrypted.
+fn read_head(name: &str, sealed: &[u8]) -> Result<(usize, bool), FileDefect> {
     let line_end = memchr::memchr(b'\n', sealed).ok_or(FileDefect::Checksum)?;
     let line = String::from_utf8_lossy(&sealed[..line_end]);
-    let content = &sealed[line_end + 1..];
     let words: Vec<&str> = line.split(' ').collect();
     let [MAGIC, version, ref stored_name @ ..] = words[..] else {
         return Err(FileDefect::Misplaced);
     };
     match version.parse() {
         Ok(VERSION | VERSION_ENCRYPTED) if stored_name != [name] => Err(FileDefect::Misplaced),
-        Ok(VERSION) => Ok(EnvelopeContent::Unencrypted(content)),
-        Ok(VERSION_ENCRYPTED) => {
-            let end = memchr::memchr(b'\n', content).ok_or(FileDefect::Content)?;
-            let summary =
-                serde_json::from_slice(&content[..end]).map_err(|_| FileDefect::Content)?;
-            Ok(EnvelopeContent::Encrypted(summary, &content[end + 1..]))
+        Ok(version @ (VERSION | VERSION_ENCRYPTED)) => {
+            Ok((line_end + 1, version == VERSION_ENCRYPTED))
         }
         _ => Err(FileDefect::Newer),
     }
 }
 
-fn trailer(bytes: &[u8]) -> String {
-    format!("\ncrc32c {:08x}\n", crc32c::crc32c(bytes))
+/// Checks an envelope and returns its content.
+pub(crate) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<EnvelopeContent<'b>, FileDefect> {
+    let (sealed, end) = bytes.split_at(bytes.len().saturating_sub(trailer(0).len()));
+    if end != trailer(crc32c::crc32c(sealed)).as_bytes() {
+        return Err(FileDefect::Checksum);
+    }
+    let (start, is_encrypted) = read_head(name, sealed)?;
+    let content = &sealed[start..];
+    if !is_encrypted {
+        return Ok(EnvelopeContent::Unencrypted(content));
+    }
+    let end = memchr::memchr(b'\n', content).ok_or(FileDefect::Content)?;
+    let summary = serde_json::from_slice(&content[..end]).map_err(|_| FileDefect::Content)?;
+    Ok(EnvelopeContent::Encrypted(summary, &content[end + 1..]))
+}
+
+fn trailer(crc32c: u32) -> String {
+    format!("\ncrc32c {crc32c:08x}\n")
 }
 
 /// Appends an entry to the unpacked content of a log file.
@@ -212,7 +252,7 @@ mod tests {
             assert_eq!(unseal("a", &sealed[..bit / 8]), Err(FileDefect::Checksum));
         }
         let newer = "quorlite-archive 3 a\n";
-        let newer = newer.to_owned() + &trailer(newer.as_bytes());
+        let newer = newer.to_owned() + &trailer(crc32c::crc32c(newer.as_bytes()));
         assert_eq!(unseal("a", newer.as_bytes()), Err(FileDefect::Newer));
     }
 

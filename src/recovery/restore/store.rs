@@ -21,6 +21,7 @@ use super::index::{ArchiveIndex, ReplayCheck, SMALL_FILES_MAX, is_name};
 use super::log_file::{self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary};
 use crate::common::encrypt::{DecryptionError, EncryptionKeys};
 use crate::common::fields::ConfigError;
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::recovery::backends::{
@@ -185,16 +186,30 @@ impl ArchiveStore {
 
     /// Reads an index as it is stored.
     pub(crate) fn stored_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
-        self.parse(&index_name(timeline), |content| match content {
-            EnvelopeContent::Unencrypted(bytes) => ArchiveIndex::parse(timeline, bytes),
-            EnvelopeContent::Encrypted(..) => None,
-        })
+        let name = index_name(timeline);
+        let path = self.path(&name);
+        let bytes = self.open(&path)?.map(|file| CompactBytes::read(file, BYTES_MAX)).transpose();
+        let bytes =
+            bytes.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))?;
+        let content = bytes
+            .ok_or(FileDefect::Missing)
+            .and_then(|bytes| log_file::unseal_compact(&name, &bytes));
+        let index =
+            content.and_then(|json| ArchiveIndex::read(timeline, json).ok_or(FileDefect::Content));
+        Ok(index.map_err(|defect| ArchiveDamage::File(path, defect)))
+    }
+
+    /// Makes this store fold a long catalogue, as a node must; see `catalogue::folding`.
+    pub(crate) fn folding(mut self) -> Self {
+        self.downloads.folds = true;
+        self
     }
 
     /// The catalogue, if it is at the target and can be read.
     pub(super) fn catalogue(&self) -> Option<Catalogue> {
         let name = format!("{}{CATALOGUE}", self.storage.name());
-        Catalogue::parse_summed(&self.downloads.read(&*self.storage, &name).ok()?).ok()
+        let bytes = self.downloads.read_compact(&*self.storage, &name).ok()?;
+        Catalogue::read_summed(&bytes, self.downloads.folds).ok()
     }
 
     /// Reads an index, and finds the newest small log files by trying their names. This works at
@@ -350,7 +365,7 @@ impl ArchiveStore {
         index: &ArchiveIndex,
         has_new_backup: bool,
     ) -> Result<(), ArchiveError> {
-        self.upload(&self.path(&index_name(&index.timeline)), &mut seal_index(index).as_slice())?;
+        self.upload(&self.path(&index_name(&index.timeline)), &mut seal_index(index).reader(0))?;
         // Checked every time, because another cluster may have replaced the list.
         let mut timelines = self.timelines()?;
         if !timelines.contains(&index.timeline) {
@@ -403,9 +418,8 @@ impl ArchiveStore {
     }
 }
 
-fn seal_index(index: &ArchiveIndex) -> Vec<u8> {
-    let text = index.to_json().to_string();
-    log_file::seal(&index_name(&index.timeline), &EnvelopeContent::Unencrypted(text.as_bytes()))
+fn seal_index(index: &ArchiveIndex) -> CompactBytes {
+    log_file::seal_compact(&index_name(&index.timeline), |bytes| index.write(bytes))
 }
 
 pub(crate) fn index_name(timeline: &str) -> String {

@@ -43,7 +43,7 @@ impl LiveState {
 /// Returns `None` if no other cluster has written to the target, or if the live one has already.
 /// Files that record no cluster, such as rqlite's backups, do not count.
 pub(crate) fn other_writer(location: TargetLocation, live: &LiveState) -> Option<OtherWriter> {
-    let (stop, own) = (Stop::default(), &live.version.cluster);
+    let (location, stop, own) = (location.folding(), Stop::default(), &live.version.cluster);
     let catalogue = location.store(&stop).ok()?.catalogue();
     if catalogue.is_some_and(|all| all.records.iter().any(|record| record.cluster() == own)) {
         return None;
@@ -68,7 +68,7 @@ pub(crate) fn forked_timeline_at(
     (state, time): (Point, i64),
     live: &dyn Fn() -> LiveState,
 ) -> Result<Option<String>, ArchiveError> {
-    let archives = read_target(location, &Stop::default())?;
+    let archives = read_target(&location.clone().folding(), &Stop::default())?;
     let begun = archives.iter().filter(|archive| archive.first().time <= time);
     let ends: Vec<_> = begun.map(|archive| (archive, archive.end(0))).collect();
     let live = live();

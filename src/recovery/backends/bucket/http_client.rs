@@ -19,6 +19,7 @@ use super::failure::BucketError;
 use super::retry::{self, LARGE_BYTES, RequestProgress, STOP_POLL_EVERY};
 use crate::common::fields::ConfigError;
 use crate::common::os::Worker;
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::common::{outbound, proxy, tls};
@@ -253,6 +254,11 @@ impl BucketResponse {
     /// Reads the body, truncated to `bytes_max`.
     pub(in crate::recovery::backends) fn bytes(self, bytes_max: u64) -> io::Result<Vec<u8>> {
         streams::read_prefix(self.body.into_reader(), bytes_max)
+    }
+
+    /// Like [`Self::bytes`], for a body that may be large.
+    pub(super) fn compact(self, bytes_max: u64) -> io::Result<CompactBytes> {
+        CompactBytes::read(self.body.into_reader(), bytes_max)
     }
 
     /// Reads the body as text, truncated to `RESPONSE_BYTES_MAX`.

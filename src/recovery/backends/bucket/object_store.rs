@@ -15,6 +15,7 @@ use super::failure::{BucketError, BucketErrorKind};
 use super::http_client::{BucketHttpClient, BucketResponse};
 use super::transfer::{ResumeRange, download};
 use crate::common::fields::{ConfigError, Fields, forbid};
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::recovery::backends::backend::{
     BackendKind, BoxedReader, FileMetadata, FileRole, GuardedReader, PutRequest, StorageBackend,
 };
@@ -30,7 +31,10 @@ const PAGES_MAX: usize = 10_000;
 const KEYS_MAX: usize = 1000;
 
 /// Size limit for reading a catalogue, enough for 100,000 backups.
-const WHOLE_BYTES_MAX: u64 = 64 << 20;
+const WHOLE_BYTES_MAX: u64 = 256 << 20;
+
+/// A larger catalogue is uploaded as a stream, so that it is never in memory as a whole.
+const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 
 /// The size assumed for a catalogue or an archive log file when a lifecycle rule filters by size.
 const SMALL_FILE_BYTES: u64 = 1000;
@@ -214,7 +218,7 @@ impl<S: ObjectStore> StorageBackend for S {
     }
 
     /// Unlike `get`, this does not resume: a retry starts again at the first byte.
-    fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
+    fn read_compact(&self, name: &str) -> Result<CompactBytes, BackendError> {
         let (key, context) = self.keys().key_and_context("read", name);
         let kind = if self.http().retries_truncated || self.http().link.has_waiter() {
             BucketErrorKind::Transient
@@ -227,9 +231,9 @@ impl<S: ObjectStore> StorageBackend for S {
             let response = self.get_once(&key, &context, None)?;
             let expected = response.length();
             let bytes = response
-                .bytes(WHOLE_BYTES_MAX)
+                .compact(WHOLE_BYTES_MAX)
                 .map_err(|error| truncated(&format!(": {error}")))?;
-            let is_whole = expected.is_none_or(|expected| expected == bytes.len() as u64);
+            let is_whole = expected.is_none_or(|expected| expected == bytes.length());
             if is_whole { Ok(bytes) } else { Err(truncated("")) }
         })?)
     }
@@ -284,10 +288,13 @@ impl<S: ObjectStore> StorageBackend for S {
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         let PutRequest { name, content, source, may_replace } = put;
         let (key, context) = self.keys().key_and_context("store", name);
-        if !matches!(content, FileRole::Catalogue) {
+        let is_document = matches!(content, FileRole::Catalogue);
+        let bytes_max = if is_document { DOCUMENT_BYTES_MAX } else { 0 };
+        let body = crate::common::util::streams::read_prefix(&mut *source, bytes_max)?;
+        if body.len() as u64 == bytes_max {
+            let source = &mut body.as_slice().chain(source);
             return Ok(self.upload(&key, content, &mut GuardedReader { source, may_replace })?);
         }
-        let body = crate::common::util::streams::read_prefix(source, u64::MAX)?;
         may_replace()?;
         Ok(self.put_document(&key, &context, &body)?)
     }

@@ -36,6 +36,7 @@ use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File, OpenOptions};
 use crate::common::os::in_use::{self, Claim};
 use crate::common::stats::{self, Stat};
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::Link;
 use crate::replication::storage::copies;
@@ -341,8 +342,8 @@ impl StorageBackend for DirectoryBackend {
     }
 
     /// Takes no lock, because retention removes only backups.
-    fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        let read = crate::common::util::streams::read_prefix(self.open_file(name)?, u64::MAX);
+    fn read_compact(&self, name: &str) -> Result<CompactBytes, BackendError> {
+        let read = CompactBytes::read(self.open_file(name)?, u64::MAX);
         read.map_err(|error| BackendError::Temporary(self.unreadable(name, &error)))
     }
 

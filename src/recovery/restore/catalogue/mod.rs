@@ -30,16 +30,21 @@
 //! | taken | forgotten | the file of another cluster is gone | the leader that notices |
 
 mod age;
+mod folding;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use self::age::CountedAge;
+pub(crate) use self::folding::{BackupOutline, UNFOLDED};
+use self::folding::{Folded, FoldingBuilder};
+use super::backup_list;
 use super::index::{BaseBackup, stored_start};
 use crate::common::fields::lenient;
+use crate::common::util::compact_bytes::CompactBytes;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::start::Start;
 use crate::engine::db::verdict::DataVersion;
@@ -47,6 +52,9 @@ use crate::replication::raft::EntryId;
 
 /// The version of the format.
 const VERSION: u64 = 1;
+
+/// The white space before each backup in the file.
+const INDENT: &str = "\n    ";
 
 /// The stored form of the catalogue. It is written with its keys sorted.
 #[derive(Deserialize, Serialize)]
@@ -178,6 +186,21 @@ impl BackupRecord {
         Some((timeline, base))
     }
 
+    fn to_json(&self) -> Value {
+        let mut value = json!(self);
+        // Without an archive, the key `extra` is only written when it is true.
+        if let Some(fields) = value.as_object_mut().filter(|_| self.log.is_none() && !self.is_extra)
+        {
+            fields.remove("extra");
+        }
+        value
+    }
+
+    /// The record as it appears in the file.
+    fn to_text(&self) -> String {
+        format!("{:#}", self.to_json()).replace('\n', INDENT)
+    }
+
     /// The total number of rows in all tables, if they were counted.
     pub(crate) fn rows(&self) -> Option<u64> {
         let sum = self.tables.values().fold(0, |sum: u64, rows| sum.saturating_add(*rows));
@@ -205,6 +228,8 @@ pub(crate) struct Catalogue {
     pub(crate) others: Vec<BackupRecord>,
     /// Identifies the target, if the catalogue is stored elsewhere.
     pub(crate) place: Option<String>,
+    /// The backups that are missing from both lists, to save memory; see `folding`.
+    pub(in crate::recovery) folded: Vec<Folded>,
 }
 
 /// The reason why a catalogue cannot be parsed.
@@ -219,9 +244,28 @@ pub(crate) enum CatalogueError {
 
 impl Catalogue {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, CatalogueError> {
+        Self::read(&bytes.into(), false)
+    }
+
+    /// Like [`Self::parse`]. With `folds`, long runs of backups are folded; see `folding`.
+    pub(crate) fn read(bytes: &CompactBytes, folds: bool) -> Result<Self, CatalogueError> {
         let damaged = |reason: &str| CatalogueError::Damaged(reason.to_owned());
-        let value: Value =
-            serde_json::from_slice(bytes).map_err(|error| damaged(&error.to_string()))?;
+        let (mut records, mut builder) = (Vec::new(), FoldingBuilder::default());
+        let (mut is_valid, mut is_sorted, mut previous) = (true, true, 0);
+        let mut add = |text: &str| match backup_list::parse::<BackupRecord>(text) {
+            Some(record) if folds => {
+                is_sorted &= std::mem::replace(&mut previous, record.sequence) <= record.sequence;
+                builder.push(record, text, false);
+            }
+            Some(record) => records.push(record),
+            None => is_valid = false,
+        };
+        let value = match backup_list::read(bytes.reader(0), &mut add) {
+            // The JSON has another shape, which the checks below describe.
+            Err(error) if error.is_data() => serde_json::from_slice(&bytes.to_vec()),
+            value => value,
+        };
+        let value: Value = value.map_err(|error| damaged(&error.to_string()))?;
         match value["version"].as_u64() {
             None => return Err(damaged("it has no version")),
             Some(version) if version > VERSION => return Err(CatalogueError::Newer),
@@ -230,9 +274,15 @@ impl Catalogue {
         if !value["copies"].is_array() {
             return Err(damaged("it has no backups"));
         }
-        let CatalogueFile { sequence, copies, place, .. } = serde_json::from_value(value)
-            .map_err(|_| damaged("a backup in it lacks its name or number"))?;
-        Ok(Self { place, ..Self::from_records(sequence, copies) })
+        let file = serde_json::from_value(value).ok().filter(|_| is_valid);
+        let CatalogueFile { sequence, place, .. } =
+            file.ok_or_else(|| damaged("a backup in it lacks its name or number"))?;
+        if !is_sorted {
+            return Self::read(bytes, false);
+        }
+        let Self { records: unfolded, folded, .. } = builder.finish();
+        records.extend(unfolded);
+        Ok(Self { place, folded, ..Self::from_records(sequence, records) })
     }
 
     fn from_records(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
@@ -258,34 +308,42 @@ impl Catalogue {
 
     /// Moves the records of backups that the state `current` does not descend from to `others`.
     pub(crate) fn for_timeline(mut self, current: &DataVersion) -> Self {
-        for record in self.records.iter_mut().filter(|record| record.cluster() == current.cluster) {
-            record.is_left = !current.continues(&record.data_version(), record.is_left);
+        let judge = |record: &mut BackupRecord| {
+            if record.cluster() == current.cluster {
+                record.is_left = !current.continues(&record.data_version(), record.is_left);
+            }
+        };
+        if self.has_outdated_block(current) {
+            self.edit_all(|record, _| {
+                judge(record);
+                true
+            });
+        } else {
+            self.records.iter_mut().for_each(judge);
         }
+        self.assign_blocks(current);
         let is_own = |record: &BackupRecord| record.cluster() == current.cluster && !record.is_left;
         let (records, others) = self.records.into_iter().partition(is_own);
         Self { records, others, ..self }
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let mut copies = [&self.records[..], &self.others].concat();
-        copies.sort_by_key(|record| record.sequence);
-        let (sequence, place) = (self.sequence, self.place.clone());
-        let mut value = json!(CatalogueFile { version: VERSION, sequence, copies, place });
-        // Without an archive, the key `extra` is only written when it is true.
-        let copies = value["copies"].as_array_mut().into_iter().flatten();
-        for copy in copies.filter_map(Value::as_object_mut) {
-            if !copy.contains_key("timeline") && copy["extra"] == false {
-                copy.remove("extra");
-            }
-        }
-        value
+        serde_json::from_slice(&self.to_bytes()).expect("it is JSON")
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        format!("{:#}\n", self.to_json()).into_bytes()
+        self.to_compact().to_vec()
     }
 
-    /// The backups whose upload has completed.
+    pub(super) fn to_compact(&self) -> CompactBytes {
+        let (sequence, place) = (self.sequence, self.place.clone());
+        let rest = json!(CatalogueFile { version: VERSION, sequence, copies: Vec::new(), place });
+        let mut bytes = CompactBytes::default();
+        backup_list::write(&mut bytes, &format!("{rest:#}\n"), INDENT, self.texts());
+        bytes
+    }
+
+    /// The backups whose upload has completed, without the folded ones.
     pub(crate) fn taken(&self) -> impl DoubleEndedIterator<Item = &BackupRecord> {
         self.records.iter().filter(|record| record.is_taken)
     }
@@ -306,6 +364,7 @@ impl Catalogue {
     /// Whether a backup of any cluster has this name.
     pub(crate) fn is_known(&self, name: &str) -> bool {
         self.records.iter().chain(&self.others).any(|record| record.name == name)
+            || self.folded_names().contains(name)
     }
 
     /// Records the start of an upload.
@@ -348,9 +407,10 @@ impl Catalogue {
 
     /// Brings the ages of all backups up to `now`. See [`CountedAge::advance`].
     pub(crate) fn count_ages(&mut self, now: i64, period: i64) {
-        for backup in self.records.iter_mut().chain(&mut self.others) {
+        self.edit_all(|backup, _| {
             backup.age.get_or_insert(CountedAge::new(backup.taken_at)).advance(now, period);
-        }
+            true
+        });
     }
 
     /// Corrects the time of the newest backup.
@@ -362,9 +422,12 @@ impl Catalogue {
 
     /// Records the new name of another cluster's backup.
     pub(crate) fn rename_other(&mut self, name: &str, kept_as: &str) {
-        for other in self.others.iter_mut().filter(|other| other.name == name) {
-            kept_as.clone_into(&mut other.name);
-        }
+        self.edit_all(|backup, is_other| {
+            if is_other && backup.name == name {
+                kept_as.clone_into(&mut backup.name);
+            }
+            true
+        });
     }
 
     /// Drops the record of a failed upload.
@@ -372,14 +435,22 @@ impl Catalogue {
         self.records.retain(|record| record.is_taken || record.sequence != sequence);
     }
 
-    /// Keeps only the newest `length` records.
+    /// Keeps only the newest `length` records, which must not exceed [`UNFOLDED`].
     pub(crate) fn shorten(&mut self, length: usize) {
+        self.folded.retain(|(_, is_other)| *is_other);
         drop(self.records.drain(..self.records.len().saturating_sub(length)));
     }
 
     /// Drops the record of a removed backup.
     pub(crate) fn forget(&mut self, name: &str) {
-        self.records.retain(|record| record.name != name);
+        self.forget_all(&[name.to_owned()]);
+    }
+
+    pub(crate) fn forget_all(&mut self, names: &[String]) {
+        let names: BTreeSet<_> = names.iter().collect();
+        if !names.is_empty() {
+            self.edit_all(|record, is_other| is_other || !names.contains(&record.name));
+        }
     }
 }
 

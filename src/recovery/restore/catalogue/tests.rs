@@ -151,3 +151,42 @@ fn an_abandoned_backup_stays_abandoned_after_the_lineage_is_truncated() {
         "it is taken up again"
     );
 }
+
+#[test]
+fn a_folded_catalogue_equals_the_whole_one_after_each_change() {
+    let backup = |sequence: u64| BackupRecord {
+        name: format!("{sequence}_db"),
+        sequence,
+        is_taken: true,
+        is_broken: sequence == 1200,
+        tag: format!("{}-2-{sequence}", if sequence <= 500 { "old" } else { "new" }),
+        lineage: Lineage::parse(&format!("born,0:0:0,2:a:{sequence}")),
+        ..BackupRecord::default()
+    };
+    let stored = Catalogue::from_records(0, (1..=1800).map(backup).collect()).to_compact();
+    // The last state is a rollback into the folded backups.
+    for state in [1800, 640] {
+        let current = backup(state).data_version();
+        let [mut whole, mut folded] = [false, true]
+            .map(|folds| Catalogue::read(&stored, folds).unwrap().for_timeline(&current));
+        assert!(whole.folded.is_empty() && !folded.folded.is_empty());
+        assert_eq!(whole.newest().unwrap().sequence, state);
+        let changes: [fn(&mut Catalogue); 5] = [
+            |_| (),
+            |all| all.count_ages(5, 10),
+            |all| all.forget_all(&["501_db".to_owned(), "600_db".to_owned(), "9_db".to_owned()]),
+            |all| all.rename_other("7_db", "kept"),
+            |all| all.shorten(100),
+        ];
+        for change in changes {
+            change(&mut whole);
+            change(&mut folded);
+            assert!(folded.to_bytes() == whole.to_bytes(), "{state}");
+            assert!(
+                folded.all_taken().map(std::borrow::Cow::into_owned).eq(whole.taken().cloned())
+            );
+            assert!(folded.outlines() == whole.outlines() && folded.newest() == whole.newest());
+            assert!(folded.is_known("9_db") && !folded.is_known("0_db"));
+        }
+    }
+}
