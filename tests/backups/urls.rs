@@ -212,19 +212,14 @@ fn the_backup_config_and_a_url_of_the_target_both_restore_the_archive() {
     let target = TestTarget::new();
     let file =
         target.config(&json!({ "interval": "1h", "timestamp": true, "log": "1s", "keep": 3 }));
-    assert_no_start(node_with(&file, &file), "is missing or not mounted");
+    assert_no_start(node_with(&file, &file), "not known to be new");
     fs::create_dir(target.dir()).unwrap();
+    fs::write(target.dir().join(".quorlite-new"), "").unwrap();
     write_two_rows(&node_with(&file, &file).start());
     let dir = format!("file://{}", target.dir().display());
     assert_no_start(node_with(&dir, &dir), "no archive");
-    for (source, rows) in
-        [(file, 2), (format!("{dir}/b.gz"), 2), (format!("{dir}?name=b.gz&log=off"), 1)]
-    {
-        assert_eq!(
-            node_with("", &source).start().value("SELECT count(*) FROM t"),
-            rows,
-            "{source}"
-        );
+    for source in [file, format!("{dir}/b.gz"), format!("{dir}?name=b.gz&log=off")] {
+        assert_eq!(node_with("", &source).start().value("SELECT count(*) FROM t"), 2, "{source}");
     }
 }
 
@@ -252,6 +247,7 @@ fn add_explains_mistakes_and_keeps_a_target_append_only() {
 fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("file://{}", dir.path().display());
+    fs::write(dir.path().join(".quorlite-new"), "").unwrap();
     for _ in 0..3 {
         client(&node_with(&url, &url).start(), &[], "backups sync", 0);
     }

@@ -154,15 +154,15 @@ fn a_claimed_target_is_healthy_until_the_old_cluster_writes() {
         node.execute(&["CREATE TABLE IF NOT EXISTS t (a)", "INSERT INTO t VALUES (1)"]);
         run_until_ok(node, "backups now");
     };
-    let add = |node: &Server| {
+    let add = |node: &Server, line| {
         write(node, "FILE", &target);
         node.execute(&["CREATE TABLE t (a)"]);
-        run_until_ok(node, "backups add FILE");
+        run_until_ok(node, line);
         back_up(node);
     };
-    add(&old);
+    add(&old, "backups add FILE");
     let new = Server::fresh();
-    add(&new);
+    add(&new, "backups add FILE --force");
     advice(&new, "a restore would ask");
     run_until_ok(&new, "backups claim --yes");
     let flags = ["-node-id=2", "-raft-non-voter", "-join", &new.raft().to_string()];

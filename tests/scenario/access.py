@@ -45,7 +45,7 @@ def lose_and_bring_back(world: World, way: str) -> None:
     write_users(box, "owner", "ex")
     box.must(f"touch {NAS}/db/.quorlite-new")
     boot(box, f"-auth users.json {backups}")
-    box.insist(f"{AS_OWNER} execute 'PRAGMA foreign_keys=ON'")
+    box.insist(f"{AS_OWNER} settings set fk true")
     box.insist(f"{AS_EX} {WRITE}")
     if way != "edited file":
         box.must(f"{AS_OWNER} users remove ex")

@@ -37,7 +37,7 @@ pub(crate) struct UnreadTarget {
 }
 
 impl UnreadTarget {
-    pub(super) fn new(location: &TargetLocation, reason: &dyn fmt::Display) -> Self {
+    pub(crate) fn new(location: &TargetLocation, reason: &dyn fmt::Display) -> Self {
         Self { label: location.label.clone(), reason: reason.to_string() }
     }
 }
@@ -138,6 +138,10 @@ impl TargetContents {
 impl BackupListing {
     /// Whether the target holds an archive, or its newest backup is the base of one.
     pub(crate) fn has_archive(&self, stop: &Stop) -> Result<bool, ArchiveError> {
+        // The search for a backup reports a missing directory.
+        if self.location.address.directory().is_some_and(|dir| !fs::is_dir(&dir)) {
+            return Ok(false);
+        }
         // A command without `fetch` can print only one backup.
         let Ok(store) = self.location.without_identity_files().store(stop) else {
             return Ok(false);

@@ -107,7 +107,7 @@ fn an_entry_belongs_to_the_timeline_of_the_live_cluster() {
 }
 
 #[test]
-fn the_advice_of_a_stale_restore_leads_to_the_later_writes() {
+fn a_file_without_log_restores_the_writes_after_the_last_backup() {
     let target = TestTarget::new();
     let config = target.config(&archive_fields());
     let mut lost = start_archiving(&config);
@@ -122,9 +122,9 @@ fn the_advice_of_a_stale_restore_leads_to_the_later_writes() {
         let [flag, path] = restore::flags(lost.temp_dir(), restore);
         Options::default().flags(&[&flag, &path, "-auto-backup", &config]).start()
     };
-    let (mut file, stale) = (restore_config(&target), start(&restore_config(&target)));
-    await_backup_at(&stale, applied_index(&stale));
-    assert!(stale.log().contains(&format!(r#""at": "latest", "timeline": "{name}""#)));
+    let (mut file, plain) = (restore_config(&target), start(&restore_config(&target)));
+    assert_eq!(contents(&plain), state);
+    await_backup_at(&plain, applied_index(&plain));
     (file["at"], file["timeline"]) = (json!("latest"), json!(name));
     assert_eq!(contents(&start(&file)), state);
 }

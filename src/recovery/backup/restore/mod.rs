@@ -44,7 +44,7 @@ use crate::recovery::backup::config::{ConfigFileError, read_file};
 use crate::recovery::backup::shared::access;
 use crate::recovery::restore::{
     self, ArchiveError, ArchiveSet, BackupCandidates, BackupListing, FetchError, FetchedBackup,
-    Moment, Step, TargetLocation, TimeError, TimelineOptions,
+    Moment, Step, TargetLocation, TimeError, TimelineOptions, UnreadTarget,
 };
 use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::{copies, durable};
@@ -285,22 +285,25 @@ impl Restore {
     fn fetch_newest(
         &self,
         listings: Vec<BackupListing>,
-        options: TimelineOptions,
+        mut options: TimelineOptions,
         continues_on_failure: bool,
         settings: &mut SettingsSource,
     ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
         let (stop, staged) = (settings.stop.clone(), self.dir.join(FETCHED));
-        let mut replayed = None;
+        let mut has_archive = false;
         for listing in &listings {
-            if listing
-                .has_archive(&stop)
-                .or_else(|error| if listings.len() > 1 { Ok(true) } else { Err(error) })?
-            {
-                let locations = listings.iter().map(|listing| listing.location.clone()).collect();
-                replayed = Some(self.rebuild(locations, options.clone(), Moment::Latest, settings));
-                break;
+            match listing.has_archive(&stop) {
+                Ok(found) => has_archive |= found,
+                Err(error) if options.unread.len() + 1 == listings.len() => {
+                    return Err(error.into());
+                }
+                Err(error) => options.unread.push(UnreadTarget::new(&listing.location, &error)),
             }
         }
+        let replayed = has_archive.then(|| {
+            let locations = listings.iter().map(|listing| listing.location.clone()).collect();
+            self.rebuild(locations, options.clone(), Moment::Latest, settings)
+        });
         let mut candidates = BackupCandidates::new(listings, options, &stop);
         let fetched = match replayed {
             None => {
