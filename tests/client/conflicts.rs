@@ -477,9 +477,8 @@ fn a_restore_of_whole_tables_subtracts_a_line_whose_key_is_in_use() {
 
 #[test]
 fn a_revert_leaves_out_a_total_from_which_no_trigger_can_subtract_a_line() {
-    let server = Server::fresh();
-    let start = "PRAGMA foreign_keys=ON;
-        CREATE TABLE invoice(id INTEGER PRIMARY KEY, total DEFAULT 0);
+    let server = Options::default().flags(&["-fk"]).start();
+    let start = "CREATE TABLE invoice(id INTEGER PRIMARY KEY, total DEFAULT 0);
         CREATE TABLE line(id INTEGER PRIMARY KEY, invoice REFERENCES invoice ON DELETE CASCADE, n);
         CREATE TRIGGER more AFTER INSERT ON line BEGIN
             UPDATE invoice SET total = total + new.n WHERE id = new.invoice;

@@ -69,8 +69,8 @@ fn words(options: &str) -> Vec<&str> {
 fn a_reused_key_gets_no_children_of_another_row() {
     let fixture = RowsFixture::new();
     let both = "--table customers --table orders --only-missing";
-    let reuse = "PRAGMA foreign_keys=ON; DELETE FROM customers WHERE id > 1;
-                 INSERT INTO customers(name) VALUES('zed')";
+    let reuse = "DELETE FROM customers WHERE id > 1; INSERT INTO customers(name) VALUES('zed')";
+    fixture.0.execute(&["PRAGMA foreign_keys=ON"]);
     fixture.begin(SHOP, reuse);
     fixture.assert_refuses(both, "row 2 of customers differs");
     fixture.write("INSERT INTO orders VALUES(9, 2, 'z')");

@@ -39,10 +39,14 @@ fn a_table_is_restored_without_firing_triggers_or_cascades() {
     for damage in [
         &["DELETE FROM users"][..],
         &["DROP TABLE users"],
-        &["PRAGMA foreign_keys=ON", "UPDATE users SET name = name || '!'"],
+        &["UPDATE users SET name = name || '!'"],
         &["ALTER TABLE users RENAME name TO called"],
     ] {
         server.execute(damage);
+        // The first two restores run without foreign keys, and the others with them.
+        if damage[0].starts_with("UPDATE") {
+            server.execute(&["PRAGMA foreign_keys=ON"]);
+        }
         let preview = restore(&server, &["--table", "USERS", "--dry-run", "file"]).expect();
         assert!(preview.starts_with("table users: "), "{preview}");
         assert_eq!(restore(&server, &["--table", "users", "file"]).expect(), preview);
@@ -111,8 +115,8 @@ fn writes_after_the_preview_stay_or_stop_the_restore() {
 #[test]
 fn missing_rows_are_restored_and_newer_ones_are_kept() {
     let server = shop();
+    server.execute(&["PRAGMA foreign_keys=ON"]);
     server.execute(&[
-        "PRAGMA foreign_keys=ON",
         "DELETE FROM users WHERE id = 1",
         "UPDATE users SET name = 'rob' WHERE id = 2",
         "INSERT INTO users(name) VALUES('di')",
