@@ -257,6 +257,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
         output.write_all(&text)?;
         return Ok(output.flush()?);
     }
+    input::check_stdin(terminal)?;
     extensions::load_for_client()
         .map_err(|error| Failure::usage(format!("QUORLITE_EXTENSIONS: {error}")))?;
     let client = Client::new(ConnectionSettings::from(&arguments.connection, terminal)?)?;

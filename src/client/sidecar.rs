@@ -8,9 +8,7 @@ use jiff::Timestamp;
 use super::failure::Failure;
 use super::terminal::Terminal;
 use crate::common::os::fs::File;
-use crate::common::util::stop::Stop;
 use crate::common::util::streams;
-use crate::recovery::backends::hashing;
 pub(super) use crate::recovery::restore::sidecar::{
     BackupFacts, BackupForm, Sidecar, is_replaceable, path_for, path_of,
 };
@@ -52,7 +50,7 @@ fn matches(sidecar: &Sidecar, backup: &Path, terminal: Terminal) -> io::Result<b
     let mut counted = streams::from_fn(|buffer| {
         streams::read(&mut file, buffer).inspect(|count| progress.add(*count as u64))
     });
-    Ok(sidecar.facts.sha256 == Some(hashing::digest(&mut counted, &Stop::default())?))
+    sidecar.has_hash_of(&mut counted)
 }
 
 #[cfg(test)]

@@ -51,6 +51,13 @@ pub(in crate::client) fn open_text(path: &Path, terminal: Terminal) -> Result<Fi
     Ok(file)
 }
 
+/// Fails if standard input is redirected from a backup that does not match its sidecar, as in
+/// `quorlite sqlite3 app.db < dump.sql`.
+pub(in crate::client) fn check_stdin(terminal: Terminal) -> Result<(), Failure> {
+    let file = Path::new("/dev/stdin").canonicalize().ok().filter(|path| path.is_file());
+    file.map_or(Ok(()), |path| check_sidecar(&path, terminal).map(drop))
+}
+
 /// Fails if a scheduled backup does not match the catalogue in its directory.
 pub(super) fn check_catalogue(path: &Path, terminal: Terminal) -> Result<(), Failure> {
     let Some(recorded) = RecordedChecksum::in_sibling_catalogue(&resolve_link(path)) else {

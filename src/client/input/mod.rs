@@ -30,7 +30,7 @@ use crate::engine::db::lineage::Lineage;
 use crate::engine::db::mirror;
 use crate::engine::db::upload::{GZIP, check_zstd_window};
 
-pub(super) use companions::{described_path, open_text};
+pub(super) use companions::{check_stdin, described_path, open_text};
 pub(super) use raw::RawInput;
 
 /// How every SQLite file begins.

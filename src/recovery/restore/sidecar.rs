@@ -8,7 +8,7 @@
 //! A file of that name that is not a sidecar belongs to the user and is never touched.
 //! `old_sidecars` finds the records that earlier releases stored in other places.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -17,10 +17,12 @@ use serde_json::{Map, Value, json};
 
 use super::old_sidecars;
 use crate::common::os::fs::{self, File};
+use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::mirror::with_suffix;
 use crate::engine::db::verdict::DataVersion;
+use crate::recovery::backends::hashing;
 
 /// The read limit. Real sidecars have at most 4 KiB.
 const BYTES_MAX: u64 = 64 << 10;
@@ -148,7 +150,7 @@ pub(super) fn read(path: &Path) -> Option<Vec<u8>> {
     file.metadata().ok()?.is_file().then(|| read_text(file).ok())?
 }
 
-pub(super) fn read_text(source: impl Read) -> std::io::Result<Vec<u8>> {
+pub(super) fn read_text(source: impl Read) -> io::Result<Vec<u8>> {
     streams::read_prefix(source, BYTES_MAX)
 }
 
@@ -227,6 +229,11 @@ impl Sidecar {
     /// The abbreviated public keys to which the backup is encrypted. Empty if it is unencrypted.
     pub(crate) fn recipients(&self) -> &[String] {
         self.facts.form.recipients.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the rest of `source` has the recorded hash.
+    pub(crate) fn has_hash_of(&self, source: &mut dyn Read) -> io::Result<bool> {
+        Ok(self.facts.sha256 == Some(hashing::digest(source, &Stop::default())?))
     }
 
     /// Whether `bytes` is the recorded size.

@@ -160,6 +160,7 @@ fn an_edited_backup_is_refused_until_its_sidecar_is_removed() {
         ("sqlite3 ~/a.db '.restore kept/b'", 1),
         ("quorlite restore kept/b", 7),
         ("quorlite restore --no-verify kept/b", 7),
+        ("quorlite restore - < kept/b", 7),
         ("echo .restore kept/b | quorlite --batch", 7),
         ("echo .boot kept/b | quorlite --batch", 7),
         ("quorlite restore --from target.json --newest-copy", 7),
@@ -172,6 +173,16 @@ fn an_edited_backup_is_refused_until_its_sidecar_is_removed() {
         run(&server, &format!("rm kept/b.json; {restore}")).expect();
         assert_eq!(server.value("SELECT a FROM t"), "Roses", "{restore}");
     }
+}
+
+#[test]
+fn a_changed_dump_is_refused_on_standard_input() {
+    let server = shop();
+    run(&server, &format!("quorlite dump -o d; sqlite3 a.db 'DROP TABLE t'; f=d; {EDIT}")).expect();
+    for command in ["sqlite3 a.db", "quorlite script -", "quorlite execute", "quorlite --batch"] {
+        assert_ends(&server, &format!("{command} < d"), 7, "d.json if it was edited on purpose");
+    }
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0);
 }
 
 #[test]
