@@ -9,7 +9,7 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Serialize;
 
 use super::Api;
 use super::audit::AuditRecord;
@@ -187,8 +187,8 @@ impl RouteCall<'_, '_> {
     }
 
     /// Builds a 200 response with JSON, indented if `pretty` is set.
-    pub(super) fn json(&self, value: &Value) -> Reply {
-        let compact = value.to_string().into_bytes();
+    pub(super) fn json(&self, value: &impl Serialize) -> Reply {
+        let compact = serde_json::to_vec(value).expect("all keys are strings");
         reply::bytes(if self.has(QueryFlag::Pretty) { indent(&compact) } else { compact })
     }
 

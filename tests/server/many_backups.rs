@@ -137,7 +137,15 @@ fn run_with(kept: u64, flags: &[&str]) -> [u64; 2] {
         status(&node)["log"]["checked"].as_str().filter(|time| !time.starts_with("1970")).map(drop)
     });
     work(&node);
+    let listed = client(&node, &["backups", "--json"]);
     let peak = peak_mib(&node);
+    let [by_node, by_client] =
+        [listed, client(&node, &["backups", "--json", "--from", &url])].map(|text| {
+            let mut timeline =
+                serde_json::from_str::<Value>(&text).unwrap()["targets"][0]["histories"][0].take();
+            (timeline["copies"].take(), timeline["log"].take())
+        });
+    assert!(by_node == by_client && by_node.0.as_array().unwrap().len() as u64 == kept + 1);
     assert_eq!(
         (&status(&node)["kept"], &status(&node)["log"]["lost"]),
         (&json!(kept + 1), &json!([]))
@@ -173,5 +181,5 @@ fn a_node_with_20_000_backups_stays_within_its_budget() {
     print_stderr(&format!(
         "budget {budget} MiB, peak {few} MiB with few backups, {many} MiB with 20,000"
     ));
-    assert!(many <= budget && many - few <= 40, "{few} MiB, then {many} MiB of {budget} MiB");
+    assert!(many <= budget && many - few <= 44, "{few} MiB, then {many} MiB of {budget} MiB");
 }

@@ -37,20 +37,21 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
         // backup.
         call.node.await_acknowledged(call.params.timeout())?;
         let taken = board.take_now(&keep_waiting);
-        (taken.targets.is_empty(), json!(taken))
+        (taken.targets.is_empty(), call.json(&json!(taken)))
     } else {
         let listed = board.inventory(|| {
             // A new leader that has not applied all entries yet would appear to have lost them.
             call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
             DataVersion::from_tag(&call.node.content_tag(), &call.node.lineage().1)
         });
-        (listed.targets.is_empty(), json!(listed))
+        // The list may be too long for a JSON tree.
+        (listed.targets.is_empty(), call.json(&listed))
     };
     // The last target may have been removed meanwhile.
     if is_empty {
         return Err(no_target_reply().into());
     }
-    Ok(call.served(call.json(&response)))
+    Ok(call.served(response))
 }
 
 pub(in crate::api) fn claim(call: &mut RouteCall<'_, '_>) -> RouteResult {

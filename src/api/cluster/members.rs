@@ -49,7 +49,7 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let entry = |node: ListedMember| {
             (node.id.clone(), json!(ListedMember { quorlite_version: None, ..node }))
         };
-        return Ok(call.json(&nodes.into_iter().map(entry).collect()));
+        return Ok(call.json(&nodes.into_iter().map(entry).collect::<Value>()));
     }
     let settings_differ = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
     Ok(call.json(&json!(MemberList { nodes, superseded: call.node.superseded(), settings_differ })))

@@ -24,7 +24,6 @@ use super::error::BackupError;
 use super::host::BackupHost;
 use super::shared::directory::check_no_foreign_file;
 use super::stage::{self, StagedBackup};
-use super::stored_backups::ComparedFile;
 use super::target::{BackupTarget, Found};
 use super::target_status::TargetStatus;
 use super::timetable::civil;
@@ -76,6 +75,12 @@ pub(super) struct BackupRunner {
     /// When this runner started. It is cleared once a user requests a backup or a sync, which
     /// overrides `check_not_replaced`.
     pub(super) unattended_since: Option<Instant>,
+}
+
+/// The result of reading a backup whose version differs from its record; see `stored_backups`.
+pub(super) struct ComparedFile {
+    pub(super) version: String,
+    pub(super) sha256: String,
 }
 
 /// The result of a successful run.

@@ -406,7 +406,13 @@ impl Board {
 
     /// Reads the targets, and lists what they can restore.
     pub(crate) fn inventory(&self, live: impl FnOnce() -> Option<DataVersion>) -> BackupInventory {
-        inventory(self.targets().iter().map(TargetStatus::location), live, &Stop::default())
+        let targets = self.targets();
+        let locations = targets.iter().map(TargetStatus::location);
+        inventory(
+            locations.map(|(location, known)| (location.folding(), known)),
+            live,
+            &Stop::default(),
+        )
     }
 
     /// The status of each target with its backups, for `/overview`.

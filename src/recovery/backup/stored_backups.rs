@@ -7,16 +7,10 @@
 //! the catalogue then gets the new version, so that no later leader reads the file again.
 
 use super::error::BackupError;
-use super::run::BackupRunner;
+use super::run::{BackupRunner, ComparedFile};
 use super::target::Found;
 use crate::recovery::backends::{BackendError, hashing};
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
-
-/// The result of reading a file whose version differs from its record.
-pub(super) struct ComparedFile {
-    version: String,
-    sha256: String,
-}
 
 impl ComparedFile {
     fn is_intact(&self, backup: &BackupRecord) -> bool {

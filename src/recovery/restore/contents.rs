@@ -6,6 +6,8 @@
 //! catalogue cannot be read is recorded as a failure, so that the caller can decide whether to
 //! continue with the other targets.
 
+use std::collections::BTreeMap;
+
 use super::catalogue::Catalogue;
 use super::choices::{TimelineOptions, diverged_error};
 use super::descent::{self, StoredState, TimelineStates};
@@ -23,6 +25,8 @@ pub(crate) struct TargetContents {
     pub(crate) states: Vec<StoredState>,
     /// The open archives of each target.
     pub(super) archives: Vec<Vec<Archive>>,
+    /// The catalogue of each target that has folded backups, which have no states.
+    pub(super) folded: BTreeMap<usize, Catalogue>,
     /// The position and the error of each target whose catalogue cannot be read. Its backups are
     /// left out.
     pub(super) failures: Vec<(usize, FetchError)>,
@@ -81,6 +85,7 @@ impl TargetContents {
             }
             contents.states.extend(backups);
             contents.archives.push(archives);
+            contents.folded.extend((!catalogue.folded.is_empty()).then_some((target, catalogue)));
         }
         contents
     }

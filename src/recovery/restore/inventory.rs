@@ -5,6 +5,7 @@
 //! that retention never deletes) are listed separately. A failure at one target is reported in that
 //! target's `error`, and does not fail the list.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -130,7 +131,8 @@ pub(crate) fn inventory(
     let targets = listings.iter().enumerate().map(|(target, listing)| {
         let failure = contents.failures.iter().find(|(at, _)| *at == target);
         let mut error = failure.map(|(_, error)| error.to_string());
-        let mut described = Vec::new();
+        let (mut described, folded) =
+            (Vec::new(), FoldedBackups::new(contents.folded.get(&target), listing));
         for timeline in &all {
             let is_own = |state: &&StoredState| state.target == target;
             // A backup with the plain configured name is only assumed, so check that it exists.
@@ -139,33 +141,30 @@ pub(crate) fn inventory(
             };
             let archives = &contents.archives[target];
             let backups = timeline.backups().filter(is_own).filter(is_real);
-            let backups: Vec<_> =
-                backups.map(|backup| describe(backup, archives, listing)).collect();
+            let backups = backups.flat_map(|state| {
+                let earlier = folded.before(state).map(|state| describe(&state, archives, listing));
+                std::iter::once(describe(state, archives, listing)).chain(earlier)
+            });
+            let backups: Vec<_> = backups.collect();
             let mut log = Vec::new();
             for end in timeline.logs().filter(is_own) {
-                match spans(end, &contents) {
+                match spans(end, &contents, &folded) {
                     Ok(spans) => log.extend(spans),
                     Err(failure) => error = Some(failure.to_string()),
                 }
             }
-            let rank = rank_of(timeline, &top_ranked);
             if !backups.is_empty() || !log.is_empty() {
                 // Derive the name from this target's states, so that it works even if the other
                 // targets are unavailable.
                 let own = TimelineStates(timeline.0.iter().copied().filter(is_own).collect());
-                let version = &own.head().data_version;
-                // An earlier timeline does not count as lost, because the user has chosen against
-                // it.
-                let verdict = live.as_ref().map(|state| state.verdict_on(version));
-                let has_write = version.changed.index > POSSIBLE_WRITE;
-                let is_lost = rank != EARLIER && has_write && verdict == Some(CopyVerdict::Ahead);
+                let (version, rank) = (&own.head().data_version, rank_of(timeline, &top_ranked));
                 described.push(ListedTimeline {
                     name: own.name(),
                     cluster: Some(version.cluster.clone()),
                     rank: rank.to_owned(),
                     backups,
                     log,
-                    lost_up_to: is_lost.then_some(version.changed.index),
+                    lost_up_to: lost_up_to(version, rank, live.as_ref()),
                 });
             }
         }
@@ -184,6 +183,39 @@ pub(crate) fn inventory(
         ListedTarget { label, place, error, timelines: described, pins }
     });
     BackupInventory { targets: targets.chain(unusable).collect(), has_rivals: top_ranked.len() > 1 }
+}
+
+/// The backups of a target that have no states, because a node has folded them to save memory.
+struct FoldedBackups<'c> {
+    catalogue: Option<&'c Catalogue>,
+    /// The names of those whose files exist, or of all if the target cannot be listed.
+    stored: BTreeSet<&'c str>,
+}
+
+impl<'c> FoldedBackups<'c> {
+    fn new(catalogue: Option<&'c Catalogue>, listing: &BackupListing) -> Self {
+        let names = catalogue.map(Catalogue::folded_names).unwrap_or_default();
+        let files = if names.is_empty() { Vec::new() } else { listing.list() };
+        let stored = files.iter().filter_map(|file| names.get(&*file.name).copied()).collect();
+        Self { catalogue, stored: if files.is_empty() { names } else { stored } }
+    }
+
+    /// The states of the backups that directly precede `later`, newest first.
+    fn before(&self, later: &StoredState) -> impl Iterator<Item = StoredState> {
+        let backups = self.catalogue.into_iter().flat_map(|all| all.folded_before(&later.backup));
+        backups.map(|backup| StoredState {
+            is_missing: !self.stored.contains(&*backup.name),
+            ..StoredState::new(later.target, backup)
+        })
+    }
+}
+
+/// The last change of a timeline, if the `live` state lacks it. An earlier timeline does not count
+/// as lost, because the user has chosen against it.
+fn lost_up_to(version: &DataVersion, rank: &str, live: Option<&DataVersion>) -> Option<u64> {
+    let is_ahead = live?.verdict_on(version) == CopyVerdict::Ahead;
+    let last = version.changed.index;
+    (rank != EARLIER && last > POSSIBLE_WRITE && is_ahead).then_some(last)
 }
 
 fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'static str {
@@ -228,7 +260,11 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
 }
 
 /// Returns the restorable spans of the archive whose last state is `end`, newest first.
-fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<ListedSpan>, ArchiveError> {
+fn spans(
+    end: &StoredState,
+    contents: &TargetContents,
+    folded: &FoldedBackups<'_>,
+) -> Result<Vec<ListedSpan>, ArchiveError> {
     let mut archives = contents.archives[end.target].iter();
     let archive =
         archives.find(|archive| archive.timeline() == end.backup.name).expect("the end is of one");
@@ -236,7 +272,8 @@ fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<ListedSpan>
         state.target == end.target && !state.is_missing && !state.backup.is_broken
     };
     let has_backup = |name: &str| {
-        contents.states.iter().any(|state| is_there(state) && state.backup.name == name)
+        folded.stored.contains(name)
+            || contents.states.iter().any(|state| is_there(state) && state.backup.name == name)
     };
     let spans =
         archive.spans(Point { entry: end.backup.index, time: end.backup.taken_at }, has_backup)?;

@@ -222,7 +222,7 @@ impl BackupListing {
 
     /// Lists the files in the directory of the backups. The result is empty if the backend cannot
     /// list them.
-    fn list(&self) -> Vec<ListedFile> {
+    pub(super) fn list(&self) -> Vec<ListedFile> {
         match self.backend.list("") {
             Ok(files) => return files.unwrap_or_default(),
             // The credentials need not allow listing.

@@ -238,6 +238,19 @@ impl Catalogue {
         })
     }
 
+    /// The folded backups between `record` and the record before it, newest first.
+    pub(crate) fn folded_before(
+        &self,
+        record: &BackupRecord,
+    ) -> impl Iterator<Item = BackupRecord> {
+        let mut parts = if self.folded.is_empty() { Vec::new() } else { self.parts() };
+        let is_record =
+            |part: &Part<'_>| matches!(part, Part::Record(own) if own.name == record.name);
+        parts.truncate(parts.iter().position(|(part, _)| is_record(part)).unwrap_or(0));
+        let blocks = parts.into_iter().rev().take_while(|(part, _)| matches!(part, Part::Block(_)));
+        blocks.flat_map(|(block, _)| block.records().into_iter().rev().map(Cow::into_owned))
+    }
+
     /// The names of the folded backups of all clusters.
     pub(crate) fn folded_names(&self) -> BTreeSet<&str> {
         self.folded
