@@ -13,7 +13,7 @@ use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::db::lineage::Lineage;
 use crate::recovery::backup::target_status::TargetStatus;
-use crate::recovery::restore::{BackupCandidates, TimelineOptions};
+use crate::recovery::restore::{BackupCandidates, FetchError, TimelineOptions};
 
 /// Number of fault-free days after which a new backup must exist.
 const HEALTHY_DAYS: u32 = 3;
@@ -86,13 +86,23 @@ impl World {
     ) -> Result<(PathBuf, Lineage), String> {
         self.set_clock();
         let path = self.targets[0].disks.data("restored");
-        let locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
-        let backups = BackupCandidates::from_locations(
-            &locations,
-            TimelineOptions { timeline, ..TimelineOptions::default() },
-            &Stop::default(),
-        );
-        let fetched = backups.expect("the configuration is good").fetch(&path);
+        let mut locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
+        let fetch = |locations: &[_]| {
+            let options =
+                TimelineOptions { timeline: timeline.clone(), ..TimelineOptions::default() };
+            let backups = BackupCandidates::from_locations(locations, options, &Stop::default());
+            backups.expect("the configuration is good").fetch(&path)
+        };
+        (0..).zip(&mut locations).for_each(|(at, location)| location.label = format!("{at}"));
+        let mut fetched = fetch(&locations);
+        // Skip the unread target, as the refusal advises. It must really have nothing to restore.
+        if let Err(FetchError::Unread { targets, .. }) = &fetched {
+            let at =
+                (0..from.len()).find(|at| targets.starts_with(&format!("target {at} "))).unwrap();
+            assert!(from[at].newest_intact().is_none(), "{targets}");
+            locations.remove(at);
+            fetched = fetch(&locations);
+        }
         fetched.map(|backup| (path, backup.ancestry)).map_err(|error| error.to_string())
     }
 

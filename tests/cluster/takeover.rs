@@ -211,8 +211,7 @@ fn a_partitioned_voter_stops_and_the_timelines_stay_separate() {
         eventually("the timeline has its own rows", CONVERGE_MAX, || {
             let list = fs::read_to_string(format!("{backups}/db.log/timelines")).ok()?;
             let timeline = format!("--timeline={}", list.lines().nth(position)?);
-            let words =
-                ["query", "-f", "csv", "--from", &archive, "--at", "latest", &timeline, ALL];
+            let words = ["query", "-f", "csv", "--from", &archive, &timeline, "--exact", ALL];
             (quorlite_alone(cluster.temp_dir(), &words).run().stdout == rows).then_some(())
         });
     };

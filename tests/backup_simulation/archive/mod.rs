@@ -284,7 +284,7 @@ impl Year {
         moment: Moment,
         timeline: Option<String>,
     ) -> Result<(PathBuf, String, u64), FetchError> {
-        let options = TimelineOptions { timeline, ..TimelineOptions::default() };
+        let options = TimelineOptions { timeline, is_exact: true, ..TimelineOptions::default() };
         let archives = ArchiveSet::open(&[self.location()], options, &Stop::default(), &mut drop)?;
         let archive = archives.pick(moment, &mut drop)?;
         let entry = archive.locate_confirmed(moment, |_, _| false)?.0.entry;

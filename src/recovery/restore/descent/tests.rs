@@ -109,7 +109,7 @@ fn a_configured_timeline_resolves_to_its_continuations() {
         ("a:3:2:20,chosen-a-000002:0:0:0", "21", "it went on after an earlier start"),
     ] {
         let states = stored(&[PRODUCTION, ("b-2-4", &format!("born,2:7:4,{ancestors}"))]);
-        let timelines = continuations("a-000002", &states);
+        let timelines = continuations("a-000002", true, &states);
         assert_eq!(
             timelines
                 .iter()
