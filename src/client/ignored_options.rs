@@ -117,13 +117,14 @@ mod tests {
 
     /// Returns an accepted line that has the options `given`, and the fewest other words.
     fn line_with(command: &Command, given: &[&String]) -> Option<Vec<String>> {
-        let extras = options(command).map(|arg| spellings(arg).swap_remove(0));
-        let extras = [None].into_iter().chain(extras.map(Some));
-        let operands: [&[&str]; 4] = [&[], &["1"], &["1", "1"], &["1", "--", "1"]];
+        let words: Vec<_> = options(command).map(|arg| spellings(arg).swap_remove(0)).collect();
+        let pairs = words.iter().flat_map(|one| words.iter().map(move |other| vec![one, other]));
+        let extras = [vec![]].into_iter().chain(words.iter().map(|word| vec![word])).chain(pairs);
+        let operands: [&[&str]; 5] = [&[], &["1"], &["1", "1"], &["1", "--", "1"], &["bash"]];
         let mut lines = extras.flat_map(|extra| operands.map(|operands| (extra.clone(), operands)));
         lines.find_map(|(extra, operands)| {
             let mut line = vec!["quorlite".to_owned(), command.get_name().to_owned()];
-            line.extend(given.iter().map(|&word| word.clone()).chain(extra));
+            line.extend(given.iter().copied().chain(extra).cloned());
             line.extend(operands.iter().map(|&word| word.to_owned()));
             parse(&line).is_ok().then_some(line)
         })

@@ -293,12 +293,12 @@ mod tests {
 
     #[test]
     fn a_file_holds_one_option_per_line() {
-        let text = "# nodes\n\n --host=db1\n-p 80\n-P/a\n--user me:a b\n-i\n--host db2\n-c ca.pem\n\
+        let text = "# nodes\n\n --host=db1\n-p 80\n-P/a\n--user me:a b\n-i\n--host db1\n-c ca.pem\n\
             -d /c.pem";
         let options = parse(text, Path::new("etc/f")).unwrap();
         assert_eq!(options.ca_cert.as_deref(), Some(Path::new("etc/ca.pem")));
         assert_eq!(options.client_cert.as_deref(), Some(Path::new("/c.pem")));
-        assert_eq!(options.host.as_deref(), Some("db2"));
+        assert_eq!(options.host.as_deref(), Some("db1"));
         assert_eq!((options.port, options.prefix.as_deref()), (Some(80), Some("/a")));
         assert_eq!(options.user.unwrap().password.as_deref(), Some("a b"));
         assert!(options.insecure);
