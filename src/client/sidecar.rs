@@ -1,4 +1,4 @@
-//! Compares a local backup with its sidecar (the metadata file `FILE.json`), and shows the progress.
+//! Compares a local backup with its sidecar (the metadata file `FILE.json`).
 
 use std::io;
 use std::path::Path;

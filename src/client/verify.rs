@@ -2,8 +2,8 @@
 //!
 //! A file passes the checks that `restore` makes before an upload. A target (a destination of
 //! scheduled backups) is checked by `recovery::restore`. Neither needs a running node, unless the
-//! cluster is asked for its targets. A failure does not stop the remaining checks, and the first one
-//! determines the exit status.
+//! cluster is asked for its targets. A failure does not stop the remaining checks, and the first
+//! one determines the exit status.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

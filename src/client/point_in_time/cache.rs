@@ -3,8 +3,8 @@
 //!
 //! Several commands may use the cache concurrently, and SQLite opens a database by its name,
 //! possibly more than once. A command therefore uses a hard link in its own temporary directory, so
-//! that other commands may evict the file at any time. This needs no locks. On a file system without
-//! hard links, nothing is cached.
+//! that other commands may evict the file at any time. This needs no locks. On a file system
+//! without hard links, nothing is cached.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};

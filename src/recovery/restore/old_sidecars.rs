@@ -2,8 +2,8 @@
 //! releases. Nothing writes these forms any more, because a plain `cp` loses them.
 //!
 //! Release 0.7.0 used an extended attribute of the backup. Release 0.6.0 used the hidden file
-//! `.NAME.sidecar`, as did 0.7.0 on file systems without attributes. Scripts rename a backup without
-//! its hidden file, so that file also records the identity of the backup that it describes.
+//! `.NAME.sidecar`, as did 0.7.0 on file systems without attributes. Scripts rename a backup
+//! without its hidden file, so that file also records the identity of the backup that it describes.
 
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
