@@ -1,5 +1,5 @@
 //! Tests the restores that could succeed without writes that a target holds: from an unmounted
-//! target, without the log, across a rollback, and by the name of a timeline that has been replaced.
+//! target, without the log, across a rollback, and by the name of a timeline that was replaced.
 
 use std::fs;
 use std::thread::sleep;

@@ -20,8 +20,8 @@ use crate::recovery::restore::{TargetLocation, new_target_marker};
 /// The error for a target directory that may be on a disk which is not mounted.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{dir} has no backup, and is not known to be new: its disk may be missing or not mounted. Mount \
-     it. For the very first start, create the directory on that disk, and run: {command}"
+    "{dir} has no backup, and is not known to be new: its disk may be missing or not mounted. \
+     Mount it. For the very first start, create the directory on that disk, and run: {command}"
 )]
 pub(crate) struct MissingDirectory {
     dir: String,
