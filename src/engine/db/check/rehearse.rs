@@ -77,7 +77,7 @@ pub(crate) fn rehearse_limited(
     path: &Path,
     limit: LengthCheck,
 ) -> Result<(), RehearsalError> {
-    run(open_temp_database(path, false)?, Statements::new(source).with_limit(limit), None)
+    run(without_wal(Applier::open_private(path)?)?, Statements::new(source).with_limit(limit), None)
 }
 
 /// Thins out a script for a quick dry run, by dropping most of the INSERTs that directly follow an
@@ -114,7 +114,10 @@ fn open_with(
     settings: WriterSettings,
     interrupter: Interrupter,
 ) -> Result<Applier, Fault> {
-    let mut applier = Applier::open(path, settings, interrupter)?;
+    without_wal(Applier::open(path, settings, interrupter)?)
+}
+
+fn without_wal(mut applier: Applier) -> Result<Applier, Fault> {
     // Few existing pages change, so the journal stays small. A WAL would write everything twice.
     applier
         .as_trusted(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))

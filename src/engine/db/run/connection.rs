@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
@@ -250,15 +251,37 @@ pub(in crate::engine::db) fn open_writer(
     settings: WriterSettings,
     interrupter: Interrupter,
 ) -> Result<WriteConnection, Fault> {
+    open_file(path, TO_WRITE, use_wal, settings, interrupter)
+}
+
+/// Like [`open_writer`], for a new file that no other connection opens. It has no WAL and takes no
+/// locks, because SQLite cannot get its write lock on an SMB mount.
+pub(in crate::engine::db) fn open_private_writer(
+    path: &Path,
+    settings: WriterSettings,
+    interrupter: Interrupter,
+) -> Result<WriteConnection, Fault> {
+    let name = percent_encode(path.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC);
+    let (uri, flags) = (format!("file:{name}?nolock=1"), TO_WRITE | OpenFlags::SQLITE_OPEN_URI);
+    open_file(Path::new(&uri), flags, |_| Ok(()), settings, interrupter)
+}
+
+fn open_file(
+    path: &Path,
+    flags: OpenFlags,
+    set_journal: fn(&Connection) -> Result<(), Fault>,
+    settings: WriterSettings,
+    interrupter: Interrupter,
+) -> Result<WriteConnection, Fault> {
     let vfs = WriterVfs::new();
     let open = || -> Result<Connection> {
-        let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, vfs.name())?;
+        let connection = Connection::open_with_flags_and_vfs(path, flags, vfs.name())?;
         connection.execute_batch(&format!("PRAGMA page_size={PAGE_BYTES}"))?;
         prepare(&connection, Dialect::Plain)?;
         Ok(connection)
     };
     let connection = open().map_err(|error| Fault::from_sqlite(&error))?;
-    use_wal(&connection)?;
+    set_journal(&connection)?;
     let writer = configure(vfs, connection, settings, interrupter, Dialect::Plain);
     writer.and_then(with_seeded_random).map_err(|error| Fault::from_sqlite(&error))
 }

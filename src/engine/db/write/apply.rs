@@ -155,6 +155,12 @@ impl Applier {
         Self::at(WriteDestination::File(path.to_owned()), settings, interrupter)
     }
 
+    /// Like [`Self::open`], for a new file that no other connection opens.
+    pub(in crate::engine::db) fn open_private(path: &Path) -> Result<Self, Fault> {
+        let destination = WriteDestination::PrivateFile(path.to_owned());
+        Self::at(destination, WriterSettings::default(), Interrupter::default())
+    }
+
     pub(in crate::engine::db) fn at(
         destination: WriteDestination,
         settings: WriterSettings,

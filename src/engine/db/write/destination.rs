@@ -17,6 +17,8 @@ use crate::engine::db::virtual_file;
 pub(in crate::engine::db) enum WriteDestination {
     /// A standalone file, or a virtual database.
     File(PathBuf),
+    /// A new file that no other connection opens.
+    PrivateFile(PathBuf),
     Memory,
     /// The draft (the leader's copy-on-write overlay), with a recorder if change data capture is
     /// on.
@@ -33,10 +35,13 @@ impl WriteDestination {
         interrupter: Interrupter,
     ) -> Result<WriteConnection, Fault> {
         let mut writer = match self {
-            Self::File(path) => {
+            Self::File(path) | Self::PrivateFile(path) => {
                 let writer = match virtual_file::files_at(path) {
                     Some(files) => {
                         connection::open_draft(files, settings, interrupter, Dialect::Plain)?
+                    }
+                    None if matches!(self, Self::PrivateFile(_)) => {
+                        connection::open_private_writer(path, settings, interrupter)?
                     }
                     None => connection::open_writer(path, settings, interrupter)?,
                 };
@@ -70,7 +75,7 @@ impl WriteDestination {
     pub(super) fn recorder(&self) -> Option<&ChangeRecorder> {
         match self {
             Self::Draft(_, recorder) => recorder.as_deref(),
-            Self::File(_) | Self::Memory | Self::Legacy(_) => None,
+            Self::File(_) | Self::PrivateFile(_) | Self::Memory | Self::Legacy(_) => None,
         }
     }
 }
