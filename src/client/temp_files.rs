@@ -101,15 +101,16 @@ fn remove_leftovers(dir: &Path) {
 /// covers itself, and the journals that SQLite creates next to a temporary database.
 fn owner_file(path: &Path) -> Option<PathBuf> {
     let name = path.file_name()?.to_str()?;
-    let stem = if name.starts_with(PRIVATE_PREFIX) {
-        name.trim_end_matches(OWNER_ENDING).to_owned()
+    let (random, stem) = if let Some(rest) = name.strip_prefix(PRIVATE_PREFIX) {
+        let random = rest.trim_end_matches(OWNER_ENDING);
+        (random, format!("{PRIVATE_PREFIX}{random}"))
     } else {
         let (random, _) = name.strip_prefix(PREFIX)?.split_once(ENDING)?;
-        let is_random = random.len() == os::random_name().len()
-            && random.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_random.then(|| format!("{PREFIX}{random}{ENDING}"))?
+        (random, format!("{PREFIX}{random}{ENDING}"))
     };
-    Some(path.with_file_name(stem + OWNER_ENDING))
+    let is_random = random.len() == os::random_name().len()
+        && random.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_random.then(|| path.with_file_name(stem + OWNER_ENDING))
 }
 
 /// Removes an entry if this user owns it. A failure leaves it for the next command.

@@ -5,6 +5,7 @@
 //! cluster is asked for its targets. A failure does not stop the remaining checks, and the first
 //! one determines the exit status.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,19 +16,19 @@ use serde_json::{Value, json};
 use super::backups::{for_each_target, print_unless_quiet};
 use super::failure::Failure;
 use super::input::CheckedInput;
+use super::point_in_time::ArchiveOptions;
 use super::session::Session;
-use super::sidecar::{Sidecar, format_time};
+use super::sidecar::{self, Sidecar, format_time};
 use super::terminal::{Terminal, warn};
 use super::values::read_duration;
-use super::{inspect, point_in_time, private_dir};
+use super::{inspect, point_in_time, private_dir, settings_call};
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
-use crate::common::util::target_url;
 use crate::common::{duration, os};
 use crate::engine::db::upload::Kind;
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{
-    ArchiveError, VerifiedBackup, local_time, verify, verify_pins, verify_together,
+    ArchiveError, BackupInventory, VerifiedBackup, local_time, verify, verify_pins, verify_together,
 };
 
 /// Help text below the options.
@@ -98,7 +99,9 @@ impl VerifyCommand {
 
     fn verify_files(&self, results: &mut Vec<Value>, session: &mut Session) -> Result<(), Failure> {
         let mut outcome = Ok(());
-        for file in &self.files {
+        // A pattern such as `app-*` also matches the sidecars, which are checked with their files.
+        let sidecars: BTreeSet<_> = self.files.iter().map(|file| sidecar::path_for(file)).collect();
+        for file in self.files.iter().filter(|file| !sidecars.contains(*file)) {
             let name = ("file", file.to_string_lossy().into());
             match self.record(name, self.verify_file(file, session), results) {
                 Ok(text) => text.map_or(Ok(()), |text| print_unless_quiet(&text, session))?,
@@ -120,7 +123,11 @@ impl VerifyCommand {
         let verified = inspect::examine(name, path, &temp_dir, session.terminal)?.loadable()?;
         let taken_at = input.sidecar.as_ref().and_then(|sidecar| sidecar.facts.taken_at.as_deref());
         let time = taken_at.and_then(|time| time.parse().ok()).map(Timestamp::as_millisecond);
-        self.check_age(name, time, "Check the job that takes it")?;
+        let advice = match time {
+            Some(_) => "Check the job that takes it",
+            None => "Only its sidecar records that time. For scheduled backups, use --from",
+        };
+        self.check_age(name, time, advice)?;
         let mut tables = verified.elements()?;
         tables.retain(|element| element.kind == "table");
         let (count, rows) = (tables.len(), tables.iter().filter_map(|t| t.rows).sum::<u64>());
@@ -148,12 +155,8 @@ impl VerifyCommand {
         let (dir, terminal) = (private_dir::enter()?, session.terminal);
         // Build the `restore` command that messages suggest, with only those URL parameters that
         // reading needs.
-        let from = self.from.iter().map(|file| advice!("--from {}", target_url::reader_part(file)));
-        let command = session
-            .client
-            .settings()
-            .with_connection_options(advice!("quorlite restore").and(from))
-            .to_string();
+        let options = ArchiveOptions::with_from(self.from.as_deref()).to_repeat(session);
+        let command = advice!("quorlite restore").and([options]).to_string();
         let targets = point_in_time::targets(self.from.as_deref(), session)?;
         let unread = targets.unread.iter();
         results
@@ -166,6 +169,9 @@ impl VerifyCommand {
         })?;
         if locations.len() > 1 {
             verify_together(&locations, has_log, &command)?;
+        }
+        if point_in_time::config_file(self.from.as_deref()).is_none() {
+            check_own_data(session)?;
         }
         Ok(())
     }
@@ -212,6 +218,25 @@ impl VerifyCommand {
         let allowed = duration::print_days(age_max);
         Err(Failure::not_ready(format!("{subject} {text}, and --max-age is {allowed}. {advice}")))
     }
+}
+
+/// Fails if a restore from the cluster's targets would return the data of another cluster, such as
+/// a test cluster that was restored from them and then backed up to them.
+fn check_own_data(session: &mut Session) -> Result<(), Failure> {
+    let inventory: BackupInventory = serde_json::from_value(settings_call::get("backups", session)?)
+        .map_err(|_| Failure::not_of_this_api())?;
+    for target in &inventory.targets {
+        if let Some(timeline) = target.timelines.iter().find(|timeline| timeline.is_foreign) {
+            let doctor = session.client.settings().with_connection_options(advice!("quorlite doctor"));
+            return Err(Failure::usage(format!(
+                "a restore from {} would return another cluster's data, the timeline {}. If this \
+                 cluster has the right rows, stop the other one's backups to that target. For the \
+                 remedies, run: {doctor}",
+                target.place, timeline.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn with_advice(error: ArchiveError, spec: &TargetSpec) -> ArchiveError {

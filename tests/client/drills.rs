@@ -33,7 +33,7 @@ fn verify_reports_each_file() {
     run(&server, "dump --compress -o a.sql.gz").expect();
     fs::copy(server.temp_dir().join("a.db"), server.temp_dir().join("b.db")).unwrap();
     assert_eq!(
-        run(&server, "verify a.db b.db").expect(),
+        run(&server, "verify a.db a.db.json b.db").expect(),
         "a.db is valid: tables 1, rows 1; it matches its sidecar\n\
          b.db is valid: tables 1, rows 1; it has no sidecar\n"
     );

@@ -261,7 +261,7 @@ fn bad_keys_and_damaged_files_change_nothing() {
 fn a_killed_backup_leaves_no_unencrypted_data() {
     let (home, stalled) = (tempfile::tempdir().unwrap(), StalledServer::start());
     let (out, tmp) = (home.path().join("out"), home.path().join("tmp"));
-    let left = tmp.join(".quorlite-clear-of-a-power-cut");
+    let left = tmp.join(format!(".quorlite-clear-{}", "5e".repeat(16)));
     fs::create_dir_all(&left).and_then(|()| fs::create_dir(&out)).unwrap();
     let public = keygen(home.path(), "key");
     let mut client = command(home.path());
