@@ -33,7 +33,7 @@ pub(super) struct Arguments {
     /// Without a command: run standard input in one session, with an exit status and no prompts
     #[arg(long)]
     pub(super) batch: bool,
-    /// Without a command: continue a pipe or a file after an error
+    /// Without a command: continue a pipe or a file after an error outside a transaction
     #[arg(long)]
     pub(super) keep_going: bool,
     /// Print the version
@@ -147,7 +147,7 @@ pub(super) enum Command {
     /// Start the interactive shell (the default on a terminal)
     #[command(after_help = "Example: quorlite shell -H db1 -u admin")]
     Shell {
-        /// Continue a pipe or a file after an error; the exit status still reports it
+        /// Continue after an error outside a transaction; the exit status still reports it
         #[arg(long)]
         keep_going: bool,
     },

@@ -188,9 +188,9 @@ fn a_transaction_above_the_request_limit_is_still_atomic() {
     run("nonsense;", &[]).fails(1, "stdin:52: near \"nonsense\"");
     assert_eq!(orders(&server), 2);
     run(&format!("nonsense;{inserts}"), &["--keep-going"]).fails(1, "nothing of the transaction");
-    assert_eq!(orders(&server), 3);
+    assert_eq!(orders(&server), 2);
     run("", &[]).expect();
-    assert_eq!(orders(&server), 54);
+    assert_eq!(orders(&server), 53);
 }
 
 /// Sends `first` to the client. Once the client has printed 17, changes the leader and sends
@@ -234,11 +234,12 @@ fn assert_lost(arguments: &[&str], filler: &str, status: i32) {
 fn a_change_of_leader_leaves_nothing_of_a_transaction() {
     assert_lost(&["--batch"], "", 1);
     assert_lost(&[], "", 1);
+    assert_lost(&["--keep-going"], "", 1);
     assert_lost(&["sqlite3", "app.db"], ".print | 17 |\n", 1);
     let first = "CREATE TEMP TABLE orders(a);\nSELECT 17;\n";
-    let (_, output) =
-        across_a_change_of_leader(&["--keep-going"], first, &"DELETE FROM orders;\n".repeat(2));
-    assert!(output.contains("temporary tables are lost"), "{output}");
+    let rest = "DELETE FROM orders;\nBEGIN;\nCOMMIT;\nDELETE FROM orders;\n";
+    let (status, output) = across_a_change_of_leader(&["--keep-going"], first, rest);
+    assert!(status == Some(1) && output.contains("temporary tables are lost"), "{output}");
 }
 
 #[test]

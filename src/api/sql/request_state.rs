@@ -37,7 +37,7 @@ pub(in crate::api) fn refusal(
 }
 
 /// Builds the error for lost state. `keys_remedy` replaces the advice for `PRAGMA foreign_keys`.
-pub(in crate::api) fn describe(lost: LostState, keys_remedy: Option<String>) -> String {
+pub(crate) fn describe(lost: LostState, keys_remedy: Option<String>) -> String {
     let for_cluster = |name: &str, value: bool| {
         let command = advice!("quorlite settings set {} {}", name, value.to_string());
         format!("change the whole cluster with: {command}")

@@ -24,11 +24,11 @@ impl<F: Frontend> Runner<'_, F> {
             return Ok(());
         }
         statement.is_schema_writable = self.is_schema_writable;
-        match self.wrapper {
-            _ if statement.class == StatementClass::Blank || statement.tunes_file() => Ok(()),
-            Some(_) => self.add_wrapped(statement),
-            None => self.push(statement),
+        if statement.class == StatementClass::Blank || statement.tunes_file() {
+            return Ok(());
         }
+        self.follow_state(&statement.sql);
+        if self.wrapper.is_some() { self.add_wrapped(statement) } else { self.push(statement) }
     }
 
     /// Adds a statement as it is.

@@ -9,8 +9,8 @@
 //! # Invariants
 //!
 //! * Nothing runs after an error, unless `keeps_going` is set.
-//! * A statement that was meant for a transaction never commits by itself. Once its transaction has
-//!   been rolled back, it is skipped. The exception is [`TransactionRule::AsSqlite3`].
+//! * Even then, nothing runs after the loss of a transaction or session, because later statements
+//!   may rely on it. Only the prompt and `quorlite sqlite3` continue: see [`TransactionRule`].
 //! * An input that ends inside its own transaction commits nothing of it.
 //!
 //! | file       | purpose                                                      |
@@ -20,6 +20,7 @@
 //! | `lines`    | finds the end of a statement that has no semicolon           |
 //! | `intake`   | follows transactions, and decides when statements are sent   |
 //! | `wrapper`  | `--transaction`, which makes the whole input one transaction |
+//! | `unused`   | refuses an input that only creates state, and then drops it  |
 //! | `outcomes` | sends the statements, and handles their results and errors   |
 
 mod input;
@@ -27,6 +28,7 @@ mod intake;
 mod lines;
 mod outcomes;
 mod reader;
+mod unused;
 mod wrapper;
 
 use std::io::{self, Write as _};
@@ -41,6 +43,7 @@ use super::sender::{
 };
 use super::session::Session;
 use super::terminal::print_error;
+use crate::engine::db::lost_state::RequestScan;
 use crate::engine::db::nesting::TransactionNesting;
 
 pub(super) use input::Input;
@@ -96,9 +99,11 @@ pub(super) trait Interpreter: Frontend {
 /// What an error does to an open transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum TransactionRule {
-    /// It is rolled back, and its remaining statements are skipped.
+    /// It is rolled back, and the input ends.
     #[default]
-    RollBack,
+    Stop,
+    /// It is rolled back, and what a person has typed for it is skipped.
+    Skip,
     /// It stays open if it can, because a person has seen the error and decides.
     Keep,
     /// SQLite decides, and the input continues in either case. A loss that cannot happen with a
@@ -154,6 +159,8 @@ pub(super) struct Runner<'s, F> {
     /// The sequence number of a queued write.
     pub(super) sequence_number: Option<i64>,
     pub(super) pending: PendingStatements,
+    /// If set, the input fails unless it does more than create state. Cleared once it has.
+    pub(super) unused_state: Option<RequestScan>,
     /// Set with `--transaction`.
     wrapper: Option<Wrapper>,
     /// The transaction that the statements added so far have opened, and the line of its BEGIN.
@@ -161,7 +168,7 @@ pub(super) struct Runner<'s, F> {
     transaction_line: u64,
     /// Whether the input has set `PRAGMA writable_schema`.
     is_schema_writable: bool,
-    /// Whether a transaction has failed, so that statements are skipped up to its end.
+    /// At the prompt: whether a transaction has failed, so that statements are skipped to its end.
     is_skipping: bool,
     /// Whether the last statement has failed, so that those joined to it are skipped.
     skips_line: bool,
@@ -183,6 +190,7 @@ impl<'s, F: Frontend> Runner<'s, F> {
             reported: None,
             sequence_number: None,
             pending: PendingStatements::default(),
+            unused_state: None,
             wrapper: None,
             nesting: TransactionNesting::default(),
             transaction_line: 1,
@@ -206,16 +214,13 @@ impl<'s, F: Frontend> Runner<'s, F> {
         self.nesting.is_open() || self.is_skipping
     }
 
-    pub(super) fn is_skipping(&self) -> bool {
-        self.is_skipping
-    }
-
     /// Ends the session, which rolls back an open transaction. Returns the outcome of the command,
     /// given that of its input.
     pub(super) fn finish(&mut self, result: RunResult) -> Result<(), Failure> {
         self.sender.close(self.session);
         result?;
-        self.reported.map_or(Ok(()), |status| Err(Failure::silent(status)))
+        self.reported
+            .map_or_else(|| self.refuse_unused_state(), |status| Err(Failure::silent(status)))
     }
 }
 
@@ -241,6 +246,12 @@ impl<F: Interpreter> Runner<'_, F> {
                 }
             }
         }
+    }
+}
+
+impl TransactionRule {
+    fn rolls_back(self) -> bool {
+        matches!(self, Self::Stop | Self::Skip)
     }
 }
 

@@ -2,19 +2,23 @@
 //! errors.
 //!
 //! The server stops a request at its first error, so the runner always decides what happens to the
-//! statements that follow: it drops them, skips them up to the end of their transaction or line, or
-//! sends them again.
+//! statements that follow: it drops them, skips the rest of their line, or sends them again. At the
+//! prompt, it also skips the rest of a failed transaction.
 
 use super::{Delivery, ErrorPlace, Frontend, RunError, RunResult, Runner, TransactionRule};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::Printer;
 use crate::client::results::{Results, StatementReply};
 use crate::client::sender::{
-    PendingStatement, PendingStatements, SendError, SentRequest, SqlReplies, TransactionRole,
+    PendingStatement, PendingStatements, SendError, SentRequest, SqlReplies, StatementKind,
+    TransactionRole,
 };
 use crate::common::util::error_code::ErrorCode;
 use crate::engine::db::class::StatementClass;
 use crate::engine::db::nesting::TransactionNesting;
+
+const GIVES_UP: &str = "--keep-going stops at this error, because the rest of the input may rely \
+                        on a transaction or session that is lost";
 
 impl<F: Frontend> Runner<'_, F> {
     /// Sends all pending statements.
@@ -56,16 +60,20 @@ impl<F: Frontend> Runner<'_, F> {
     }
 
     fn skip(&mut self, statement: PendingStatement, is_line_skipped: bool) -> RunResult {
+        let place = ErrorPlace::at(statement.line());
         let ends = statement.role == TransactionRole::End || statement.class.is_end();
         let misses_begin = statement.role == TransactionRole::Inside
             && !self.sender.stream.is_open
             && self.transaction_rule != TransactionRule::AsSqlite3;
+        if misses_begin && !self.is_skipping && self.transaction_rule == TransactionRule::Stop {
+            let text = "the transaction has not begun, because of the error earlier in its line";
+            return self.fail_in(statement.role, RunError::Sql(Failure::refused(text)), place);
+        }
         self.is_skipping = (self.is_skipping || misses_begin) && !ends;
         if is_line_skipped {
             return Ok(());
         }
-        F::skip(self, statement)
-            .or_else(|error| self.report(error, ErrorPlace::at(statement.line())))
+        F::skip(self, statement).or_else(|error| self.report(error, place))
     }
 
     fn send_request(&mut self, pending: &PendingStatements) -> SentRequest {
@@ -76,7 +84,7 @@ impl<F: Frontend> Runner<'_, F> {
             }
             // Outside the session, a transaction that only reads has a consistency level.
             [begin, reads @ .., commit]
-                if self.transaction_rule == TransactionRule::RollBack
+                if self.transaction_rule.rolls_back()
                     && begin.class.is_begin()
                     && commit.class == StatementClass::Commit
                     && !reads.is_empty()
@@ -106,6 +114,9 @@ impl<F: Frontend> Runner<'_, F> {
             Ok(Ok(Some(failure))) | Err(SendError::RequestFailed(failure)) => failure,
             Err(error) => self.lose_session(error.into()),
         };
+        if sent.iter().any(|next| next.kind == StatementKind::CreatesState) {
+            self.give_up();
+        }
         let mut inner = sent.iter().filter(|next| !next.is_begin_or_end());
         let line = inner.clone().next().unwrap_or(&sent[0]).line();
         let last_line = inner.next_back().map_or(line, |next| next.line());
@@ -136,6 +147,9 @@ impl<F: Frontend> Runner<'_, F> {
                     && sent[sent.len() - 1].role != TransactionRole::Inside;
                 let role = if is_over { TransactionRole::End } else { statement.role };
                 self.keeps_going &= self.may_continue_after(statement);
+                if statement.kind == StatementKind::Begin {
+                    self.give_up();
+                }
                 let (error, place) =
                     (RunError::Sql(error.failure()), ErrorPlace::at(statement.line()));
                 stop = self.fail_in(role, error, place).err();
@@ -165,6 +179,18 @@ impl<F: Frontend> Runner<'_, F> {
         !(is_missing && self.transaction_rule == TransactionRule::AsSqlite3)
     }
 
+    /// Makes the current error end the input under [`TransactionRule::Stop`], even with
+    /// `--keep-going`. If the input is one request, the server has applied this rule, and all its
+    /// results are reported.
+    pub(in crate::client) fn give_up(&mut self) {
+        if self.transaction_rule == TransactionRule::Stop
+            && self.delivery == Delivery::Session
+            && std::mem::take(&mut self.keeps_going)
+        {
+            self.session.terminal.remark(GIVES_UP);
+        }
+    }
+
     /// Handles the failure of a whole request to the session, after which its state is unknown.
     fn lose_session(&mut self, mut failure: Failure) -> Failure {
         let stream = &self.sender.stream;
@@ -178,6 +204,7 @@ impl<F: Frontend> Runner<'_, F> {
             // the same name.
             self.is_skipping = stream.has_state;
             self.sender.close(self.session);
+            self.give_up();
             if self.keeps_going {
                 let next = if self.is_in_transaction() { "ROLLBACK" } else { "the next statement" };
                 failure.text += &format!("; {next} begins a new session");
@@ -206,16 +233,17 @@ impl<F: Frontend> Runner<'_, F> {
         let stream = &self.sender.stream;
         let (is_lost, rule) = (stream.has_lost_transaction, self.transaction_rule);
         let is_kept = match rule {
-            TransactionRule::RollBack => false,
+            TransactionRule::Stop | TransactionRule::Skip => false,
             TransactionRule::Keep => stream.is_open && !is_lost,
             TransactionRule::AsSqlite3 => true,
         };
         self.skips_line = true;
         if role != TransactionRole::Outside && !is_kept && !self.is_skipping {
             place.is_undone = matches!(error, RunError::Sql(_)) || role == TransactionRole::Inside;
+            self.give_up();
             // Lines that were pasted after a COMMIT may rely on what it should have written.
-            self.is_skipping =
-                role == TransactionRole::Inside || (is_lost && rule == TransactionRule::Keep);
+            self.is_skipping = (role == TransactionRole::Inside && rule != TransactionRule::Stop)
+                || (is_lost && rule == TransactionRule::Keep);
             // If the input stops, the end of the session does this.
             if self.keeps_going {
                 self.roll_back();
@@ -227,7 +255,6 @@ impl<F: Frontend> Runner<'_, F> {
     fn roll_back(&mut self) {
         if self.sender.roll_back(self.session).is_err() || self.sender.stream.is_open {
             self.is_skipping |= self.sender.stream.has_state;
-            self.keeps_going &= F::IS_RESUMABLE;
             self.sender.close(self.session);
         }
     }
@@ -259,7 +286,7 @@ impl<F: Frontend> Runner<'_, F> {
     pub(in crate::client) fn resume(&mut self, was_open: bool) -> bool {
         let was_in_transaction = self.is_in_transaction() || self.sender.stream.is_open;
         (self.pending, self.has_stopped) = (PendingStatements::default(), false);
-        if self.transaction_rule == TransactionRule::RollBack || self.is_skipping {
+        if self.transaction_rule.rolls_back() || self.is_skipping {
             self.roll_back();
         }
         let is_open = self.sender.stream.is_open;

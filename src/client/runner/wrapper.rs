@@ -10,7 +10,7 @@
 
 use super::{Delivery, Frontend, RunResult, Runner};
 use crate::client::failure::Failure;
-use crate::client::sender::InputStatement;
+use crate::client::sender::{InputStatement, PendingStatements};
 use crate::engine::db::class::StatementClass;
 use crate::engine::db::nesting::TransactionNesting;
 
@@ -31,6 +31,8 @@ pub(super) struct Wrapper {
     has_savepoint: bool,
     /// The value of the last `PRAGMA foreign_keys` before the wrapping transaction.
     foreign_keys: Option<bool>,
+    /// Whether a COMMIT has followed that pragma.
+    has_committed: bool,
     /// The line of the first pragma that changes this value.
     late_pragma: Option<u64>,
     /// The line of the latest statement.
@@ -88,13 +90,17 @@ impl<F: Frontend> Runner<'_, F> {
         }
         let Some(wrapper) = &mut self.wrapper else { return self.push(statement) };
         match class {
-            _ if class.is_begin() || class == StatementClass::Commit => return Ok(()),
+            _ if class.is_begin() => return Ok(()),
+            StatementClass::Commit => {
+                wrapper.has_committed = true;
+                return Ok(());
+            }
             StatementClass::Rollback => {
                 let text = "ROLLBACK is not allowed in a script run with --transaction";
                 return Err(self.located(Failure::refused(text), line));
             }
             StatementClass::ForeignKeys(is_on) if !self.nesting.is_open() => {
-                wrapper.foreign_keys = Some(is_on);
+                (wrapper.foreign_keys, wrapper.has_committed) = (Some(is_on), false);
                 return self.push(statement);
             }
             StatementClass::ForeignKeys(is_on) if wrapper.foreign_keys != Some(is_on) => {
@@ -123,13 +129,17 @@ impl<F: Frontend> Runner<'_, F> {
 
     /// Commits the transaction of `--transaction`, unless the input has left one of its own open.
     pub(super) fn end_wrapper(&mut self) -> RunResult {
-        let Some(Wrapper { nesting, line, last_line, .. }) = &self.wrapper else { return Ok(()) };
+        let Some(wrapper) = &self.wrapper else { return Ok(()) };
+        let Wrapper { nesting, line, last_line, .. } = wrapper;
         if nesting.is_open() {
             let line = *line;
             self.begin_wrapper(line)?;
             self.transaction_line = line;
         } else if self.nesting.is_open() {
             self.push_own("COMMIT", *last_line)?;
+        } else if wrapper.has_committed && wrapper.foreign_keys == Some(false) {
+            // The dump of an empty database. Without its COMMIT, the pragma would be refused.
+            self.pending = PendingStatements::default();
         }
         Ok(())
     }

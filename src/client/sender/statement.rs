@@ -6,7 +6,7 @@
 use crate::engine::db::class::{self, StatementClass, statement as tokens};
 use crate::engine::db::lexer::{Token, non_blank};
 use crate::engine::db::pragmas::{self, Pragma};
-use crate::engine::db::scan::contains;
+use crate::engine::db::scan::{contains, has_begin};
 
 /// The SQL functions whose value depends on earlier statements.
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
@@ -41,6 +41,8 @@ pub(in crate::client) enum StatementKind {
     CreatesState,
     /// It changes `sqlite_schema`, which only a load may do.
     SchemaWrite,
+    /// It is meant to begin a transaction or savepoint, even if it is misspelt.
+    Begin,
     Other,
 }
 
@@ -103,6 +105,7 @@ impl InputStatement {
         let writes_schema = self.is_schema_writable && class.changes_rows() && names_schema(sql);
         let kind = match class {
             _ if writes_schema => StatementKind::SchemaWrite,
+            _ if !class.changes_rows() && has_begin(sql) => StatementKind::Begin,
             _ if need == Some(SessionNeed::State) => StatementKind::CreatesState,
             _ if arguments.is_some() => StatementKind::Other,
             StatementClass::Insert if !may_have_rows && sql.ends_with(';') => {

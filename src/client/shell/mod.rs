@@ -10,7 +10,8 @@
 //!
 //! Piped mode prints what rqlite's shell prints, including banner and prompts, so that programs
 //! that drive that shell keep working. Statements may also span lines. With `--keep-going`, an
-//! error ends neither the shell nor a file. Each mode is a frontend of `client::runner`.
+//! error outside a transaction ends neither the shell nor a file. Each mode is a frontend of
+//! `client::runner`.
 //!
 //! | file           | purpose                                                      |
 //! |----------------|--------------------------------------------------------------|
@@ -47,6 +48,7 @@ use super::runner::{
 use super::session::Session;
 use super::sql::is_stdin_ready;
 use super::terminal;
+use crate::engine::db::lost_state::RequestScan;
 
 /// How long a piped statement without a semicolon waits for a continuation line: long enough for a
 /// piped file, and too short to notice.
@@ -86,6 +88,7 @@ impl<'s> Shell<'s> {
         let state = ShellState { mode, keeps_going, ..ShellState::default() };
         let mut shell = Runner::new(session, state);
         (shell.keeps_going, shell.sender.needs_counts) = (keeps_going, true);
+        shell.unused_state = (mode != ShellMode::Terminal).then(RequestScan::default);
         shell.sender.stream.format_error = Some(format_http_error);
         shell.sender.plain.format_error = Some(format_http_error);
         shell

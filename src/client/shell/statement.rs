@@ -19,7 +19,7 @@ use crate::engine::db::lexer::non_blank;
 use crate::engine::db::splitter::Splitter;
 
 const STOPPED: &str =
-    "the rest of the input was not run; to continue after errors, add --keep-going";
+    "the rest of the input was not run; add --keep-going to pass errors outside transactions";
 
 pub(super) fn tables(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let sql = "SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name";
@@ -96,7 +96,7 @@ impl Shell<'_> {
     /// Runs what was typed or pasted at the prompt, and prints any error.
     pub(super) fn run_typed(&mut self, text: &str) -> Result<(), Failure> {
         let was_open = self.is_in_transaction();
-        let rule = if was_open { TransactionRule::Keep } else { TransactionRule::RollBack };
+        let rule = if was_open { TransactionRule::Keep } else { TransactionRule::Skip };
         let is_one_line = !text.contains('\n');
         (self.transaction_rule, self.keeps_going) = (rule, is_one_line || self.front.keeps_going);
         let result = if is_one_line {
@@ -115,17 +115,21 @@ impl Shell<'_> {
         let (was_open, name, line) =
             (self.is_in_transaction(), input.name.clone(), self.front.line);
         let outer = (self.transaction_rule, self.keeps_going);
-        (self.transaction_rule, self.keeps_going) =
-            (TransactionRule::RollBack, self.front.keeps_going);
+        (self.transaction_rule, self.keeps_going) = (TransactionRule::Stop, self.front.keeps_going);
         let mut result = self.run(input);
         if result.is_ok() && !was_open && self.is_in_transaction() && !self.front.is_over {
             let text = format!("{name} ends inside a transaction, so nothing of that was done");
             result = Err(ShellError::Sql(Failure::refused(text)));
         }
         if result.is_err() {
+            if self.is_in_transaction() {
+                self.give_up();
+            }
             self.resume_after_error(was_open);
         }
-        (self.transaction_rule, self.keeps_going) = outer;
+        // What makes a file give up also ends the input that reads it, unless that is the prompt.
+        let keeps_going = if outer.0 == TransactionRule::Stop { self.keeps_going } else { outer.1 };
+        (self.transaction_rule, self.keeps_going) = (outer.0, keeps_going);
         self.front.line = line;
         result
     }
@@ -143,7 +147,12 @@ impl Shell<'_> {
             pieces.extend(pieces.is_empty().then_some(text));
             return self.run_sql(pieces.into_iter().map(str::to_owned).collect());
         };
-        (command.run)(self, argument).or_else(|error| self.fail(error, self.front.line))
+        let result = (command.run)(self, argument);
+        // Any other command may have done the work of the input.
+        if !self.front.is_over && !text.trim().starts_with(".read ") {
+            self.unused_state = None;
+        }
+        result.or_else(|error| self.fail(error, self.front.line))
     }
 
     fn run_sql(&mut self, texts: Vec<String>) -> ShellResult {
@@ -182,7 +191,7 @@ impl Interpreter for ShellState {
                 shell.run_piped(item).or_else(|mut error| {
                     let is_silent = error.failure().text.is_empty();
                     let ended = shell.end_with(error);
-                    if !is_silent {
+                    if !is_silent && !shell.front.keeps_going {
                         shell.session.terminal.remark(STOPPED);
                     }
                     ended

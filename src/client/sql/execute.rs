@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::parameters::ParameterOptions;
 use super::printing::{self, PrintOptions};
-use super::{query, source};
+use super::source;
 use crate::client::failure::Failure;
 use crate::client::output::{Printer, RowFormat, RowStyle};
 use crate::client::results::{Rows, WriteCounts};
 use crate::client::runner::{Delivery, ErrorPlace, Frontend, RunError, RunResult, Runner};
-use crate::client::sender::{OnceOptions, PendingStatement, SqlRoute};
+use crate::client::sender::{InputStatement, OnceOptions, PendingStatement, SqlRoute};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::engine::db::class::StatementClass;
@@ -45,7 +45,7 @@ pub(in crate::client) struct ExecuteCommand {
     /// Run all statements in one transaction
     #[arg(long)]
     transaction: bool,
-    /// After an error, skip only its statement or transaction; the exit status is still 1
+    /// Continue after an error outside a transaction; the exit status is still 1
     #[arg(long, conflicts_with = "transaction")]
     keep_going: bool,
     #[command(flatten)]
@@ -114,16 +114,16 @@ impl ExecuteCommand {
     }
 
     fn run_input(&self, runner: &mut Runner<'_, Summaries>) -> RunResult {
-        let (sql, values) = (self.sql.as_deref(), self.parameters.json()?);
+        let sql = self.sql.as_deref();
         // A pragma that the runner would skip gets the server's refusal if it was typed alone.
         let is_verbatim = !self.transaction
             && source::typed(sql).is_some_and(|sql| Splitter::pieces(sql).len() == 1);
         let mut mismatch = None;
-        source::split(sql, &mut |mut statement| {
+        let mut add = |statement: InputStatement| {
             runner.front.count += 1;
-            query::check_single(runner.front.count, &self.parameters)?;
-            mismatch = mismatch.take().or_else(|| self.parameters.check(&statement.sql).err());
-            statement.arguments = Some(values.clone()).filter(|values| !values.is_empty());
+            if self.parameters.is_empty() {
+                mismatch = mismatch.take().or_else(|| self.parameters.check(&statement.sql).err());
+            }
             let was_one_request = runner.delivery != Delivery::Session;
             match mismatch {
                 Some(_) => {}
@@ -135,7 +135,19 @@ impl ExecuteCommand {
                 runner.session.terminal.remark(text);
             }
             Ok(())
-        })?;
+        };
+        if self.parameters.is_empty() {
+            source::split(sql, &mut add)?;
+        } else {
+            let mut statements = source::statements(sql)?;
+            if self.queue && statements.len() > 1 {
+                return Err(
+                    Failure::usage("with --queue, parameters need a single statement").into()
+                );
+            }
+            self.parameters.distribute(&mut statements)?;
+            statements.into_iter().try_for_each(add)?;
+        }
         mismatch.map_or_else(|| runner.end_input(), |failure| Err(failure.into()))
     }
 }

@@ -12,7 +12,9 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::client::failure::Failure;
+use crate::client::sender::InputStatement;
 use crate::client::values::{PARAMETERS, read_parameter};
+use crate::engine::db::class::StatementClass;
 use crate::engine::db::lexer::{Kind, Tokens};
 use crate::replication::command::hex_literal;
 
@@ -64,6 +66,46 @@ impl ParameterOptions {
             self.count_mismatch(&placeholders)
         };
         fault.map(Failure::usage).map_or(Ok(()), Err)
+    }
+
+    /// Gives each statement its values: those that it names, or the next ones in order.
+    pub(super) fn distribute(&self, statements: &mut [InputStatement]) -> Result<(), Failure> {
+        self.json()?;
+        let texts: Vec<&str> = statements.iter().map(|next| next.sql.as_str()).collect();
+        let (whole, users) =
+            (texts.join("\n"), texts.iter().filter(|sql| parameter_count(sql) > 0).count());
+        // `?1` in a later statement could be the first value of the command or of that statement.
+        if users > 1 && !self.named && Placeholders::scan(&whole).has_label {
+            let text =
+                "with parameters in several statements, write each as a plain ?, or use --named";
+            return Err(Failure::usage(text));
+        }
+        self.check(&whole)?;
+        let (mut rest, mut is_schema_changed) = (self.given.iter(), false);
+        for statement in statements {
+            let Placeholders { positions, names, .. } = Placeholders::scan(&statement.sql);
+            let given: Vec<String> = if self.named {
+                self.given.iter().filter(|given| names.contains(&name(given))).cloned().collect()
+            } else {
+                rest.by_ref().take(positions).cloned().collect()
+            };
+            let own = Self { given, ..*self };
+            // The server chooses all types before the first statement runs.
+            if is_schema_changed && own.url_parameter().is_some() {
+                return Err(Failure::usage(
+                    "the types of values cannot be chosen after CREATE, ALTER or DROP in the same \
+                     call: state them with --json-params",
+                ));
+            }
+            let class = statement.class;
+            is_schema_changed |= !(class.changes_rows()
+                || class.is_read()
+                || class.is_control()
+                || class.is_pragma()
+                || class == StatementClass::Blank);
+            statement.arguments = Some(own.json()?).filter(|values| !values.is_empty());
+        }
+        Ok(())
     }
 
     fn name_mismatch(&self, placeholders: &Placeholders<'_>) -> Option<String> {
@@ -136,6 +178,8 @@ struct Placeholders<'a> {
     names: Vec<&'a str>,
     /// Whether there is a `?` or `?5`.
     has_unnamed: bool,
+    /// Whether a parameter has a number or a name.
+    has_label: bool,
 }
 
 impl<'a> Placeholders<'a> {
@@ -144,6 +188,7 @@ impl<'a> Placeholders<'a> {
         let (mut seen, mut seen_bare) = (BTreeSet::new(), BTreeSet::new());
         for token in Tokens::of(sql).filter(|token| token.kind == Kind::Value) {
             let text = token.text;
+            placeholders.has_label |= text != "?" && text.starts_with(['?', ':', '@', '$']);
             if let Some(number) = text.strip_prefix('?') {
                 // SQLite rejects an invalid number.
                 let next = placeholders.positions + usize::from(number.is_empty());

@@ -192,7 +192,7 @@ pub(super) fn batch(sql: Option<&str>, parameters: &ParameterOptions) -> Result<
 }
 
 /// Fails if parameters are given and there is more than one statement.
-pub(super) fn check_single(count: usize, parameters: &ParameterOptions) -> Result<(), Failure> {
+fn check_single(count: usize, parameters: &ParameterOptions) -> Result<(), Failure> {
     if count > 1 && !parameters.is_empty() {
         return Err(Failure::usage("parameters are for a single statement, and there are several"));
     }

@@ -24,7 +24,7 @@ fn the_pragma_ends_with_its_command() {
         for words in SESSIONS.into_iter().chain([&["execute"][..]]) {
             let status = |input: &str| quorlite(&server, words).input(input).run().status;
             assert_eq!(status(&format!("{pragma}{orphan}")), Some(i32::from(!is_on)), "{words:?}");
-            assert_eq!(status(&pragma), Some(i32::from(words == ["execute"])), "{words:?}");
+            assert_eq!(status(&pragma), Some(i32::from(!words.contains(&"sqlite3"))), "{words:?}");
             assert_eq!(status(orphan), Some(i32::from(is_on)), "{words:?}");
             assert_eq!(server.value("PRAGMA foreign_keys"), i32::from(is_on), "{words:?}");
         }

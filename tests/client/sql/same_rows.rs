@@ -211,26 +211,68 @@ fn every_command_loads_the_bytes_of_a_dump() {
 }
 
 #[test]
-fn with_keep_going_every_command_skips_only_the_failed_transaction() {
+fn with_keep_going_every_command_stops_only_at_an_error_in_a_transaction() {
     let server = Server::fresh();
-    let file = "DELETE FROM t;\nINSERT INTO t VALUES(1);\nINSERT INTO t VALUES(1);\nBEGIN;\n\
-                INSERT INTO t VALUES(2);\nINSERT INTO t VALUES(1);\nINSERT INTO t VALUES(3);\n\
-                COMMIT;\nINSERT INTO t VALUES(4);\n";
-    fs::write(server.temp_dir().join("f.sql"), file).unwrap();
-    for (words, input) in [
-        (&["execute"][..], file),
-        (&["execute", "--once"], file),
-        (&["script", "-"], file),
-        (&[], file),
-        (&[], ".read f.sql\n"),
-        (&["--batch"], file),
-        (&["shell"], file),
+    for failing in [
+        "BEGIN;\nINSERT INTO t VALUES(3);\nINSERT INTO t VALUES(1);\nCOMMIT;",
+        "BEGIN;\nCREATE TEMP TABLE t(a);\nINSERT INTO absent VALUES(1);\nCOMMIT;",
+        "SAVEPOINT s;\nINSERT OR ROLLBACK INTO t VALUES(1);\nRELEASE s;",
+        "BEGIN IMEDIATE;\nINSERT INTO t VALUES(3);\nCOMMIT;",
     ] {
-        server.execute(&["DROP TABLE IF EXISTS t", "CREATE TABLE t(a PRIMARY KEY)"]);
-        let ran = quorlite(&server, &[words, &["--keep-going"]].concat()).input(input).run();
-        assert_eq!(ran.status, Some(1), "{words:?}: {ran:?}");
-        assert_eq!(server.value("SELECT group_concat(a) FROM t"), "1,4", "{words:?}: {ran:?}");
+        let file = format!(
+            "INSERT INTO t VALUES(1);\nINSERT INTO t VALUES(1);\nINSERT INTO t VALUES(2);\n\
+             {failing}\nDELETE FROM t;\n"
+        );
+        fs::write(server.temp_dir().join("f.sql"), &file).unwrap();
+        for (words, input) in [
+            (&["execute"][..], file.as_str()),
+            (&["execute", "--once"], &file),
+            (&["script", "-"], &file),
+            (&["script", "-"], ".read f.sql\nDELETE FROM t;\n"),
+            (&[], &file),
+            (&[], ".read f.sql\nDELETE FROM t;\n"),
+            (&["--batch"], &file),
+            (&["shell"], &file),
+        ] {
+            server.execute(&["DROP TABLE IF EXISTS t", "CREATE TABLE t(a PRIMARY KEY)"]);
+            let ran = quorlite(&server, &[words, &["--keep-going"]].concat()).input(input).run();
+            assert_eq!(ran.status, Some(1), "{words:?} {failing}: {ran:?}");
+            let rows = server.value("SELECT group_concat(a) FROM t");
+            assert_eq!(rows, "1,2", "{words:?} {failing}: {ran:?}");
+        }
     }
+    let input = "nonsense; BEGIN;\nCOMMIT;\nDELETE FROM t;\n";
+    assert_eq!(quorlite(&server, &["--keep-going"]).input(input).run().status, Some(1));
+    assert_eq!(server.value("SELECT count(*) FROM t"), 2);
+}
+
+#[test]
+fn every_command_refuses_an_input_that_only_creates_state() {
+    let server = Options::default().flags(&["-fk"]).start();
+    for words in [
+        &["execute"][..],
+        &["execute", "--transaction"],
+        &["script", "-"],
+        &["script", "--transaction", "-"],
+        &["--batch"],
+        &[],
+    ] {
+        for (input, refusal) in [
+            ("PRAGMA foreign_keys=OFF;\n", Some("quorlite settings set fk false")),
+            ("PRAGMA legacy_alter_table=ON;\n", Some("PRAGMA legacy_alter_table")),
+            ("CREATE TEMP TABLE t(a);\nINSERT INTO t VALUES(1);\n", Some("temporary object")),
+            ("PRAGMA foreign_keys=ON;\n", None),
+            ("CREATE TEMP TABLE t(a);\nSELECT * FROM t;\n", None),
+            ("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCOMMIT;\n", None),
+        ] {
+            let ran = quorlite(&server, words).input(input).run();
+            assert_eq!(ran.status, Some(refusal.is_some().into()), "{words:?} {input}: {ran:?}");
+            assert!(ran.stderr.contains(refusal.unwrap_or_default()), "{words:?}: {ran:?}");
+        }
+    }
+    let ran = quorlite(&server, &[]).input("PRAGMA foreign_keys=OFF\n.quit\n").run();
+    assert!(ran.status == Some(1) && ran.stderr.contains("set fk false"), "{ran:?}");
+    quorlite(&server, &["sqlite3", "a.db", "PRAGMA foreign_keys=OFF"]).run().expect();
 }
 
 #[test]

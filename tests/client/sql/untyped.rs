@@ -65,6 +65,12 @@ const CONDITIONS: &[&str] = &[
     "qty * price < +{10.50} COLLATE NOCASE",
     "qty * price < coalesce(nullif({''}, ''), 10)",
     "qty = {'none'} OR id = 1",
+    "any > {'Ann'} AND any > {'2026-10-01'} AND any > {'12:30'} AND any > {'5 Main Street'}",
+    "any > {'3f2a9c'} AND any > {'A100'} AND any > {'2026-10'} AND any > CAST({''} AS TEXT)",
+    "any < coalesce(nullif({''}, ''), 5)",
+    "price < trim({'10.50'}) OR qty > substr({'9-10-01'}, 1, 1)",
+    "qty * price < CAST(replace({'10,50'}, ',', '.') AS REAL)",
+    "at < date('2026-10-02', {'-1 day'}) AND qty < strftime('%s', {'2026-10-01'})",
 ];
 
 const QUERIES: &[&str] = &[
@@ -115,6 +121,20 @@ const REFUSED: &[(&str, &str)] = &[
     ("DELETE FROM t WHERE coalesce(zip, price) = {1.10}", "could be a number or text"),
     ("DELETE FROM t WHERE qty * price < {10,50}", "is not a number"),
     ("DELETE FROM t WHERE price < {}", "is not a number"),
+    ("DELETE FROM t WHERE any < {}", "is not a number"),
+    ("DELETE FROM t WHERE any < {10,50}", "is not a number"),
+    ("DELETE FROM t WHERE any BETWEEN 0 AND {$1 000}", "is not a number"),
+    ("DELETE FROM t WHERE {10 kg} > any", "is not a number"),
+    ("DELETE FROM t WHERE '[1]' ->> 0 < {null}", "is not a number"),
+    ("DELETE FROM t WHERE at < {}", "is not a number"),
+    ("DELETE FROM derived WHERE twice < {}", "is not a number"),
+    ("UPDATE t SET qty = max(any, {})", "is not a number"),
+    ("DELETE FROM t WHERE price < trim({})", "is not a number"),
+    ("DELETE FROM t WHERE any < trim({10.50})", "could be a number or text"),
+    ("DELETE FROM t WHERE qty * price < trim({10.50})", "becomes text"),
+    ("DELETE FROM t WHERE qty * price < replace({10,50}, ',', '.')", "CAST(... AS REAL)"),
+    ("DELETE FROM t WHERE qty * price < coalesce(trim({10} || '.5'), 0)", "becomes text"),
+    ("DELETE FROM t WHERE qty * price < printf('%.2f', {10})", "becomes text"),
     ("DELETE FROM t WHERE qty * price < {1e999}", "is not a number"),
     ("DELETE FROM t WHERE zip = {01234} OR qty * price < ?1", "both as a number and as text"),
     ("INSERT INTO t(any) VALUES({18.50})", "could be a number or text"),
@@ -246,6 +266,33 @@ fn every_command_chooses_the_types_also_through_a_follower() {
     quorlite(&follower, &["execute", "--queue", "CREATE TABLE new(zip TEXT)"]).run().expect();
     run(&follower, &["execute", "--queue", "--wait"], "INSERT INTO new VALUES({007})").expect();
     assert_eq!(leader.value("SELECT zip FROM new"), "007");
+}
+
+#[test]
+fn several_statements_share_the_values_of_execute() {
+    let (server, plain) = set_up(Options::default());
+    let both = "INSERT INTO t(zip) VALUES({'007'}); DELETE FROM exact;
+                INSERT INTO exact VALUES({'01'}, {18.50}, last_insert_rowid(), NULL)";
+    for command in [&["execute"][..], &["execute", "--transaction"], &["execute", "--once"]] {
+        run(&server, command, both).expect();
+        plain.execute_batch(&with_literals(both)).unwrap();
+        assert_same_tables(&server, &plain, both);
+    }
+    let named = "UPDATE t SET zip = :v WHERE id = :id; UPDATE t SET price = :v";
+    quorlite(&server, &["execute", "--named", named, "v=01.50", "id=2"]).run().expect();
+    plain
+        .execute_batch("UPDATE t SET zip = '01.50' WHERE id = 2; UPDATE t SET price = 1.5")
+        .unwrap();
+    for (arguments, message) in [
+        (&["DELETE FROM t WHERE id = ?1; SELECT ?1", "1"][..], "--named"),
+        (&["DELETE FROM t WHERE id = ?; SELECT ?", "1"], "parameters: 2, given: 1"),
+        (&["DELETE FROM t WHERE id = ?; SELECT 1", "1", "2"], "too many"),
+        (&["CREATE TEMP TABLE t(id TEXT); DELETE FROM t WHERE id = ?", "01"], "--json-params"),
+        (&["--queue", "DELETE FROM t WHERE id = ?; SELECT 1", "1"], "single statement"),
+    ] {
+        quorlite(&server, &[&["execute"], arguments].concat()).run().fails(2, message);
+    }
+    assert_same_tables(&server, &plain, named);
 }
 
 #[test]

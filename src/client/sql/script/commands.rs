@@ -70,6 +70,7 @@ impl ScriptRunner<'_> {
         let action = command.map(|entry| entry.2);
         let uses_data = matches!(action, Some(DotAction::Reads(_) | DotAction::Writes(_)));
         if uses_data {
+            self.unused_state = None;
             self.begin_wrapper(line)?;
         }
         // Do not split a transaction into several requests if the command cannot observe the
@@ -102,7 +103,6 @@ impl ScriptRunner<'_> {
             _ if !is_in_order => Err(Failure::usage(format!(
                 ".{name} cannot run inside a transaction that must be one request"
             ))),
-            _ if uses_data && self.is_skipping() => Ok(()),
             Some(DotAction::Format(run)) => self.set_format(run, words),
             Some(DotAction::Writes(_)) if self.front.is_read_only => Err(read_only()),
             Some(DotAction::Reads(run) | DotAction::Writes(run)) => run(&mut self.context(), words),

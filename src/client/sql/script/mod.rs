@@ -27,6 +27,7 @@ use crate::client::output::RowStyle;
 use crate::client::runner::{Runner, Syntax};
 use crate::client::sender::OnceOptions;
 use crate::client::session::Session;
+use crate::engine::db::lost_state::RequestScan;
 
 pub(in crate::client) use as_sqlite3::Sqlite3Command;
 
@@ -57,7 +58,7 @@ pub(in crate::client) struct ScriptCommand {
     transaction: bool,
     #[command(flatten)]
     once: OnceOptions,
-    /// After an error, skip only its statement or transaction; the exit status is still 1
+    /// Continue after an error outside a transaction; the exit status is still 1
     #[arg(long, conflicts_with = "transaction")]
     keep_going: bool,
     #[command(flatten)]
@@ -116,6 +117,7 @@ impl ScriptCommand {
         let mut runner = Runner::new(session, Script { style, progress, ..Script::default() });
         (runner.send_options.url_parameters, runner.keeps_going) =
             (url_parameters, self.keep_going);
+        runner.unused_state = Some(RequestScan::default());
         runner.use_key(&self.once);
         if self.transaction {
             runner.wrap_in_transaction();

@@ -53,8 +53,8 @@ impl LostState {
         if is_in_transaction {
             scan.nesting.follow(StatementClass::Begin, "BEGIN");
         }
-        texts.flat_map(Splitter::pieces).for_each(|sql| scan.follow(sql, settings));
-        if scan.has_unused_object || !scan.temporary_tables.is_empty() && !scan.has_other_work {
+        texts.flat_map(Splitter::pieces).for_each(|sql| scan.follow(sql, Some(settings)));
+        if scan.loses_object() {
             return Some(Self::TemporaryObject);
         }
         scan.unused_pragmas.first().map(|&(name, value)| match name {
@@ -73,8 +73,9 @@ fn may_create_state(sql: &str) -> bool {
     class.is_pragma() || class == StatementClass::Create
 }
 
+/// Follows the statements of a request, or of a client's input.
 #[derive(Default)]
-struct RequestScan {
+pub(crate) struct RequestScan {
     nesting: TransactionNesting,
     /// The pragmas that differ from those of a new request, and that no statement has used.
     unused_pragmas: Vec<(&'static str, bool)>,
@@ -92,14 +93,28 @@ struct RequestScan {
 }
 
 impl RequestScan {
-    fn follow(&mut self, sql: &str, settings: NewRequestSettings) {
+    pub(crate) fn has_other_work(&self) -> bool {
+        self.has_other_work
+    }
+
+    pub(crate) fn loses_object(&self) -> bool {
+        self.has_unused_object || !self.temporary_tables.is_empty() && !self.has_other_work
+    }
+
+    pub(crate) fn unused_pragmas(&self) -> &[(&'static str, bool)] {
+        &self.unused_pragmas
+    }
+
+    /// Without `settings`, every value of a pragma counts as a change.
+    pub(crate) fn follow(&mut self, sql: &str, settings: Option<NewRequestSettings>) {
         let class = StatementClass::from_sql(sql);
         self.nesting.follow(class, sql);
         match class {
             // SQLite ignores this pragma in a transaction.
             StatementClass::ForeignKeys(_) if self.nesting.is_open() => {}
             StatementClass::ForeignKeys(value) => {
-                self.set(FOREIGN_KEYS, value, settings.foreign_keys.unwrap_or(value));
+                let default = settings.map(|settings| settings.foreign_keys.unwrap_or(value));
+                self.set(FOREIGN_KEYS, value, default);
             }
             StatementClass::Pragma => self.follow_pragma(sql, settings),
             // The dump of an empty database consists of this pragma, BEGIN and COMMIT.
@@ -125,14 +140,15 @@ impl RequestScan {
         }
     }
 
-    fn follow_pragma(&mut self, sql: &str, settings: NewRequestSettings) {
+    fn follow_pragma(&mut self, sql: &str, settings: Option<NewRequestSettings>) {
         use PragmaPolicy as P;
         let Some(Pragma { name, policy, value, is_exact: true }) = Pragma::parse(sql) else {
             return;
         };
         match (policy, value) {
             (P::AffectsRows, Some(value)) => {
-                let default = name == "recursive_triggers" && settings.recursive_triggers;
+                let default = settings
+                    .map(|settings| name == "recursive_triggers" && settings.recursive_triggers);
                 self.set(name, is_on(value), default);
             }
             (P::Query, _) => {
@@ -147,9 +163,9 @@ impl RequestScan {
         }
     }
 
-    fn set(&mut self, name: &'static str, value: bool, default: bool) {
+    fn set(&mut self, name: &'static str, value: bool, default: Option<bool>) {
         self.unused_pragmas.retain(|(other, _)| *other != name);
-        if value != default && !self.set_pragmas[..self.used_count].contains(&name) {
+        if Some(value) != default && !self.set_pragmas[..self.used_count].contains(&name) {
             self.unused_pragmas.push((name, value));
         }
         if !self.set_pragmas.contains(&name) {

@@ -69,7 +69,7 @@ fn mentions_rollback(sql: &str) -> bool {
 }
 
 /// Whether a statement of `sql` starts with BEGIN or SAVEPOINT, even if the rest is misspelt.
-pub(in crate::engine::db) fn has_begin(sql: &str) -> bool {
+pub(crate) fn has_begin(sql: &str) -> bool {
     let mut heads = Splitter::pieces(sql).into_iter().filter_map(head);
     heads.any(|token| StatementClass::for_keyword(token).begins())
 }

@@ -12,7 +12,8 @@
 //! A client sends a *plain* number, which SQLite prints with the same spelling, as a JSON number,
 //! and every other value as a string. Where the statement does not tell, as with a column that has
 //! no type, a plain number is a number, like the same literal in SQL. Any other spelling of a
-//! number is refused there, because either choice would lose something.
+//! number is refused there, because either choice would lose something. Other text is text
+//! there, unless it is ordered and looks like a missing or mistyped number, such as `10,50`.
 //!
 //! The types of a write are chosen before it is proposed, so the log holds ordinary typed values.
 
@@ -41,6 +42,8 @@ enum TypeRefusal {
     Conflict,
     #[error("is not a number, and as text it would be greater than every number")]
     NotNumber,
+    #[error("becomes text, which is greater than every number that it is compared with")]
+    BecomesText,
 }
 
 impl Executor<'_> {
@@ -78,6 +81,7 @@ impl Executor<'_> {
                 let [real, integer, text] = ["REAL", "INTEGER", "TEXT"].map(cast);
                 let remedy = match refusal {
                     TypeRefusal::NotNumber => format!("correct it, or write {text}"),
+                    TypeRefusal::BecomesText => "put CAST(... AS REAL) around that text".to_owned(),
                     _ => format!("state its type with {real}, {integer} or {text}"),
                 };
                 ExecError::Failed(format!(
@@ -109,8 +113,13 @@ impl Executor<'_> {
 fn choose(value: &Value, uses: &ParameterUses) -> Result<Value, TypeRefusal> {
     let Some(spelling) = spelling(value) else { return Ok(value.clone()) };
     let has = |wanted| uses.all.contains(&wanted);
+    if has(Use::TextAmongNumbers) {
+        return Err(TypeRefusal::BecomesText);
+    }
     let Some(number) = read_number(&spelling) else {
-        let is_wrong = has(Use::OrderedAmongNumbers) && !uses.special_values.contains(&spelling);
+        let needs_number = has(Use::OrderedAmongNumbers)
+            || (has(Use::OrderedAmongUnknown) && resembles_number(&spelling));
+        let is_wrong = needs_number && !uses.special_values.contains(&spelling);
         return if is_wrong { Err(TypeRefusal::NotNumber) } else { Ok(value.clone()) };
     };
     let is_plain = !matches!(value, Value::Text(_));
@@ -136,6 +145,24 @@ fn spelling(value: &Value) -> Option<String> {
         Value::Text(text) => Some(text.clone()),
         Value::Null | Value::Blob(_) => None,
     }
+}
+
+/// Whether text that is not a number may have been meant as one: it is what a script has for a
+/// missing value, or it consists of digits with separators and a unit, such as `$1,000` or `10 kg`.
+/// A date, a time and a name do not resemble a number.
+fn resembles_number(text: &str) -> bool {
+    const UNIT_CHARS_MAX: usize = 3;
+    let text = text.trim();
+    let is_missing =
+        ["null", "none", "undefined"].iter().any(|word| text.eq_ignore_ascii_case(word));
+    let amount = text.trim_start_matches(|sign: char| !sign.is_alphanumeric());
+    let unit = amount.trim_start_matches(|digit: char| {
+        digit.is_ascii_digit() || digit.is_whitespace() || ".,'_".contains(digit)
+    });
+    let has_unit_only = unit.len() < amount.len()
+        && unit.chars().count() <= UNIT_CHARS_MAX
+        && !unit.contains(|digit: char| digit.is_ascii_digit());
+    is_missing || amount.is_empty() || has_unit_only || text.parse::<f64>().is_ok()
 }
 
 /// Reads a finite decimal number. As in a numeric column, spaces around it are allowed, and an

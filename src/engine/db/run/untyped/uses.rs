@@ -40,6 +40,11 @@ pub(super) enum Use {
     /// Tests whether it is less or greater than calculated text. For a number either order may be
     /// meant: `strftime('%H', at) < ?` is true for every hour if 9 is text.
     OrderedAmongTexts,
+    /// Tests whether it is less or greater than something that may be a number.
+    OrderedAmongUnknown,
+    /// Calculates text from it, and tests whether that is less or greater than a number. The
+    /// result is the same for every value.
+    TextAmongNumbers,
 }
 
 /// All uses of one value.
@@ -104,6 +109,9 @@ impl Type {
 #[derive(Clone, Default)]
 struct Operand {
     parameters: BTreeSet<String>,
+    /// The parameters from which this text is calculated. The value is true if the text keeps the
+    /// parameter's spelling, as with `trim()`, and false if it interprets it, as with `date()`.
+    ingredients: BTreeMap<String, bool>,
     kind: Type,
     /// Whether SQLite converts a value that is compared with this one or stored in it.
     has_affinity: bool,
@@ -126,6 +134,7 @@ impl Operand {
                 std::mem::swap(&mut all.parameters, &mut choice.parameters);
             }
             all.parameters.extend(choice.parameters);
+            all.ingredients.extend(choice.ingredients);
             Self { kind: all.kind.or(choice.kind), ..all }
         })
     }
@@ -236,17 +245,27 @@ impl UseFinder {
     fn call(&mut self, signature: Signature, mut arguments: Row) -> Operand {
         match signature {
             Signature::Fixed { first, repeated, result } => {
+                let mut result = Operand::from_type(result);
                 let uses = first.iter().chain(repeated.iter().cycle());
-                arguments.iter().zip(uses).for_each(|(value, used)| self.record(value, *used));
-                Operand::from_type(result)
+                for (value, used) in arguments.into_iter().zip(uses) {
+                    self.record(&value, *used);
+                    if result.kind == Type::Text {
+                        let direct = value.parameters.into_iter().map(|key| (key, true));
+                        for (key, is_spelt) in direct.chain(value.ingredients) {
+                            *result.ingredients.entry(key).or_default() |=
+                                is_spelt && *used == Use::ConvertedToText;
+                        }
+                    }
+                }
+                result
             }
             Signature::AnyArgument => Operand::any_of(arguments),
             Signature::Choice => self.choice(arguments, None),
             Signature::Extreme => {
                 let result = Operand::any_of(arguments);
                 self.sort(&result);
-                if result.kind == Type::Number {
-                    self.record(&result, Use::OrderedAmongNumbers);
+                if result.kind != Type::Text {
+                    self.order(&result, result.kind, false);
                 }
                 result
             }
@@ -291,12 +310,29 @@ impl UseFinder {
             } else if !is_null {
                 let kind = if other.kind == Type::Open { value.kind } else { other.kind };
                 self.record(value, kind.to_use(other.has_affinity));
-                if is_ordered && kind == Type::Number {
-                    self.record(value, Use::OrderedAmongNumbers);
-                } else if is_ordered && kind == Type::Text && !other.has_affinity {
-                    self.record(value, Use::OrderedAmongTexts);
+                if is_ordered {
+                    self.order(value, kind, other.has_affinity);
                 }
             }
+        }
+    }
+
+    /// Follows a test of whether `value` is less or greater than an expression of type `kind`.
+    fn order(&mut self, value: &Operand, kind: Type, has_affinity: bool) {
+        match kind {
+            Type::Number => self.record(value, Use::OrderedAmongNumbers),
+            Type::NumberOrWord | Type::Unknown => self.record(value, Use::OrderedAmongUnknown),
+            Type::Text if !has_affinity => self.record(value, Use::OrderedAmongTexts),
+            Type::Text | Type::Open => {}
+        }
+        for (key, is_spelt) in &value.ingredients {
+            let uses: &[Use] = match kind {
+                Type::Number if !has_affinity => &[Use::TextAmongNumbers],
+                Type::Number | Type::NumberOrWord if *is_spelt => &[Use::OrderedAmongUnknown],
+                Type::Unknown if *is_spelt => &[Use::OrderedAmongUnknown, Use::OrderedAmongTexts],
+                _ => &[],
+            };
+            self.uses.entry(key.clone()).or_default().all.extend(uses);
         }
     }
 
