@@ -223,11 +223,13 @@ impl VerifyCommand {
 /// Fails if a restore from the cluster's targets would return the data of another cluster, such as
 /// a test cluster that was restored from them and then backed up to them.
 fn check_own_data(session: &mut Session) -> Result<(), Failure> {
-    let inventory: BackupInventory = serde_json::from_value(settings_call::get("backups", session)?)
-        .map_err(|_| Failure::not_of_this_api())?;
+    let inventory: BackupInventory =
+        serde_json::from_value(settings_call::get("backups", session)?)
+            .map_err(|_| Failure::not_of_this_api())?;
     for target in &inventory.targets {
         if let Some(timeline) = target.timelines.iter().find(|timeline| timeline.is_foreign) {
-            let doctor = session.client.settings().with_connection_options(advice!("quorlite doctor"));
+            let doctor =
+                session.client.settings().with_connection_options(advice!("quorlite doctor"));
             return Err(Failure::usage(format!(
                 "a restore from {} would return another cluster's data, the timeline {}. If this \
                  cluster has the right rows, stop the other one's backups to that target. For the \

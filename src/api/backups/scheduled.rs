@@ -39,7 +39,7 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let taken = board.take_now(&keep_waiting);
         (taken.targets.is_empty(), call.json(&json!(taken)))
     } else {
-        let listed = board.inventory(|| {
+        let listed = board.inventory(call.node, || {
             // A new leader that has not applied all entries yet would appear to have lost them.
             call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
             DataVersion::from_tag(&call.node.content_tag(), &call.node.lineage().1)

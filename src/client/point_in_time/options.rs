@@ -20,6 +20,7 @@ use crate::client::terminal::show_logged_warnings;
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::db::lineage::Lineage;
+use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{
     self, ArchiveError, BackupCandidates, FetchedBackup, Moment, PinName,
 };
@@ -40,12 +41,27 @@ pub(in crate::client) struct PointInTimeOptions {
 }
 
 impl PointInTimeOptions {
+    /// Whether `--from` alone means a full backup, because its targets have no log.
+    pub(in crate::client) fn means_backup(&self, session: &mut Session) -> Result<bool, Failure> {
+        let from = self.origin.from.as_deref();
+        if from.is_none()
+            || self.at.is_some()
+            || self.before.is_some()
+            || super::targets(from, session)?.specs.iter().any(TargetSpec::has_log)
+        {
+            return Ok(false);
+        }
+        Ok(restore::ends_with_backup(&self.origin.locations(session)?)?)
+    }
+
     /// Fetches the backup named `pin`, or else the newest valid backup of all targets, into a
     /// temporary directory. If `output` is given, the file is then renamed to it. Returns the
-    /// temporary path, a description of the backup, and the temporary directory.
+    /// temporary path, a description of the backup, and the temporary directory. An older backup
+    /// replaces a damaged one only if it `may_fall_back`.
     pub(in crate::client) fn full_backup(
         &self,
         pin: Option<&PinName>,
+        may_fall_back: bool,
         output: Option<&Path>,
         session: &mut Session,
     ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
@@ -58,7 +74,12 @@ impl PointInTimeOptions {
         let (kind, fetched) = if let Some(pin) = pin {
             ("pinned", restore::fetch_pin(&locations, pin, &file, &stop))
         } else {
-            let newest = BackupCandidates::from_locations(&locations, options, &stop)?.fetch(&file);
+            let mut candidates = BackupCandidates::from_locations(&locations, options, &stop)?;
+            let newest = if may_fall_back {
+                candidates.fetch(&file)
+            } else {
+                candidates.newest(&file).map(|(_, fetched)| fetched)
+            };
             ("newest undamaged", newest.map_err(ArchiveError::from))
         };
         let advice = if output.is_some() { "choose another disk with -o" } else { os::SET_TMPDIR };

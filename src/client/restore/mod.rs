@@ -183,9 +183,13 @@ impl RestoreCommand {
             self.past.origin.check_offline()?;
         }
         let with_hint = |failure| self.past.with_listing_hint(failure);
-        if self.newest_copy || self.pin.is_some() {
+        if self.newest_copy
+            || self.pin.is_some()
+            || !self.reindex && self.past.means_backup(session)?
+        {
             let (pin, output) = (self.pin.as_ref(), self.output.as_deref());
-            let backup = self.past.full_backup(pin, output, session).map_err(with_hint)?;
+            let backup =
+                self.past.full_backup(pin, self.newest_copy, output, session).map_err(with_hint)?;
             let (file, FetchedBackup { location: place, ancestry, .. }, _temp_dir) = backup;
             if let Some(output) = &self.output {
                 return self.finish_output(output, json!({ "copy": place }), &ancestry, session);

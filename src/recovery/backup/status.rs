@@ -15,6 +15,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::answers::OnDemandAnswer;
+use super::restorable::live_state;
 use super::shared::summary::TargetSummary;
 use super::spec::TargetSpec;
 use super::target_status::{Gauges, TargetStatus};
@@ -25,7 +26,7 @@ use crate::engine::db::verdict::DataVersion;
 use crate::recovery::archive::{
     ArchiveReport, ArchiveReportRequest, ArchiveStatus, DrainState, SharedArchiveStatus,
 };
-use crate::recovery::restore::{Archive, ArchiveError, BackupInventory, inventory};
+use crate::recovery::restore::{Archive, ArchiveError, BackupInventory, LiveState, inventory};
 
 /// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -405,12 +406,16 @@ impl Board {
     }
 
     /// Reads the targets, and lists what they can restore.
-    pub(crate) fn inventory(&self, live: impl FnOnce() -> Option<DataVersion>) -> BackupInventory {
+    pub(crate) fn inventory(
+        &self,
+        node: &crate::node::Handle,
+        version: impl FnOnce() -> Option<DataVersion>,
+    ) -> BackupInventory {
         let targets = self.targets();
         let locations = targets.iter().map(TargetStatus::location);
         inventory(
             locations.map(|(location, known)| (location.folding(), known)),
-            live,
+            || version().map(|version| LiveState { version, ..live_state(node) }),
             &Stop::default(),
         )
     }

@@ -57,7 +57,7 @@ impl LiveState {
     }
 
     /// Whether the live cluster has all writes of `state`.
-    fn holds(&self, state: &StoredState) -> bool {
+    pub(super) fn holds(&self, state: &StoredState) -> bool {
         let version = &state.data_version;
         self.is_own(state)
             || version.changed.index == 0

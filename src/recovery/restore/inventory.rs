@@ -14,6 +14,7 @@ use super::catalogue::{Catalogue, rfc3339};
 use super::contents::{TargetContents, open_timelines};
 use super::coverage::POSSIBLE_WRITE;
 use super::descent::{self, StoredState, TimelineStates};
+use super::divergence::LiveState;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::Point;
@@ -65,6 +66,10 @@ pub(crate) struct ListedTimeline {
     /// The timeline's last change, if the leader does not have that change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_up_to: Option<u64>,
+    /// Whether a restore may choose this timeline, although it is another cluster's and the leader
+    /// does not have its writes.
+    #[serde(rename = "foreign", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_foreign: bool,
 }
 
 /// One backup. A figure is `None` if the target has not recorded it.
@@ -108,7 +113,7 @@ pub(crate) fn backups_hint(file: &Path) -> String {
 /// they cannot hold a later write of that cluster.
 pub(crate) fn inventory(
     targets: impl Iterator<Item = (TargetLocation, Option<Catalogue>)>,
-    live: impl FnOnce() -> Option<DataVersion>,
+    live: impl FnOnce() -> Option<LiveState>,
     stop: &Stop,
 ) -> BackupInventory {
     let (mut listings, mut unusable) = (Vec::new(), Vec::new());
@@ -165,6 +170,7 @@ pub(crate) fn inventory(
                     backups,
                     log,
                     lost_up_to: lost_up_to(version, rank, live.as_ref()),
+                    is_foreign: is_foreign(own.head(), rank, live.as_ref()),
                 });
             }
         }
@@ -212,10 +218,18 @@ impl<'c> FoldedBackups<'c> {
 
 /// The last change of a timeline, if the `live` state lacks it. An earlier timeline does not count
 /// as lost, because the user has chosen against it.
-fn lost_up_to(version: &DataVersion, rank: &str, live: Option<&DataVersion>) -> Option<u64> {
-    let is_ahead = live?.verdict_on(version) == CopyVerdict::Ahead;
+fn lost_up_to(version: &DataVersion, rank: &str, live: Option<&LiveState>) -> Option<u64> {
+    let is_ahead = live?.version.verdict_on(version) == CopyVerdict::Ahead;
     let last = version.changed.index;
     (rank != EARLIER && last > POSSIBLE_WRITE && is_ahead).then_some(last)
+}
+
+/// Files that record no cluster, such as rqlite's backups, are not known to be another cluster's.
+fn is_foreign(head: &StoredState, rank: &str, live: Option<&LiveState>) -> bool {
+    let cluster = &head.data_version.cluster;
+    rank != EARLIER
+        && !cluster.is_empty()
+        && live.is_some_and(|live| *cluster != live.version.cluster && !live.holds(head))
 }
 
 fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'static str {

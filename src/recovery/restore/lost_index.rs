@@ -247,12 +247,16 @@ impl ArchiveDamage {
     }
 }
 
-/// Warns that the data files are used in place of a catalogue or an index. Each warning is logged
-/// only once, because a command opens a target several times.
+/// Warns that the data files are used in place of a catalogue or an index.
 pub(super) fn warn_once(reason: &str) {
+    log_once(&format!("{reason}; the files that the target shows are used in its place"));
+}
+
+/// Logs a warning only once, because a command opens a target several times.
+pub(super) fn log_once(text: &str) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if os::lock(&WARNED).insert(reason.to_owned()) {
-        log::warn!("{reason}; the files that the target shows are used in its place");
+    if os::lock(&WARNED).insert(text.to_owned()) {
+        log::warn!("{text}");
     }
 }
 

@@ -147,5 +147,5 @@ pub(crate) use store::{ArchiveError, ArchiveStore};
 pub(crate) use strangers::{OtherWriter, forked_timeline_at, other_writer};
 pub(crate) use succession::{Succession, TargetTimelines};
 pub(crate) use tail::ConfiguredArchives;
-pub(crate) use verify::{VerifiedBackup, verify, verify_together};
+pub(crate) use verify::{VerifiedBackup, ends_with_backup, verify, verify_together};
 pub(crate) use zones::local as local_zone;

@@ -15,6 +15,7 @@ use super::contents::TargetContents;
 use super::descent::{self, TimelineStates};
 use super::error::FetchError;
 use super::location::TargetLocation;
+use super::lost_index::log_once;
 use super::presence::{UnreadTarget, read_target};
 use crate::common::util::stop::Stop;
 use crate::engine::db::lineage::Ancestor;
@@ -100,6 +101,15 @@ impl TimelineOptions {
                 return Ok(Self { timeline: Some(only.name()), ..exact });
             }
             [only] => {
+                log_once(&format!(
+                    "the timeline {name} is continued by {}, which is used instead. {}",
+                    only.name(),
+                    if self.is_start {
+                        "For a state of the named one, add \"before\""
+                    } else {
+                        "For the named one itself, add --exact"
+                    }
+                ));
                 let timeline = (top.len() > 1).then(|| only.name());
                 return Ok(Self { timeline, is_old_choice: true, ..exact });
             }

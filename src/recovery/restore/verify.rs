@@ -86,6 +86,18 @@ pub(crate) fn verify_together(
     Ok(())
 }
 
+/// Whether the newest state is a full backup, at targets whose configuration has no log. A plain
+/// restore then takes that backup, just as `verify` checks it.
+pub(crate) fn ends_with_backup(locations: &[TargetLocation]) -> Result<bool, ArchiveError> {
+    match plan(locations, false, "", &Stop::default()).map_err(ArchiveError::from) {
+        Ok(state) => Ok(matches!(state, NewestState::Backup(_))),
+        // Another attempt would wait for the same outage again.
+        Err(error @ ArchiveError::Target(_)) if locations.len() == 1 => Err(error),
+        // The restore explains this in terms of its own options.
+        Err(_) => Ok(false),
+    }
+}
+
 /// Where the newest state at the targets is.
 enum NewestState {
     Log(Box<Archive>),

@@ -150,6 +150,67 @@ fn server_start_with_an_empty_directory() {
 }
 
 #[test]
+fn server_start_with_a_marker_and_another_form_of_the_target() {
+    let site = Site::new("");
+    let file = write_file(&site, &plain_form(&site, "nas"));
+    let two_files = || site.node().flags(&["-auto-restore", &file]);
+    for options in [two_files(), restoring(&site.source)] {
+        assert!(refused_start(options).contains("run: touch "));
+    }
+    site.enter("touch target/.quorlite-new").expect();
+    for options in [restoring(&site.source), restoring(&file), two_files()] {
+        assert_eq!(options.start().value("SELECT count(*) FROM sqlite_schema"), 0);
+    }
+}
+
+#[test]
+fn client_restore_with_a_target_that_has_no_log() {
+    for earlier in ["&log=off", ""] {
+        let (site, server) = (Site::new(""), Server::fresh());
+        server.execute(&["CREATE TABLE t(v)"]);
+        for (row, options) in [("a", earlier), ("b", "&log=off")] {
+            site.enter(&format!("{}'{options}'", add(&server, &site))).expect();
+            store(&server, row);
+        }
+        let from = format!("--from '{}&log=off'", site.source);
+        enter(&server, "quorlite verify").expect();
+        site.enter(&format!("quorlite verify {from} && quorlite restore {from} -o a.db")).expect();
+        let rows = site.enter(&format!("quorlite query -f list --in a.db \"{ROWS}\"")).expect();
+        assert_eq!(rows, "a b\n");
+        // An older backup would lose a write, so both commands fail.
+        site.enter("echo damaged >$(ls -t target/*.gz | head -1)").expect();
+        for command in ["verify", "restore -o b.db"] {
+            assert_eq!(site.enter(&format!("quorlite {command} {from}")).status, Some(7));
+        }
+    }
+}
+
+#[test]
+fn client_verify_with_a_clone_that_backs_up_to_the_target() {
+    for options in ["", "&log=off"] {
+        let (site, production, clone) = (Site::new(""), Server::fresh(), Server::fresh());
+        let add = |server| site.enter(&format!("{}'{options}'", add(server, &site))).expect();
+        production.execute(&["CREATE TABLE t AS SELECT 'a' AS v"]);
+        add(&production);
+        enter(&production, "quorlite backups sync && quorlite verify").expect();
+        enter(&clone, &format!("quorlite restore --from '{}{options}'", site.source)).expect();
+        add(&clone);
+        store(&clone, "staging");
+        enter(&clone, "quorlite verify").expect();
+        enter(&production, "quorlite verify -q").fails(2, "another cluster's data");
+
+        // The commands that `verify` offers for diverged timelines carry its key.
+        drop(clone);
+        insert(&production, "b");
+        enter(&production, "quorlite backups sync").fails(1, "");
+        site.enter("quorlite keygen -q -o k.key").expect();
+        let verify = format!("quorlite verify --from '{}{options}' --identity k.key", site.source);
+        site.enter(&verify).fails(2, "--identity k.key");
+        enter(&production, "quorlite backups claim --yes && quorlite verify").expect();
+    }
+}
+
+#[test]
 fn client_restore_with_the_name_of_a_recovered_cluster() {
     let site = Site::new("");
     let first = with_archived_row(&site);
@@ -162,6 +223,11 @@ fn client_restore_with_the_name_of_a_recovered_cluster() {
     assert_eq!(site.restore(&named).unwrap(), "a b c");
     assert_eq!(site.restore(&format!("{named} --newest-copy")).unwrap(), "a b c");
     assert_eq!(site.restore(&format!("{named} --exact")).unwrap(), "a b");
+    for (number, option) in ["", "--newest-copy", "--exact"].into_iter().enumerate() {
+        let restore = format!("quorlite restore --from $URL -o {number}.db {named} {option}");
+        let output = site.enter(&restore);
+        assert_eq!(output.stderr.contains("is continued by"), option != "--exact", "{output:?}");
+    }
 
     // A recovery from a dump continues nothing, so the name may mean either.
     let third = site.new_cluster("from a dump");

@@ -52,8 +52,7 @@ pub(in crate::recovery::backup) struct AutoRestoreConfig {
     pub(super) settings_at: Vec<TargetLocation>,
     /// Whether the node starts empty if no backup can be fetched.
     pub(super) continues_on_failure: bool,
-    /// The targets, if all are written in the form of `-auto-backup` and specify neither a point in
-    /// time nor a timeline. Otherwise empty.
+    /// The targets, if they specify neither a point in time nor a timeline. Otherwise empty.
     pub(super) backup_targets: Vec<TargetLocation>,
 }
 
@@ -90,10 +89,8 @@ pub(in crate::recovery::backup) fn parse(
     let settings_at = if restores_settings { locations.clone() } else { Vec::new() };
     let has_log =
         targets.iter().any(|target| target.is_backup_config && !target.location.has_no_log);
-    let is_as_for_backups = moments.is_empty()
-        && timeline.is_none()
-        && targets.iter().all(|target| target.is_backup_config);
-    let backup_targets = if is_as_for_backups { locations.clone() } else { Vec::new() };
+    let is_plain = moments.is_empty() && timeline.is_none();
+    let backup_targets = if is_plain { locations.clone() } else { Vec::new() };
     let goal = match &moments[..] {
         [] if has_log => RestoreGoal::Moment(locations, Ok(Moment::Latest)),
         [] => {

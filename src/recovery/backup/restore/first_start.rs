@@ -1,10 +1,9 @@
-//! Detects the very first start of a node whose `-auto-restore` and `-auto-backup` refer to the
-//! same targets.
+//! Detects the very first start of a node with `-auto-restore`.
 //!
 //! At that start there is nothing to restore yet, so the node should start empty. It does so only
-//! if every target is known to be new. A bucket is new if it responds and lists no backup. An empty
-//! directory may be the mount point of a missing disk, so it is new only if it also has the marker
-//! file that `restore::presence` describes.
+//! if every target is known to be new. A bucket is new if `-auto-backup` names it too, and it
+//! responds and lists no backup. An empty directory may be the mount point of a missing disk, so it
+//! is new only if it also has the marker file that `restore::presence` describes.
 
 use std::path::Path;
 
@@ -26,28 +25,33 @@ use crate::recovery::restore::{TargetLocation, new_target_marker};
 pub(crate) struct MissingDirectory {
     dir: String,
     command: Advice,
+    /// Whether `-auto-backup` names all the targets.
+    pub(super) is_written: bool,
 }
 
-/// Whether `targets` is not empty, all of them are known to be new, and the `-auto-backup`
-/// configuration at `backup` lists them all.
+/// Whether `targets` is not empty, and all of them are known to be new. `backup` is the
+/// configuration of `-auto-backup`.
 pub(super) fn is_first_start(
     targets: &[TargetLocation],
-    backup: &Path,
+    backup: Option<&Path>,
     stop: &Stop,
 ) -> Result<bool, MissingDirectory> {
     if targets.is_empty() {
         return Ok(false);
     }
     let destination = |target: &TargetLocation| TargetDestination::resolved(&target.address);
-    let written = TargetSpec::read(backup).unwrap_or_default();
+    let written = backup.and_then(|file| TargetSpec::read(file).ok()).unwrap_or_default();
+    let writes = |target: &TargetLocation| {
+        written.iter().any(|spec| destination(&spec.location) == destination(target))
+    };
     let mut result = Ok(true);
     for target in targets {
-        let wanted = destination(target);
-        if written.iter().all(|spec| destination(&spec.location) != wanted) {
-            return Ok(false);
-        }
         let (dir, marker) = (target.address.directory(), new_target_marker(&target.address));
         let is_absent = dir.as_deref().is_some_and(is_absent);
+        // Only a marker can show that the name of such a target is not simply wrong.
+        if !writes(target) && (dir.is_none() || is_absent) {
+            return Ok(false);
+        }
         // The restore itself reports a target that does not respond.
         if !is_absent && is_empty(target, stop) != Ok(true) {
             return Ok(false);
@@ -56,7 +60,8 @@ pub(super) fn is_first_start(
             && (is_absent || !fs::is_present(&marker))
         {
             let command = advice!("touch {}", marker.display());
-            result = Err(MissingDirectory { dir: dir.display().to_string(), command });
+            let (dir, is_written) = (dir.display().to_string(), targets.iter().all(writes));
+            result = Err(MissingDirectory { dir, command, is_written });
         }
     }
     result

@@ -144,23 +144,26 @@ impl Restore {
         for target in &plan.backup_targets {
             access::warn_of_other_owner(&target.address);
         }
-        match backup.map_or(Ok(false), |config| is_first_start(&plan.backup_targets, config, stop))
-        {
+        let unmarked = match is_first_start(&plan.backup_targets, backup, stop) {
             Ok(true) => {
                 remove(&restore.dir)?;
-                log::warn!(
-                    "auto-restore is skipped: the targets of -auto-backup have no backup yet"
-                );
+                log::warn!("auto-restore is skipped: the targets have no backup yet");
                 stats::add(Stat::AutoRestoresSkipped, 1);
                 return Ok(None);
             }
             // If the node continued, it would create the target's directory and find it empty at
             // its next start.
-            Err(absent) if !plan.continues_on_failure && !is_used => return Err(absent.into()),
-            Ok(false) | Err(_) => {}
-        }
+            Err(absent) if absent.is_written && !plan.continues_on_failure && !is_used => {
+                return Err(absent.into());
+            }
+            other => other.err(),
+        };
         durable::create_folder(&restore.dir)?;
-        restore.fetch(plan, joins || is_used, stop)
+        restore.fetch(plan, joins || is_used, stop).map_err(|error| match (error, unmarked) {
+            // Restoring without the log is no remedy for an empty directory.
+            (AutoRestoreError::EndOfLog(_), Some(absent)) => absent.into(),
+            (error, _) => error,
+        })
     }
 
     /// Moves an already checked `database` into place as the backup that the next start loads. The
