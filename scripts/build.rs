@@ -47,8 +47,13 @@ const LINKER_OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all
 
 /// A change to these paths or to `src` makes the script look up the commit again. A commit alone
 /// does not, because the new hash would recompile the whole crate.
-const SOURCES: [&str; 5] =
-    ["Cargo.lock", "Cargo.toml", "scripts/build.rs", "scripts/sqlite.c", "scripts/sqlite_outline.c"];
+const SOURCES: [&str; 5] = [
+    "Cargo.lock",
+    "Cargo.toml",
+    "scripts/build.rs",
+    "scripts/sqlite.c",
+    "scripts/sqlite_outline.c",
+];
 
 /// The only part of `src` that is not compiled into the programs.
 const PYTHON_DRIVER: &str = "src/python";

@@ -92,7 +92,7 @@ pub(crate) use monitoring::own_report::answer_overview;
 pub(crate) use offline::query_file;
 pub(crate) use queue::UnwrittenBatch;
 pub use queue::{QueueSettings, QueueThread};
-pub(crate) use sql::request_state::describe as describe_lost_state;
+pub(crate) use sql::request_state::{BEFORE_COMMAND, describe as describe_lost_state};
 
 /// Value of `X-RQLITE-VERSION`: the major rqlite version whose API is implemented.
 pub const RQLITE_VERSION: &str = "10";

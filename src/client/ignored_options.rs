@@ -151,7 +151,7 @@ mod tests {
     fn no_global_option_loses_a_value_at_any_command() {
         let definition = arguments::definition();
         for command in definition.get_subcommands() {
-            let plain = line_with(command, &[]).expect(command.get_name());
+            let plain = line_with(command, &[]).unwrap_or_else(|| panic!("{command}"));
             let globals = options(&definition).filter(|arg| arg.is_global_set());
             for spellings in globals.map(spellings).filter(|all| all.len() > 1) {
                 for (second, is_accepted) in [(0, true), (1, false)] {

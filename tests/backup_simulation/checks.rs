@@ -82,14 +82,16 @@ impl World {
         &self,
         from: &[Target],
         keys: &Path,
-        timeline: Option<String>,
+        timeline: Option<&str>,
     ) -> Result<(PathBuf, Lineage), String> {
         self.set_clock();
         let path = self.targets[0].disks.data("restored");
         let mut locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
         let fetch = |locations: &[_]| {
-            let options =
-                TimelineOptions { timeline: timeline.clone(), ..TimelineOptions::default() };
+            let options = TimelineOptions {
+                timeline: timeline.map(str::to_owned),
+                ..TimelineOptions::default()
+            };
             let backups = BackupCandidates::from_locations(locations, options, &Stop::default());
             backups.expect("the configuration is good").fetch(&path)
         };
@@ -147,7 +149,7 @@ impl World {
         &self,
         from: &[Target],
         keys: &Path,
-        name: Option<String>,
+        name: Option<&str>,
     ) -> Result<u64, String> {
         self.restore(from, keys, name).map(|(file, _)| version_in(&file))
     }
@@ -205,7 +207,7 @@ impl World {
         let names = offered_timelines(
             &self.restored_version(from, &keys, None).expect_err("it has refused"),
         );
-        let restore = |name| self.restored_version(from, &keys, Some(name)).ok();
+        let restore = |name: String| self.restored_version(from, &keys, Some(&name)).ok();
         let versions: Vec<u64> = names.into_iter().filter_map(restore).collect();
         let ((all, intact), site) = (states(from), os::lock(&self.site));
         let model = os::lock(&site.model);

@@ -379,7 +379,7 @@ impl World {
                     .pick(&offered_timelines(&refusal))
                     .cloned()
                     .ok_or(refusal)?;
-                self.restore(&self.targets, &keys, Some(name))
+                self.restore(&self.targets, &keys, Some(&name))
             })
         });
         let restored = restored.and_then(Result::ok);

@@ -261,7 +261,7 @@ fn the_name_of_the_locks_table_is_reserved() {
     run("CREATE TABLE u(fence); CREATE TABLE IF NOT EXISTS `quorlite_locks`(name, fence)").expect();
     for sql in [
         "CREATE TABLE main.Quorlite_Locks(name, fence)",
-        "CREATE TEMP VIEW quorlite_locks AS SELECT 1",
+        "CREATE TEMP VIEW quorlite_locks AS SELECT 1; SELECT 2",
         "ALTER TABLE u RENAME TO 'quorlite_locks'",
     ] {
         run(sql).fails(1, "another name");

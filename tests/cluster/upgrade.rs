@@ -84,7 +84,10 @@ fn assert_reads_are_linearizable(cluster: &Cluster, follower: usize) {
     let checks = || leader.get_json("/debug/vars")["store"]["num_verify_leader"].as_u64();
     let before = checks().expect("it is a counter");
     for _ in 0..READS {
-        assert!(cluster.node(follower).get("/db/query?q=SELECT+1").is_success());
+        assert!(
+            cluster.node(follower).get("/db/query?q=SELECT+1").is_success(),
+            "a forwarded read has failed"
+        );
     }
     assert!(checks() >= Some(before + READS), "{} has served weak reads", leader.id());
 }

@@ -42,10 +42,11 @@ fn run_and_close(server: &Server, path: &str, statements: &[&str]) -> String {
     let requests = statements.iter().map(|sql| execute(sql)).chain([json!({"type": "close"})]);
     let body = json!({ "requests": requests.collect::<Vec<_>>() });
     let reply = Stream::to(server.http()).post(path, &body).json();
-    let mut errors = reply["results"].as_array().unwrap().iter().map(|result| &result["error"]);
+    let mut errors =
+        reply["results"].as_array().expect("it is served").iter().map(|result| &result["error"]);
     let Some(error) = errors.find(|error| !error.is_null()) else { return String::new() };
     assert_eq!(error["code"], "SESSION_CLOSES", "{error}");
-    error["message"].as_str().unwrap().to_owned()
+    error["message"].as_str().expect("it is a text").to_owned()
 }
 
 /// Returns the first error of the same request at each entry point that can write.

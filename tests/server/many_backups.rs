@@ -1,6 +1,8 @@
 //! Tests a leader whose target has thousands of backups: retention and the daily check reach all of
 //! them, and the node stays within its memory budget.
 
+#![expect(clippy::unwrap_used, reason = "the helpers are the bodies of the tests")]
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -145,24 +147,36 @@ fn run_with(kept: u64, flags: &[&str]) -> [u64; 2] {
                 serde_json::from_str::<Value>(&text).unwrap()["targets"][0]["histories"][0].take();
             (timeline["copies"].take(), timeline["log"].take())
         });
-    assert!(by_node == by_client && by_node.0.as_array().unwrap().len() as u64 == kept + 1);
+    assert!(
+        by_node == by_client && by_node.0.as_array().unwrap().len() as u64 == kept + 1,
+        "the node and the client list other backups"
+    );
     assert_eq!(
         (&status(&node)["kept"], &status(&node)["log"]["lost"]),
-        (&json!(kept + 1), &json!([]))
+        (&json!(kept + 1), &json!([])),
+        "the status counts other backups"
     );
     assert!(!node.log().contains("[ERROR]"), "{}", node.log());
     for list in [read_catalogue(dir), read_index(dir).2] {
         let names = list["copies"].as_array().unwrap().iter().map(|backup| &backup["name"]);
         let expected: Vec<_> =
             (SURPLUS + 1..=SURPLUS + kept).map(|number| json!(name(number))).collect();
-        assert!(names.eq(expected.iter().chain([&status(&node)["last_name"]])));
+        assert!(
+            names.eq(expected.iter().chain([&status(&node)["last_name"]])),
+            "a list has other backups"
+        );
     }
     assert!(
-        (1..=kept + SURPLUS).all(|number| dir.join(name(number)).exists() == (number > SURPLUS))
+        (1..=kept + SURPLUS).all(|number| dir.join(name(number)).exists() == (number > SURPLUS)),
+        "retention has removed other files"
     );
     let file = node.temp_dir().join("restored.db");
     client(&node, &["restore", "--from", &url, "-o", file.to_str().unwrap()]);
-    assert_eq!(database::rows(&database::open(&file), "SELECT v FROM t0").len(), 4);
+    assert_eq!(
+        database::rows(&database::open(&file), "SELECT v FROM t0").len(),
+        4,
+        "the restored rows"
+    );
     [before, peak]
 }
 

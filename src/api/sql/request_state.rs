@@ -13,6 +13,9 @@ use crate::engine::db::splitter::Splitter;
 use crate::node::Handle;
 use crate::replication::command::Statement;
 
+/// Precedes the command with which an error ends, so that the client can add its connection options.
+pub(crate) const BEFORE_COMMAND: &str = "change the whole cluster with: ";
+
 /// Whether the request turns on the cluster's setting `fk`.
 pub(in crate::api) fn turns_keys_on(endpoint: SqlEndpoint, statements: &[Statement]) -> bool {
     let [Statement { sql, .. }] = statements else { return false };
@@ -40,7 +43,7 @@ pub(in crate::api) fn refusal(
 pub(crate) fn describe(lost: LostState, keys_remedy: Option<String>) -> String {
     let for_cluster = |name: &str, value: bool| {
         let command = advice!("quorlite settings set {} {}", name, value.to_string());
-        format!("change the whole cluster with: {command}")
+        format!("{BEFORE_COMMAND}{command}")
     };
     let (state, other_remedy) = match lost {
         LostState::TemporaryObject => ("a temporary object".to_owned(), None),

@@ -93,9 +93,9 @@ impl UndoCommand {
             command_for(undo_entry, session)
         );
         if has_later_writes {
-            warn(text)
+            warn(text);
         } else {
-            session.terminal.remark(text)
+            session.terminal.remark(text);
         }
         Ok(())
     }

@@ -151,7 +151,7 @@ impl<F: Frontend> Runner<'_, F> {
                     self.give_up();
                 }
                 let (error, place) =
-                    (RunError::Sql(error.failure()), ErrorPlace::at(statement.line()));
+                    (RunError::Sql(self.aim(error.failure())), ErrorPlace::at(statement.line()));
                 stop = self.fail_in(role, error, place).err();
                 stop.as_ref().map_or(Ok(()), |_| Err(Failure::silent(Status::Refused)))
             }

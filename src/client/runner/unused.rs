@@ -4,7 +4,7 @@
 //! input is over. An input that has done other work does not fail, because that work is committed.
 
 use super::{Frontend, Runner};
-use crate::api::describe_lost_state;
+use crate::api::{BEFORE_COMMAND, describe_lost_state};
 use crate::client::failure::Failure;
 use crate::client::results::StatementReply;
 use crate::client::sender::SqlBatch;
@@ -16,6 +16,14 @@ impl<F: Frontend> Runner<'_, F> {
             scan.follow(sql, None);
             scan.has_other_work()
         });
+    }
+
+    /// Makes the command that the server suggests for a lost pragma reach this cluster.
+    pub(super) fn aim(&self, mut failure: Failure) -> Failure {
+        if failure.text.contains(BEFORE_COMMAND) {
+            failure.text = self.session.client.settings().aim_sentence(&failure.text);
+        }
+        failure
     }
 
     /// Called at the end of the input.
@@ -30,7 +38,7 @@ impl<F: Frontend> Runner<'_, F> {
             batch.push(&format!("PRAGMA {name}={value}"), "", 1);
             let replies = self.sender.plain.query(self.session, batch, &[])?;
             replies.read_checked(&mut |_| Ok(()), &mut |_, reply| match reply {
-                StatementReply::Failed(error) => Err(error.failure()),
+                StatementReply::Failed(error) => Err(self.aim(error.failure())),
                 StatementReply::Rows(_) | StatementReply::WriteCounts(_) => Ok(()),
             })??;
         }

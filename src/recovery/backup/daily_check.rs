@@ -170,16 +170,7 @@ impl BackupRunner {
         {
             losses.extend(check.lost_timeline(&former)?);
         }
-        for loss in &mut losses {
-            let same = known.iter().find(|old| {
-                old.is_backup == loss.is_backup
-                    && (old.file == loss.file || !old.is_backup)
-                    && old.first <= loss.first
-                    && loss.last <= old.last
-            });
-            loss.found_entry = same.map_or(check.archived, |old| old.found_entry);
-            loss.is_recent = same.is_none();
-        }
+        date_losses(&mut losses, &known, check.archived);
         // An earlier loss that this check did not examine stays recorded until it expires.
         for old in known {
             let is_unseen = if old.is_backup {
@@ -375,6 +366,20 @@ pub(super) fn is_old(last: i64) -> bool {
 /// jumped.
 fn age_of(backup: &BackupOutline) -> i64 {
     backup.age_ms.unwrap_or_else(|| os::unix_milliseconds().saturating_sub(backup.taken_at))
+}
+
+/// Records at which entry each loss was first found. `archived` is that entry for a new loss.
+fn date_losses(losses: &mut [ArchiveLoss], known: &[ArchiveLoss], archived: u64) {
+    for loss in losses {
+        let same = known.iter().find(|old| {
+            old.is_backup == loss.is_backup
+                && (old.file == loss.file || !old.is_backup)
+                && old.first <= loss.first
+                && loss.last <= old.last
+        });
+        loss.found_entry = same.map_or(archived, |old| old.found_entry);
+        loss.is_recent = same.is_none();
+    }
 }
 
 fn loss_of(base: &BaseBackup) -> ArchiveLoss {

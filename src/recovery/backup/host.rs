@@ -9,6 +9,7 @@ use crate::engine::db::running::{ListedWork, WorkClient, WorkKind};
 use crate::engine::db::verdict::DataVersion;
 use crate::node::{Content, Handle};
 use crate::recovery::archive::{self, NotLeading};
+use crate::recovery::restore::LiveState;
 
 /// How long to wait for a new leader to apply the entries of its predecessor.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -133,4 +134,9 @@ impl BackupHost for Handle {
         let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
         loaded.map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
     }
+}
+
+/// What a cluster knows about itself, apart from any target.
+pub(super) fn live_state(host: &dyn BackupHost) -> LiveState {
+    LiveState { version: host.position(), timeline: None, replaces: host.replaced() }
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::error::BackupError;
 use super::host::BackupHost;
+use super::host::live_state;
 use super::run::BackupRunner;
 use super::status::Board;
 use super::target_status::TargetStatus;
@@ -69,11 +70,6 @@ impl TargetStatus {
         }
         self.set_finding(FindingKind::NotRestorable, problem);
     }
-}
-
-/// What a cluster knows about itself, apart from any target.
-pub(super) fn live_state(host: &dyn BackupHost) -> LiveState {
-    LiveState { version: host.position(), timeline: None, replaces: host.replaced() }
 }
 
 impl Board {

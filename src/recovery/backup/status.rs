@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::answers::OnDemandAnswer;
-use super::restorable::live_state;
+use super::host::live_state;
 use super::shared::summary::TargetSummary;
 use super::spec::TargetSpec;
 use super::target_status::{Gauges, TargetStatus};

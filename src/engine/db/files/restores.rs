@@ -26,7 +26,6 @@ impl Restores {
         self.file.max(self.sql)
     }
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "for serde")]
     pub(crate) fn is_empty(&self) -> bool {
         self.latest() == 0
     }

@@ -263,7 +263,13 @@ pub(in crate::engine::db) fn open_private_writer(
 ) -> Result<WriteConnection, Fault> {
     let name = percent_encode(path.as_os_str().as_encoded_bytes(), NON_ALPHANUMERIC);
     let (uri, flags) = (format!("file:{name}?nolock=1"), TO_WRITE | OpenFlags::SQLITE_OPEN_URI);
-    open_file(Path::new(&uri), flags, |_| Ok(()), settings, interrupter)
+    // SQL without any write must still leave a valid database, and not an empty file.
+    let write_header = |connection: &Connection| {
+        connection
+            .pragma_update(None, "user_version", 0)
+            .map_err(|error| Fault::from_sqlite(&error))
+    };
+    open_file(Path::new(&uri), flags, write_header, settings, interrupter)
 }
 
 fn open_file(

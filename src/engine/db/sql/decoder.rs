@@ -84,7 +84,7 @@ impl From<DecodeError> for io::Error {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Decoder {
     #[default]
-    OutsideDump,
+    Plain,
     /// A dump begins if the next statement is this one.
     BeforeDump(&'static [u8]),
     InsideDump,
@@ -121,13 +121,13 @@ impl Decoder {
     /// each statement.
     pub(in crate::engine::db) fn follow(&mut self, statement: &[u8]) {
         *self = match *self {
-            Self::InsideDump if statement.ends_with(DUMP_END) => Self::OutsideDump,
+            Self::InsideDump if statement.ends_with(DUMP_END) => Self::Plain,
             Self::InsideDump => Self::InsideDump,
             Self::BeforeDump(second) if statement.ends_with(second) => Self::InsideDump,
-            Self::BeforeDump(_) | Self::OutsideDump => DUMP_STARTS
+            Self::BeforeDump(_) | Self::Plain => DUMP_STARTS
                 .iter()
                 .find(|[first, _]| statement.ends_with(first))
-                .map_or(Self::OutsideDump, |[_, second]| Self::BeforeDump(second)),
+                .map_or(Self::Plain, |[_, second]| Self::BeforeDump(second)),
         };
     }
 

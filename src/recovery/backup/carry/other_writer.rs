@@ -8,7 +8,7 @@
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::node::Handle;
-use crate::recovery::backup::restorable::live_state;
+use crate::recovery::backup::host::live_state;
 use crate::recovery::backup::shared::record::TargetError;
 use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::restore::{OtherWriter, local_time, other_writer};

@@ -222,7 +222,7 @@ impl Catalogue {
         for (part, is_other) in self.parts() {
             match part {
                 Part::Record(record) if !is_other && record.is_taken => {
-                    outlines.push(Arc::new(record.outline()))
+                    outlines.push(Arc::new(record.outline()));
                 }
                 Part::Block(block) if !is_other => outlines.extend_from_slice(&block.outlines),
                 Part::Record(_) | Part::Block(_) => {}

@@ -481,5 +481,5 @@ fn find<'s>(
     lookup: &'s mut Statement<'_>,
     key: &[ValueRef<'_>],
 ) -> rusqlite::Result<rusqlite::Rows<'s>> {
-    lookup.query(rusqlite::params_from_iter(key.iter().map(|value| *value)))
+    lookup.query(rusqlite::params_from_iter(key))
 }

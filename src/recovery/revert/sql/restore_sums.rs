@@ -237,7 +237,7 @@ impl TableRestorePlanner<'_> {
                     temp_db.prepare(&format!("INSERT INTO quorlite_rows VALUES(0{values})"))?;
                 rows::visit(side, other.as_ref(), &inputs, |values, pair| {
                     if includes(source, event == WriteVerb::Delete && pair.is_none()) {
-                        insert.execute(params_from_iter(values.into_iter()))?;
+                        insert.execute(params_from_iter(values))?;
                     }
                     Ok(())
                 })?;

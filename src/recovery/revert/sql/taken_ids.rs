@@ -153,7 +153,7 @@ impl TakenIds {
         let (mut newer, mut equal) = (BTreeSet::new(), Vec::new());
         rows::visit(&wanted, Some(&seen), &list, |values, pair| {
             let (None, Ok(id)) = (pair, values[0].as_i64()) else { return Ok(()) };
-            let values = params_from_iter(values.into_iter());
+            let values = params_from_iter(values);
             match lookup.query(values)?.next()?.map(|row| row.get(0)).transpose()? {
                 Some(true) => equal.push(id),
                 Some(false) => newer.extend([id]),

@@ -150,7 +150,7 @@ impl<'c> VersionCopier<'c> {
     fn copy(&mut self, key: &[ValueRef<'_>]) -> rusqlite::Result<Option<String>> {
         let mut rows = self.select.query(params_from_iter(key.iter().copied()))?;
         let Some(row) = rows.next()? else { return Ok(None) };
-        self.insert.execute(params_from_iter(values(row).into_iter()))?;
+        self.insert.execute(params_from_iter(values(row)))?;
         let columns = row.as_ref().column_names().zip(values(row));
         let fields: Vec<_> =
             columns.map(|(name, value)| format!("{}:{}", json!(name), to_json(value))).collect();

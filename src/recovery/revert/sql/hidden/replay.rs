@@ -521,7 +521,7 @@ fn fill(
     let mut insert = connection.prepare(&format!("INSERT INTO {stage} VALUES({placeholders})"))?;
     let (transaction, mut rows) = (connection.unchecked_transaction()?, select.query([])?);
     while let Some(row) = rows.next()? {
-        insert.execute(params_from_iter(staging::values(row).into_iter()))?;
+        insert.execute(params_from_iter(staging::values(row)))?;
     }
     transaction.commit()
 }
