@@ -57,29 +57,14 @@ fn a_leader_change_loses_transactions_but_keeps_plain_sessions() {
 }
 
 #[test]
-fn a_row_id_reaches_the_next_request_only_under_the_same_leader() {
-    let Some((cluster, first, _)) = start() else { return };
-    let [second, follower] = cluster.others(first)[..] else { panic!("three nodes") };
-    let insert_next = || {
-        let body = br#"["INSERT INTO t VALUES(last_insert_rowid() + 1)"]"#;
-        cluster.node(follower).request("POST", "/db/execute", body)
-    };
-    cluster.node(follower).execute(&["INSERT INTO t VALUES(10)"]);
-    assert!(insert_next().header("X-QUORLITE-WARNING").contains("last_insert_rowid()"));
-    // The first leader must not use its old value when it leads again.
-    for (from, to, id) in [(first, second, 20), (second, first, 30)] {
-        cluster.transfer(from, to);
-        assert_eq!(cluster.other_leader(from), to);
-        eventually("a refusal", WAIT_MAX, || {
-            insert_next().text().contains("is unknown").then_some(())
-        });
-        cluster.node(follower).execute(&[&format!("INSERT INTO t VALUES({id})")]);
-        assert!(insert_next().is_success());
-    }
-    assert_eq!(
-        cluster.node(first).rows("SELECT group_concat(id) FROM t")[0][0],
-        "10,11,20,21,30,31"
-    );
+fn a_row_id_never_reaches_the_next_request_through_a_follower() {
+    let Some((cluster, leader, _)) = start() else { return };
+    let follower = cluster.node(cluster.others(leader)[0]);
+    let next = "INSERT INTO t VALUES(last_insert_rowid() + 1)";
+    follower.execute(&["INSERT INTO t VALUES(10)", next]);
+    let reply = follower.request("POST", "/db/execute", json!([next]).to_string().as_bytes());
+    assert!(reply.text().contains("is unknown"), "{}", reply.text());
+    assert_eq!(cluster.node(leader).rows("SELECT group_concat(id) FROM t")[0][0], "10,11");
 }
 
 #[test]
