@@ -165,6 +165,16 @@ impl Users {
         self.has_file() || self.has_record(EVERYBODY)
     }
 
+    /// Whether anything needs a login on this node, because `*` lacks the permission `all`.
+    pub(crate) fn requires_login(&self) -> bool {
+        !self.allows_anonymous(Needed::All(&[Permission::All]))
+    }
+
+    /// Whether a caller without a login has these permissions.
+    pub(crate) fn allows_anonymous(&self, needed: Needed<'_>) -> bool {
+        self.in_effect().users_file.everybody.covers(needed)
+    }
+
     fn has_record(&self, name: &str) -> bool {
         self.current_sources().records.contains_key(name)
     }
