@@ -21,7 +21,7 @@ use serde::Deserialize;
 
 use super::forward::{Fate, NOT_LEADER_STATUS, Passed};
 use super::params::{Params, QueryFlag, RequestOrigin};
-use crate::common::auth::{Credentials, Users, Verdict};
+use crate::common::auth::Credentials;
 use crate::common::http::{Method, Reply, Request};
 use crate::common::os;
 
@@ -44,10 +44,9 @@ struct LoggedFields {
 /// The sender of a request.
 enum Requester {
     User(String),
-    /// The sender has no credentials, or wrong credentials that were not needed.
+    /// The sender has no credentials.
     Anonymous,
-    /// The credentials were refused, or were not checked because anonymous callers have the
-    /// permission.
+    /// The credentials were refused, or were not checked because the node has no users.
     Unverified,
 }
 
@@ -55,7 +54,7 @@ enum Requester {
 pub(super) struct AuditRecord {
     /// Determined before the handler runs, because the handler may remove the user or change the
     /// password.
-    requester: Mutex<Requester>,
+    requester: Requester,
     address: IpAddr,
     origin: RequestOrigin,
     /// The text that follows the path in the line, such as ` id="3" force`.
@@ -73,7 +72,7 @@ impl AuditRecord {
             None => Requester::Unverified,
         };
         Self {
-            requester: Mutex::new(requester),
+            requester,
             address: request.peer.ip(),
             origin,
             fields: Mutex::default(),
@@ -81,22 +80,9 @@ impl AuditRecord {
         }
     }
 
-    /// Verifies credentials that authorisation did not need to check. A wrong password counts
-    /// towards throttling.
-    pub(super) fn verify_user(&self, users: &Users, request: &Request<'_>) {
-        let mut requester = os::lock(&self.requester);
-        if matches!(*requester, Requester::Unverified) {
-            let credentials = Credentials::read(request.headers_named("Authorization"));
-            let name = users.name_of(&credentials);
-            let name =
-                name.filter(|_| users.identify(&credentials, self.address) == Verdict::Allowed);
-            *requester = name.map_or(Requester::Anonymous, Requester::User);
-        }
-    }
-
     /// Describes the user and the address, as they appear in the log.
     pub(super) fn author(&self) -> String {
-        let who = match &*os::lock(&self.requester) {
+        let who = match &self.requester {
             Requester::User(name) => format!("user {name:?}"),
             Requester::Anonymous => "a caller without a login".to_owned(),
             Requester::Unverified => "an unverified caller".to_owned(),

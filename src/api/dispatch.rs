@@ -4,7 +4,7 @@
 //! Requests come from clients through the HTTP listener, or from other nodes that forward them. The
 //! steps are, in order:
 //!
-//! 1. Reject browser attacks (`Host` header and cross-site checks), and find the route.
+//! 1. Find the route, and reject browser attacks (cross-site and `Host` header checks).
 //! 2. Authorise the user. This happens before the body is read.
 //! 3. Parse the query string.
 //! 4. For a database route, apply the limits on concurrency and memory.
@@ -19,7 +19,7 @@ use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
 use super::sql::keys;
 use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
-use crate::common::auth::{Credentials, Denial, Needed, Permission, Verdict};
+use crate::common::auth::{Credentials, Denial, Needed, Permission, Users, Verdict};
 use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::memory;
 use crate::common::os::UndoTrimming;
@@ -103,16 +103,21 @@ impl Api {
         if request.method == Method::Options {
             return reply::empty(200);
         }
-        // A forwarding node has already checked the Host header.
-        if origin == RequestOrigin::Client && !self.settings.hosts.admit(request) {
-            return reply::text(403, browsers::REFUSAL);
-        }
-        if browsers::is_cross_site_write(request, self.settings.allow_origin.as_deref()) {
+        let allowed_origin = self.settings.allow_origin.as_deref();
+        if browsers::is_cross_site_write(request, self.scheme(), allowed_origin) {
             return reply::text(403, browsers::CROSS_SITE_REFUSAL);
         }
         keys::move_to_once_path(request);
         hrana::routes::move_setting_to_header(request);
-        let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
+        let found = routes::find(&request.method, &request.path);
+        // A forwarding node has already checked the Host header.
+        if origin == RequestOrigin::Client
+            && self.is_open_to_rebinding(request, &found)
+            && !self.settings.hosts.admit(request)
+        {
+            return reply::text(403, browsers::REFUSAL);
+        }
+        let (mut reply, content_type) = match found {
             RouteMatch::Route(route) => {
                 let reply = self.answer_timed(route, request, origin);
                 let is_hrana = route.permission == BY_STATEMENT;
@@ -134,6 +139,19 @@ impl Api {
             reply.headers.push(("Content-Type", content_type.into()));
         }
         reply
+    }
+
+    /// Whether a web site that points its name at this node could gain anything by this request.
+    /// Such a site has no login, and the metrics contain neither data nor secrets.
+    fn is_open_to_rebinding(&self, request: &Request<'_>, found: &RouteMatch) -> bool {
+        let needs_no_login = |users: &Users| match found {
+            RouteMatch::Route(route) if route.permission != Needed::All(&[]) => {
+                Credentials::read(request.headers_named("Authorization")) == Credentials::None
+                    && users.allows_anonymous(route.permission)
+            }
+            RouteMatch::Route(_) | RouteMatch::WrongMethod(_) | RouteMatch::Unknown => false,
+        };
+        request.path != "/metrics" && self.users().is_none_or(needs_no_login)
     }
 
     /// Runs a route and records its latency, which includes sending a streamed body. A forwarded
@@ -165,15 +183,8 @@ impl Api {
             self.authorize(request, route.permission)
         };
         let audit = route.is_administrative().then(|| {
-            // Do not verify a password here, because that would throttle callers whose wrong
-            // password is otherwise ignored.
-            let user = match &admitted {
-                Ok(()) => self.verified_user(request, route.permission),
-                Err(refusal) if only_lacks_permission(refusal) => self
-                    .all_users
-                    .name_of(&Credentials::read(request.headers_named("Authorization"))),
-                Err(_) => None,
-            };
+            let is_verified = admitted.as_ref().err().is_none_or(only_lacks_permission);
+            let user = self.verified_user(request).filter(|_| is_verified);
             AuditRecord::new(user, request, origin)
         });
         let (Ok(reply) | Err(reply)) =
@@ -194,7 +205,7 @@ impl Api {
         audit: Option<&AuditRecord>,
     ) -> DispatchResult {
         query_log::set_sender(|| {
-            let user = || self.verified_user(request, route.permission).unwrap_or_default().into();
+            let user = || self.verified_user(request).unwrap_or_default().into();
             route.uses_database().then(user)
         });
         // Forwarded requests need no check for repeats, because a forwarding node retries only
@@ -229,7 +240,7 @@ impl Api {
         let Some(kind) = route.work_kind(params.has_moment()) else {
             return run_with_undo_warnings(call, route);
         };
-        Ok(call.run_listed(kind, route.permission, &|call| {
+        Ok(call.run_listed(kind, &|call| {
             run_with_undo_warnings(call, route).unwrap_or_else(|refusal| refusal)
         }))
     }
@@ -250,27 +261,9 @@ impl Api {
         })
     }
 
-    /// Fails unless the request's password is correct, even if anonymous callers may make this
-    /// request.
-    pub(super) fn identify(&self, request: &Request<'_>) -> Result<(), Reply> {
-        let caller = Credentials::read(request.headers_named("Authorization"));
-        self.users().map_or(Ok(()), |users| enforce(&users.identify(&caller, request.peer.ip())))
-    }
-
-    /// Returns the user of an authorised request, if the password has been verified. That is not
-    /// the case when anonymous callers have the permission, except for a Hrana session, which
-    /// always verifies the password before it runs any SQL.
-    pub(super) fn verified_user(
-        &self,
-        request: &Request<'_>,
-        needed: Needed<'_>,
-    ) -> Option<String> {
-        let users = self.users()?;
-        let anonymous_verdict = users.check(&Credentials::None, request.peer.ip(), needed);
-        if anonymous_verdict != Verdict::Refused && needed != BY_STATEMENT {
-            return None;
-        }
-        users.name_of(&Credentials::read(request.headers_named("Authorization")))
+    /// Returns the user of an authorised request, whose login has therefore been checked.
+    pub(super) fn verified_user(&self, request: &Request<'_>) -> Option<String> {
+        self.all_users.name_of(&Credentials::read(request.headers_named("Authorization")))
     }
 
     fn push_common_headers(&self, reply: &mut Reply) {

@@ -21,9 +21,11 @@ use crate::common::util::advice::advice;
 
 const DETAILS: &str = "\
 A change applies to all members without a restart. add, password and token print the new secret,
-which cannot be shown again. The user * stands for everybody.
+which cannot be shown again. The first user must be an administrator, and from then on every client
+must log in. The user * stands for everybody.
 
-  quorlite users add app --perms query,execute > app.password
+  (umask 077; quorlite users add admin --perms all > admin.password)
+  quorlite -u admin --password-file admin.password users add app --perms query,execute
   quorlite users password app --new-password-file chosen.txt
   quorlite users token app
   quorlite users perms app query
@@ -60,7 +62,10 @@ pub(super) struct UsersCommand {
     /// For token: revoke all tokens, or all but the newest, instead of creating one
     #[arg(long, value_name = "all|old", value_parser = ["all", "old"], hide_possible_values = true)]
     revoke: Option<String>,
-    /// Allow changing a user that a node joins as, or removing one that no running member has
+    /// For remove: let the -auth files define this user from now on
+    #[arg(long)]
+    use_file: bool,
+    /// Allow changing a user that a node joins as
     #[arg(long)]
     force: bool,
     /// Print JSON
@@ -114,6 +119,8 @@ impl UsersCommand {
             "--new-password-file is for add and password"
         } else if self.revoke.is_some() && action != Token {
             "--revoke is for token"
+        } else if self.use_file && action != UserAction::Remove {
+            "--use-file is for remove"
         } else if self.force && matches!(action, List | Token) {
             "--force is for add, password, perms and remove"
         } else {
@@ -134,6 +141,7 @@ impl UsersCommand {
         let mut body = UserRequest {
             username: self.name.clone().unwrap_or_default(),
             perms: self.permissions(),
+            use_file: self.use_file,
             force: self.force,
             ..UserRequest::default()
         };
@@ -163,8 +171,16 @@ impl UsersCommand {
         session: &mut Session,
     ) -> Result<(), Failure> {
         // The secret must be printed even if the response cannot be parsed.
-        let ChangedUser { warnings, .. } = backups::read(&answer).unwrap_or_default();
+        let ChangedUser { warnings, is_first, .. } = backups::read(&answer).unwrap_or_default();
         warnings.iter().map(message).for_each(warn);
+        let name = self.name.as_deref().unwrap_or("NAME");
+        if is_first {
+            let login = advice!("-u {} --password-file FILE", name);
+            warn(format!(
+                "from now on, every client must log in, health checks too. Keep the password in a \
+                 file that only you can read, and add this to each command: {login}"
+            ));
+        }
         let field = if self.action == UserAction::Token { "token" } else { "password" };
         let fields = answer.as_object_mut().ok_or_else(Failure::not_of_this_api)?;
         fields.extend(secret.iter().map(|secret| (field.to_owned(), json!(secret))));
@@ -173,7 +189,12 @@ impl UsersCommand {
         };
         let printed = writeln!(session.output, "{line}").and_then(|()| session.output.flush());
         printed.map_err(|error| {
-            let name = self.name.as_deref().unwrap_or("NAME");
+            // No other user could replace the first administrator's password.
+            if is_first {
+                return Failure::local_file(format!(
+                    "the user was added, but standard output failed: {error}. The result is {line}"
+                ));
+            }
             let again = session.client.settings().with_connection_options(advice!(
                 "quorlite users {} {}",
                 field,

@@ -64,7 +64,8 @@ pub(in crate::api) fn open_or_forward(
     node: AnsweredBy,
 ) -> Result<(OpenState, MemoryJob), Reply> {
     // A link on another website must not be able to make a node rebuild a database.
-    if browsers::is_from_other_site(call.request, call.api.settings.allow_origin.as_deref()) {
+    let allowed = call.api.settings.allow_origin.as_deref();
+    if browsers::is_from_other_site(call.request, call.api.scheme(), allowed) {
         return Err(reply::text(403, browsers::CROSS_SITE_REFUSAL));
     }
     let refused = |call: &RouteCall<'_, '_>, error| call.fail(error).with(MOMENT_HEADER, "none");

@@ -110,21 +110,14 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
 /// response opens the browser's password prompt.
 fn session(call: &RouteCall<'_, '_>) -> Reply {
     let (users, address) = (call.api.users(), call.request.peer.ip());
-    let mut caller = Credentials::read(call.request.headers_named("Authorization"));
-    // If anonymous users may use the console, the password has not been verified yet.
-    if !users.is_some_and(|users| matches!(users.identify(&caller, address), Verdict::Allowed)) {
-        caller = Credentials::None;
-    }
+    let caller = Credentials::read(call.request.headers_named("Authorization"));
     let may = |needed: Needed<'_>| {
         users.is_none_or(|users| users.check(&caller, address, needed) == Verdict::Allowed)
     };
     let granted = Permission::ALL.into_iter().filter(|&permission| may(Needed::All(&[permission])));
     let granted = granted.map(Permission::name).chain(may(SETTINGS).then_some(SETTINGS_NAME));
     let granted = granted.chain(may(KILL).then_some("kill"));
-    let user = match &caller {
-        Credentials::Basic { name, .. } => Some(String::from_utf8_lossy(name)),
-        Credentials::None | Credentials::Malformed => None,
-    };
+    let user = call.api.verified_user(call.request);
     let nodes = call.node.cluster();
     let session = json!({
         "user": user,

@@ -1,6 +1,6 @@
 //! Keeps foreign web pages from using a visitor's browser against the node.
 //!
-//! # DNS rebinding, on a node without authentication
+//! # DNS rebinding, for requests that need no login
 //!
 //! A web site can point its own name at this machine, and the browser then lets its pages read and
 //! write. So the node accepts only IP addresses, its own names, and names that cannot be publicly
@@ -11,7 +11,8 @@
 //! A browser sends forms and plain text to another site without a preflight, and adds the user's
 //! credentials. It hides the response from the page, but the write still happens. So cross-site
 //! requests that can change state are rejected unless `-http-allow-origin` names their origin.
-//! Other clients send neither of the headers checked here.
+//! Another port or scheme of the same host is another origin, because its pages may have a different
+//! owner. Other clients send neither `Origin` nor `Sec-Fetch-Site`.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -21,8 +22,8 @@ use crate::common::os;
 use crate::common::util::advice::advice;
 
 /// Error returned for a `Host` header that is not allowed.
-pub const REFUSAL: &str = "the name in the Host header is not allowed on a node without \
-    authentication: use the node's IP address, or add the name to -http-allow-host";
+pub const REFUSAL: &str = "the name in the Host header is not allowed for a request without a \
+    login: use the node's IP address, or add the name to -http-allow-host";
 
 /// Suffixes closed to public registration (RFC 6761, 6762 and 8375; ICANN reserved `internal`).
 const PRIVATE_SUFFIXES: &[&str] = &["localhost", "local", "internal", "home.arpa"];
@@ -110,30 +111,46 @@ fn without_port(authority: &str) -> &str {
     }
 }
 
-/// Whether a request can change state and comes from a web site that is not allowed.
-pub(in crate::api) fn is_cross_site_write(request: &Request<'_>, allowed: Option<&str>) -> bool {
+/// Whether a request can change state and comes from a web site that is not allowed. `scheme` is
+/// that of the listener.
+pub(in crate::api) fn is_cross_site_write(
+    request: &Request<'_>,
+    scheme: &str,
+    allowed: Option<&str>,
+) -> bool {
     let is_harmless = matches!(request.method, Method::Get | Method::Head | Method::Options);
-    !is_harmless && is_from_other_site(request, allowed)
+    !is_harmless && is_from_other_site(request, scheme, allowed)
 }
 
-pub(in crate::api) fn is_from_other_site(request: &Request<'_>, allowed: Option<&str>) -> bool {
+pub(in crate::api) fn is_from_other_site(
+    request: &Request<'_>,
+    scheme: &str,
+    allowed: Option<&str>,
+) -> bool {
     let origin = request.header("Origin");
     if allowed.is_some_and(|allowed_origin| allowed_origin == "*" || origin == Some(allowed_origin))
     {
         return false;
     }
     match (request.header("Sec-Fetch-Site"), origin) {
-        (Some("same-origin" | "none"), _) | (None, None) => false,
-        // "same-site" includes other ports and other hosts of the domain, whose pages may have a
-        // different owner. Over plain HTTP, browsers send the header only to localhost (Fetch
-        // Metadata, section 2).
-        (Some("same-site") | None, Some(origin)) => {
-            let (_, authority) = origin.split_once("://").unwrap_or_default();
-            let host = request.header("Host").map_or("", without_port);
-            !without_port(authority).eq_ignore_ascii_case(host)
-        }
-        (Some(_), _) => true,
+        // The browser has compared the origins itself, which also works behind a proxy.
+        (Some(site), _) => !matches!(site, "same-origin" | "none"),
+        // Over plain HTTP, browsers send that header only to localhost (Fetch Metadata, section 2).
+        (None, Some(origin)) => !is_own_origin(request, scheme, origin),
+        (None, None) => false,
     }
+}
+
+/// Whether `origin` has the scheme, host and port to which the browser has sent the request. A
+/// proxy's headers can be trusted for this, because another site's page may not set them.
+fn is_own_origin(request: &Request<'_>, scheme: &str, origin: &str) -> bool {
+    let forwarded = |name| Some(request.header(name)?.split(',').next()?.trim());
+    let scheme = forwarded("X-Forwarded-Proto").unwrap_or(scheme);
+    let host = forwarded("X-Forwarded-Host").or_else(|| request.header("Host")).unwrap_or_default();
+    // An origin omits the default port.
+    let default_port = if scheme.eq_ignore_ascii_case("https") { ":443" } else { ":80" };
+    let host = host.strip_suffix(default_port).unwrap_or(host);
+    origin.eq_ignore_ascii_case(&format!("{scheme}://{host}"))
 }
 
 #[cfg(test)]

@@ -332,7 +332,7 @@ impl HranaCaller<'_> {
         let prepared = requests.into_iter().map(|request| builder.request(request));
         let prepared = prepared.collect::<Result<_, _>>()?;
         let (user, tag) = (self.request_state.sender.user.clone(), self.tag);
-        session.work.begin_request(WorkClient { user, tag, is_verified: true, is_node: false });
+        session.work.begin_request(WorkClient { user, tag, is_node: false });
         let responses = self.run_prepared(&mut session, prepared, closes, run)?;
         let wait_max = self.api.settings.apply_timeout;
         if closes {

@@ -88,7 +88,6 @@ fn report(api: &Api) -> Value {
         has_users: api.users().is_some(),
         open_address: is_open(api).then(|| api.settings.http_bind_address.clone()),
         file_errors: file_errors(api),
-        has_ignored_edits: api.all_users.has_ignored_edits(),
         is_join_user_refused: api.is_join_user_refused(),
         findings: local_findings(api),
         ..MemberReport::default()

@@ -16,16 +16,15 @@ use crate::api::encode::reply::status_for;
 use crate::api::encode::results::SqlEndpoint;
 use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::api::guards::limits::instructions;
-use crate::api::running::owner::work_client;
 use crate::api::sql::request_state::turns_keys_on;
-use crate::common::auth::{Needed, Permission, Users};
+use crate::common::auth::{Credentials, Users};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::settings::Setting;
 use crate::common::stats::{self, Stat};
 use crate::common::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER};
 use crate::engine::db::outcome::StatementResult;
 use crate::engine::db::report::RequestReport;
-use crate::engine::db::running::{QUEUED, WorkKind};
+use crate::engine::db::running::{QUEUED, WorkClient, WorkKind};
 use crate::node::undo_policy;
 use crate::node::{Allowance, ProposeError, WriteOptions};
 use crate::replication::command::sender::{SENDER_HEADER, WriteSender, split_sender};
@@ -100,9 +99,10 @@ impl BatchSender {
             instructions_max: time_max.map_or(0, instructions),
         };
         let node = &self.remote.node;
-        let client = work_client(&self.users, credentials, Needed::All(&[Permission::Execute]));
+        let user = self.users.name_of(&Credentials::read(credentials.into_iter()));
+        let client = WorkClient { user, ..WorkClient::default() };
         let mut payload = Cow::Borrowed(payload);
-        if client.is_verified {
+        if client.user.is_some() {
             WriteSender { name: client.user.clone(), caller_ids: None }.append_to(payload.to_mut());
         }
         let work = node.running().begin(WorkKind::Write, client);

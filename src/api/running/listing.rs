@@ -4,24 +4,23 @@
 
 use std::io::{self, Read as _};
 
-use super::owner::work_client;
 use crate::api::call::RouteCall;
 use crate::api::encode::reply;
 use crate::api::params::RequestOrigin;
-use crate::common::auth::{Needed, Permission};
 use crate::common::http::{Content, Reply, Request};
 use crate::common::util::error_code::{QUEUED_HEADER, TAG_HEADER};
 use crate::common::util::streams::FnReader;
 use crate::engine::db::running::{ListedWork, QUEUED, WorkClient, WorkKind, WorkPhase};
 
 impl RouteCall<'_, '_> {
-    /// Registers the work of a request that was authorised with `permission`.
-    pub(in crate::api) fn begin_work(&self, kind: WorkKind, permission: Permission) -> ListedWork {
-        self.begin_work_with(kind, Needed::All(&[permission]))
+    /// Registers the work of an authorised request.
+    pub(in crate::api) fn begin_work(&self, kind: WorkKind) -> ListedWork {
+        let (user, tag) = (self.api.verified_user(self.request), tag(self.request));
+        self.node.running().begin_request(kind, WorkClient { user, tag, is_node: false })
     }
 
     pub(in crate::api) fn begin_write(&self) -> ListedWork {
-        let work = self.begin_work(WorkKind::Write, Permission::Execute);
+        let work = self.begin_work(WorkKind::Write);
         if self.is_forwarded_batch() {
             QUEUED.clone_into(&mut work.facts().detail);
         }
@@ -33,20 +32,14 @@ impl RouteCall<'_, '_> {
         self.params.origin == RequestOrigin::Node && self.request.header(QUEUED_HEADER).is_some()
     }
 
-    fn begin_work_with(&self, kind: WorkKind, needed: Needed<'_>) -> ListedWork {
-        let client = work_client(&self.api.all_users, self.request.header("Authorization"), needed);
-        self.node.running().begin_request(kind, WorkClient { tag: tag(self.request), ..client })
-    }
-
     /// Runs a handler, and keeps the whole request in the list of running work until its response
     /// has been sent.
     pub(in crate::api) fn run_listed(
         &mut self,
         kind: WorkKind,
-        needed: Needed<'_>,
         run: &dyn Fn(&mut Self) -> Reply,
     ) -> Reply {
-        let (work, client) = (self.begin_work_with(kind, needed), self.request.client.clone());
+        let (work, client) = (self.begin_work(kind), self.request.client.clone());
         if let Some(reason) = work.refusal() {
             return reply::killed(&reason);
         }

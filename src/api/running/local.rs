@@ -61,7 +61,7 @@ impl Api {
     /// Handles `/node/work`, which carries the credentials of the original client.
     pub(crate) fn answer_work(&self, query: &Value, request: &Request<'_>) -> Reply {
         let Ok(query) = WorkRequest::deserialize(query) else { return reply::empty(400) };
-        match self.authorize(request, OWN_WORK).and_then(|()| self.work_access(request)) {
+        match self.authorize(request, OWN_WORK).map(|()| self.work_access(request)) {
             Ok(access) => {
                 reply::bytes(json!(self.handle_work_request(&query, &access)).to_string().into())
             }
@@ -69,19 +69,14 @@ impl Api {
         }
     }
 
-    pub(super) fn work_access(&self, request: &Request<'_>) -> Result<WorkAccess, Reply> {
-        let Some(users) = self.users() else { return Ok(WorkAccess::All) };
-        let (credentials, address) =
-            (Credentials::read(request.headers_named("Authorization")), request.peer.ip());
-        let may_kill = |caller| users.check(caller, address, KILL) == Verdict::Allowed;
-        if credentials != Credentials::None && !may_kill(&Credentials::None) {
-            self.identify(request)?;
-        }
-        Ok(if may_kill(&credentials) {
+    /// Returns the work to which the user of an authorised request has access.
+    pub(super) fn work_access(&self, request: &Request<'_>) -> WorkAccess {
+        let credentials = Credentials::read(request.headers_named("Authorization"));
+        if self.all_users.check(&credentials, request.peer.ip(), KILL) == Verdict::Allowed {
             WorkAccess::All
         } else {
-            WorkAccess::Own(users.name_of(&credentials))
-        })
+            WorkAccess::Own(self.verified_user(request))
+        }
     }
 
     pub(super) fn handle_work_request(
@@ -145,7 +140,7 @@ fn describe(work: &RunningWork, node: &str, blocks_writes: bool) -> WorkRow {
     WorkRow {
         id: work.id.to_string(),
         node: node.to_owned(),
-        user: if facts.client.is_verified { facts.client.user.clone() } else { None },
+        user: facts.client.user.clone(),
         age_ms: os::milliseconds(os::since(work.began)),
         kind: facts.kind.name().to_owned(),
         state: state.to_owned(),

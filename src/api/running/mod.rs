@@ -6,7 +6,6 @@
 //! | file | purpose |
 //! |---|---|
 //! | `listing` | registers a request in its node's list |
-//! | `owner` | determines the user to whom work belongs |
 //! | `local` | lists and kills one node's work on behalf of a user |
 //! | `messages` | the response bodies of `/ps` and `/kill` |
 //! | `routes` | `/ps` and `/kill`, which query all members |
@@ -15,6 +14,5 @@
 pub(super) mod listing;
 pub(super) mod local;
 pub(crate) mod messages;
-pub(super) mod owner;
 pub(super) mod routes;
 mod stopping;

@@ -37,7 +37,7 @@ const BLOCKER_WAIT_MAX: Duration = Duration::from_millis(500);
 type MemberWork = (String, Result<WorkResponse, NodeCallError>);
 
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let access = call.api.work_access(call.request)?;
+    let access = call.api.work_access(call.request);
     let others = ask_others(call, &WorkRequest::List, LIST_WAIT_MAX);
     let (mut all, mut unknown) =
         (call.api.handle_work_request(&WorkRequest::List, &access), BTreeMap::new());
@@ -61,7 +61,7 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
         (None, Some(text)) if let Some(tag) = parse_tag(text) => (text, WorkRequest::KillTag(tag)),
         _ => return Ok(reply::text(400, NO_ID)),
     };
-    let access = call.api.work_access(call.request)?;
+    let access = call.api.work_access(call.request);
     let (mut result, mut unreachable) = (call.api.handle_work_request(&query, &access), Vec::new());
     if result.outcome.is_none() {
         for (member, response) in ask_others(call, &query, KILL_WAIT_MAX) {

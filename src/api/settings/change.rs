@@ -146,7 +146,6 @@ impl RouteCall<'_, '_> {
             ..WriteOptions::default()
         };
         let audit = self.audit.expect("only administrative routes change the cluster state");
-        audit.verify_user(&self.api.all_users, self.request);
         let result = self.node.change_cluster_state(&audit.author(), &options, edit)?;
         // Wait for all members to apply the change, because the caller's next request may go to any
         // of them.

@@ -28,6 +28,9 @@ use crate::recovery::backup::{
     Board, FileTargets, InheritedTargets, TargetChange, TargetError, TargetSpec,
 };
 
+const MOVED_USERS: &str = "imported users are changed and removed only with quorlite users, so \
+    delete them from the -auth file of every node after the import";
+
 /// The part of a host's configuration that can be stored in the cluster state.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct HostConfig {
@@ -223,6 +226,9 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let mut files =
         HostConfig { users: api.all_users.file_import()?, ..HostConfig::without_users(api)? };
+    if api.all_users.listing().users.iter().any(|user| user.source == "file") {
+        files.warnings.push(MOVED_USERS.to_owned());
+    }
     let (members, differences) = compare_members(api);
     files.add_contested_values(api, &members);
     files.warn_about_kept_values(&call.node.cluster_state().get());

@@ -54,7 +54,7 @@ pub(in crate::api) struct LocalFacts {
 }
 
 impl Api {
-    /// Returns the users, or `None` if this node does not require authentication.
+    /// Returns the users, or `None` if this node has none and so checks no login.
     pub(crate) fn users(&self) -> Option<&Users> {
         self.all_users.are_enforced().then_some(&*self.all_users)
     }
@@ -125,7 +125,7 @@ impl Api {
                 json!(ValueAnswer { value })
             }
             Ok(SettingsQuery::User { user }) => json!(UserAnswer {
-                knows: self.all_users.knows(&user),
+                is_in_file: self.all_users.is_in_file(&user),
                 joins_as: self.local_facts.join_as.get() == Some(&user),
                 is_open: self.users().is_none(),
             }),

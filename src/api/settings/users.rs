@@ -8,10 +8,9 @@
 use serde_json::{Map, Value, json};
 
 use super::change::parse_request;
-use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::common::auth::{self, EVERYBODY, UserChange, UserError};
+use crate::common::auth::{self, MemberUsers, UserChange, UserError};
 use crate::common::settings::calls::{SettingsQuery, UserAnswer};
 use crate::common::settings::routes::{ChangedUser, UserRequest};
 use crate::node::Member;
@@ -32,7 +31,7 @@ impl UserRoute {
     fn fields(self) -> &'static [&'static str] {
         match self {
             Self::Add => &["username", "perms", "password", "hash", "force", "allow_cleartext"],
-            Self::Remove => &["username", "force"],
+            Self::Remove => &["username", "force", "use_file"],
             Self::Password => &["username", "password", "hash", "force", "allow_cleartext"],
             Self::Perms => &["username", "perms", "force"],
             Self::Token => &["username", "hash", "allow_cleartext"],
@@ -44,7 +43,11 @@ impl UserRoute {
 impl From<UserError> for ApiError {
     fn from(error: UserError) -> Self {
         let status = match error {
-            UserError::Exists(_) | UserError::Unknown(_) | UserError::LastAdministrator(_) => 409,
+            UserError::Exists(_)
+            | UserError::Unknown(_)
+            | UserError::InFile { .. }
+            | UserError::FirstIsNoAdministrator
+            | UserError::LastAdministrator(_) => 409,
             _ => 400,
         };
         refusal(status, &error.to_string())
@@ -97,6 +100,7 @@ impl UserRequest {
                 password: hash(&mut response.password, auth::NewSecret::password)?,
                 perms,
             },
+            UserRoute::Remove if self.use_file => UserChange::LeaveToFile,
             UserRoute::Remove => UserChange::Remove,
             UserRoute::Password => {
                 UserChange::Password(hash(&mut response.password, auth::NewSecret::password)?)
@@ -125,18 +129,32 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
     let (api, name) = (call.api, request.username.as_str());
     let mut response = ChangedUser { username: name.to_owned(), ..ChangedUser::default() };
     let change = request.to_change(route, &mut response)?;
-    let edit = api.all_users.prepare(name, &change)?;
-    let members = api.ask_about_settings(&SettingsQuery::User { user: name.to_owned() });
-    call.change_state(|state| {
-        edit(state)?;
-        if request.force { Ok(()) } else { check_members(name, &change, &members) }
+    let members: Vec<(Member, UserAnswer)> =
+        api.ask_about_settings(&SettingsQuery::User { user: name.to_owned() });
+    let with_entry = members.iter().find(|(_, answer)| answer.is_in_file);
+    let reported = MemberUsers {
+        defined_by: with_entry.map(|(member, _)| member.id.clone()),
+        has_open_node: members.iter().any(|(_, answer)| answer.is_open),
+    };
+    let edit = api.all_users.prepare(name, &change, reported)?;
+    response.is_first = call.change_state(|state| {
+        let is_first = edit(state)?;
+        if !request.force {
+            check_joins(name, &change, &members)?;
+        }
+        Ok(is_first)
     })?;
-    response.warnings = warnings(api, route, name, &members);
+    if route == UserRoute::Password && api.all_users.token_count(name) > 0 {
+        response.warnings.push(format!(
+            "the tokens of {name:?} still work. To revoke them: quorlite users token NAME --revoke \
+             all"
+        ));
+    }
     Ok(call.json(&json!(response)).with("Cache-Control", "no-store"))
 }
 
-/// Refuses a change that is probably a mistake, based on the members that have responded.
-fn check_members(
+/// Refuses a change that would lock out one of the members that have responded.
+fn check_joins(
     name: &str,
     change: &UserChange,
     members: &[(Member, UserAnswer)],
@@ -144,58 +162,12 @@ fn check_members(
     let is_stopped = |(member, response): &&(Member, UserAnswer)| {
         response.joins_as && change.may_stop_joins(member.is_voter)
     };
-    let message = if let Some((member, _)) = members.iter().find(is_stopped) {
-        format!(
-            "node {} joins as {name:?} with the password in its file, and could no longer join or \
-             announce a new address. Give it another -join-as first, or override this check with \
-             --force",
-            member.id
-        )
-    } else if matches!(change, UserChange::Remove)
-        && name != EVERYBODY
-        && !members.iter().any(|(_, response)| response.knows)
-    {
-        format!(
-            "no member that answers has a user {name:?}. If it is in the users file of a node that \
-             is down, use --force"
-        )
-    } else {
-        return Ok(());
-    };
+    let Some((member, _)) = members.iter().find(is_stopped) else { return Ok(()) };
+    let message = format!(
+        "node {} joins as {name:?} with the password in its file, and could no longer join or \
+         announce a new address. Give it another -join-as first, or override this check with \
+         --force",
+        member.id
+    );
     Err(refusal(409, &message))
-}
-
-fn warnings(
-    api: &Api,
-    route: UserRoute,
-    name: &str,
-    members: &[(Member, UserAnswer)],
-) -> Vec<String> {
-    let mut all = Vec::new();
-    let open = members.iter().find(|(_, response)| response.is_open);
-    if let Some((member, _)) = open
-        && name != EVERYBODY
-    {
-        all.push(format!(
-            "node {} still lets everybody do everything without a password, so no user is \
-             limited yet. Once all clients log in and one user has --perms all, close the \
-             cluster: quorlite users remove '*'",
-            member.id
-        ));
-    } else if open.is_some()
-        && api.settings.secret.is_none()
-        && let Some(address) = api.unencrypted_address()
-    {
-        all.push(format!(
-            "whoever reaches the Raft address {address} can still pose as a node, which needs no \
-             password: set -cluster-secret on all nodes"
-        ));
-    }
-    if route == UserRoute::Password && api.all_users.token_count(name) > 0 {
-        all.push(format!(
-            "the tokens of {name:?} still work. To revoke them: quorlite users token NAME --revoke \
-             all"
-        ));
-    }
-    all
 }

@@ -6,7 +6,6 @@
 //! commas.
 
 use crate::api::call::RouteCall;
-use crate::common::auth::{Needed, Permission};
 use crate::common::os;
 use crate::node::WriteOptions;
 use crate::recovery::revert::LastWrite;
@@ -49,13 +48,13 @@ pub(in crate::api) fn recorded_sender(
 /// Returns the write options that record who has sent an upload, or has requested a restore or an
 /// undo.
 pub(in crate::api) fn upload_options(call: &RouteCall<'_, '_>) -> WriteOptions {
-    let user = call.api.verified_user(call.request, Needed::All(&[Permission::Load]));
+    let user = writing_user(call);
     WriteOptions { upload_sender: recorded_sender(call, user), ..WriteOptions::default() }
 }
 
 /// Returns the verified user of an authorised write.
 pub(in crate::api) fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
-    call.api.verified_user(call.request, Needed::All(&[Permission::Execute]))
+    call.api.verified_user(call.request)
 }
 
 pub(in crate::api) fn read_caller_id(call: &RouteCall<'_, '_>) -> Option<CallerId> {

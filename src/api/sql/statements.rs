@@ -262,8 +262,7 @@ pub(super) fn begin_read(
 ) -> Result<Option<StartedRead>, Reply> {
     let RequestMode { form, level, started } = mode;
     let limits = call.api.limits();
-    let (work, statements) =
-        (call.begin_work(WorkKind::Query, Permission::Query), Arc::new(statements));
+    let (work, statements) = (call.begin_work(WorkKind::Query), Arc::new(statements));
     work.facts().sql = WorkSql::Queries(Arc::downgrade(&statements));
     let query = Query {
         statements: &statements,

@@ -42,6 +42,8 @@ impl Credentials {
         match (scheme.to_ascii_lowercase().as_str(), token.trim_start()) {
             // libSQL's Rust client sends this when it has no token.
             ("bearer", "") => Self::None,
+            // The base64 of `:`, from a client whose user and password are left empty.
+            ("basic", "Og==") => Self::None,
             ("bearer", token) => Self::Basic { name: Vec::new(), password: token.into() },
             ("basic", token) => Self::decode(token.as_bytes()),
             ("voucher", token) => match Self::decode(token.as_bytes()) {
@@ -129,6 +131,7 @@ mod tests {
             assert_eq!(read(&[wrong]), Credentials::Malformed, "{wrong}");
         }
         assert_eq!(read(&["Bearer "]), Credentials::None);
+        assert_eq!(read(&[&Credentials::header("", "")]), Credentials::None);
         assert_eq!(read(&["bearer QTpi"]).token(), Some(&b"QTpi"[..]));
         assert_eq!(
             [&b"QTpi"[..], b"A:b"].map(Credentials::from_token),

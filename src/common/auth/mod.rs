@@ -1,8 +1,8 @@
 //! Authentication and authorisation of requests. The API calls `Users` to check each request's
 //! credentials against the permissions that it needs.
 //!
-//! Users come from two sources: the node's users file, and *records* in the cluster state (the
-//! replicated map of users and settings), which override the file by name. The users file has
+//! Each user comes from one of two sources: the node's users file, or a *record* in the cluster
+//! state (the replicated map of users and settings), which commands change. The users file has
 //! rqlite's format: an array of `{"username": .., "password": .., "perms": [..]}`, where the user
 //! `*` applies to everyone. A file with any error is rejected as a whole, both at startup and on
 //! reload.
@@ -22,6 +22,7 @@
 //! | `users` | checks requests and reloads the file; caches verified passwords |
 //!
 //! Invariants:
+//! * Once there are users, a request with a login is allowed only if that login is correct.
 //! * No password, and nothing derived from one, appears in an error, a log line or `Debug`.
 //! * Timing does not reveal whether a user exists, if all hashes in the file cost the same.
 //! * Attempts from one address are checked against the file one at a time. Sending them in parallel
@@ -57,7 +58,7 @@ pub(crate) use permission::{
     is_permission,
 };
 pub use permission::{Needed, Permission};
-pub(crate) use record::{ClusterUser, UserChange, UserError, UsersImport};
+pub(crate) use record::{ClusterUser, MemberUsers, UserChange, UserError, UsersImport};
 pub(crate) use users::CLOSED;
 pub use users::{State, Users, Verdict};
 pub(crate) use users_file::EVERYBODY;

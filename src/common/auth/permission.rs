@@ -159,10 +159,6 @@ pub(super) struct Permissions(u32);
 impl Permissions {
     pub(super) const ALL: Self = Self(All.bit());
 
-    pub(super) fn insert(&mut self, permission: Permission) {
-        self.0 |= permission.bit();
-    }
-
     /// Returns the set that contains only the permission with this name.
     pub(super) fn from_name(name: &str) -> Option<Self> {
         let extra = EXTRA_PERMISSIONS.iter().position(|entry| entry.0 == name).map(extra_bit);
@@ -253,7 +249,7 @@ mod tests {
     fn all_that_is_needed_must_be_allowed() {
         let mut granted = Permissions::default();
         assert!(granted.covers(Needed::All(&[])) && !granted.covers(Needed::All(&[Query])));
-        granted.insert(Query);
+        granted = Permissions(Query.bit());
         assert!(
             granted.covers(Needed::All(&[Query]))
                 && !granted.covers(Needed::All(&[Query, Execute]))
@@ -262,10 +258,9 @@ mod tests {
             granted.covers(Needed::OneOf(&[Query, Execute]))
                 && !granted.covers(Needed::OneOf(&[Load]))
         );
-        let mut everybody = Permissions::default();
-        everybody.insert(Execute);
+        let everybody = Permissions(Execute.bit());
         assert!(granted.union(everybody).covers(Needed::All(&[Query, Execute])));
-        granted.insert(All);
+        granted = Permissions::ALL;
         for permission in Permission::ALL {
             assert!(granted.covers(Needed::All(&[permission])), "{permission:?}");
         }

@@ -1,16 +1,19 @@
 //! A user's *record* in the cluster state (the replicated map of users and settings), and the
 //! changes that `quorlite users` makes to records. This module does no I/O.
 //!
-//! A record overrides any entry of the same name in a node's users file. A removed user keeps a
-//! record as a tombstone, so that no file can bring the user back. A change is refused if it would
-//! remove the last administrator.
+//! Each user has one source. A command refuses to change a user of an `-auth` file, and a record
+//! claims its name against every file. A removed user keeps a record, so that neither an outdated
+//! file nor an older backup can bring the user back. `settings import` moves a file's users into
+//! records, and [`UserChange::LeaveToFile`] hands a name back.
+//!
+//! There is always an administrator: the first user must be one, and the last one stays.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::password::{HashError, StoredPassword};
-use super::permission::{Permissions, SETTINGS};
+use super::permission::Permissions;
 use super::users_file::{EVERYBODY, UsersFile};
 use crate::common::settings::{ClusterState, Record};
 use crate::common::util::hex;
@@ -26,6 +29,10 @@ pub(super) type ClusterUsers = BTreeMap<String, ClusterUser>;
 #[serde(default)]
 pub(crate) struct ClusterUser {
     pub(super) is_removed: bool,
+    /// For a removed user: whether a users file may define the name. Release 0.7.0 ignores this
+    /// field, and so grants less.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_left_to_file: bool,
     /// The password's hash. It is empty for `*`.
     pub(super) password: String,
     pub(super) perms: Vec<String>,
@@ -59,11 +66,19 @@ pub(crate) enum UserError {
     Everybody,
     #[error("user {0:?} exists: change it with quorlite users password, token or perms")]
     Exists(String),
-    #[error(
-        "neither the cluster nor the leader's file has a user {0:?}: quorlite users lists them, \
-         and quorlite users add makes one"
-    )]
+    #[error("there is no user {0:?}: quorlite users lists them, and quorlite users add makes one")]
     Unknown(String),
+    #[error(
+        "user {name:?} is defined by the -auth file of node {node}, so change or delete it there. \
+         To manage that file's users with commands instead, run this on that node: quorlite \
+         settings import"
+    )]
+    InFile { name: String, node: String },
+    #[error(
+        "the first user makes every client log in, so it must be an administrator. First run: \
+         quorlite users add admin --perms all"
+    )]
+    FirstIsNoAdministrator,
     #[error(
         "{0:?} is the last administrator, so nobody could change users afterwards. First run: \
          quorlite users add NAME --perms all"
@@ -73,17 +88,41 @@ pub(crate) enum UserError {
 
 /// What a command does to one user. Passwords and tokens are hashes.
 pub(crate) enum UserChange {
-    Add { password: String, perms: Vec<String> },
+    Add {
+        password: String,
+        perms: Vec<String>,
+    },
     Password(String),
     Perms(Vec<String>),
     AddToken(String),
-    RevokeTokens { keeps_newest: bool },
+    RevokeTokens {
+        keeps_newest: bool,
+    },
     Remove,
+    /// Removes the cluster's user, and lets the users files define the name.
+    LeaveToFile,
+}
+
+/// What the members have reported about their users files, for a change to one user.
+pub(crate) struct MemberUsers {
+    /// The id of a member whose file defines the user.
+    pub(crate) defined_by: Option<String>,
+    /// Whether a member has no users at all.
+    pub(crate) has_open_node: bool,
 }
 
 impl ClusterUser {
     pub(super) fn removed() -> Self {
         Self { is_removed: true, ..Self::default() }
+    }
+
+    fn left_to_file() -> Self {
+        Self { is_left_to_file: true, ..Self::removed() }
+    }
+
+    /// Whether commands are the source of this user, so that an entry in a file has no effect.
+    pub(super) fn claims_name(&self) -> bool {
+        !(self.is_removed && self.is_left_to_file)
     }
 
     /// Sets the password hash of a user who has a record. A removed user stays removed.
@@ -99,10 +138,10 @@ impl ClusterUser {
         let Some(permissions) = file.permissions_of(name) else { return Ok(None) };
         let password = file.find(name.as_bytes()).map(|(_, user)| user.password.to_record());
         Ok(Some(Self {
-            is_removed: false,
             password: password.transpose()?.unwrap_or_default(),
             perms: permissions.names(),
             tokens: file.tokens_of(name).map(|hash| hex::encode(hash)).collect(),
+            ..Self::default()
         }))
     }
 
@@ -132,28 +171,50 @@ impl UserChange {
         match self {
             Self::Add { .. } | Self::Password(_) | Self::Remove => true,
             Self::Perms(perms) => !perms.iter().any(lets_join),
-            Self::AddToken(_) | Self::RevokeTokens { .. } => false,
+            Self::AddToken(_) | Self::RevokeTokens { .. } | Self::LeaveToFile => false,
         }
     }
 
-    /// Applies this change to `state`. `file_entry` is the user's entry in `file` as a record, if
-    /// this change needs it.
+    /// Applies this change to `state`. `initial` is the user as `init` has created it, if this
+    /// change needs that. Returns whether the change has ended the implicit `*`.
     pub(super) fn apply(
         &self,
         name: &str,
         file: &UsersFile,
-        file_entry: Option<&ClusterUser>,
+        initial: Option<&ClusterUser>,
+        members: &MemberUsers,
         state: &mut ClusterState,
-    ) -> Result<(), UserError> {
-        let before = file.overridden_by(&state.all());
-        let old = state.get::<ClusterUser>(name).or_else(|| file_entry.cloned());
-        let old = old.filter(|old| !old.is_removed);
-        let old = old.or_else(|| (name == EVERYBODY).then(ClusterUser::default));
+    ) -> Result<bool, UserError> {
+        let records: ClusterUsers = state.all();
+        let before = file.overridden_by(&records);
+        let record = records.get(name).filter(|record| record.claims_name());
+        if let Some(node) = members.defined_by.clone()
+            && record.is_none()
+            && !matches!(self, Self::LeaveToFile)
+        {
+            return Err(UserError::InFile { name: name.to_owned(), node });
+        }
+        let is_removal = matches!(self, Self::Remove | Self::LeaveToFile);
+        let old = record.or(initial).filter(|old| is_removal || !old.is_removed).cloned();
+        let exists = name == EVERYBODY || is_removal && members.defined_by.is_some();
+        let old = old.or_else(|| exists.then(ClusterUser::default));
         let new =
             self.updated_record(name, &before, old.ok_or_else(|| UserError::Unknown(name.into())))?;
         new.check(name)?;
         state.put(name, &new);
-        check_administrator(name, &before, &file.overridden_by(&state.all()))
+        // The first user ends the implicit `*` in the same change, so that no crash can leave a
+        // cluster that has users but requires no login.
+        let is_first = matches!(self, Self::Add { .. })
+            && (before.is_open() || members.has_open_node)
+            && records.iter().all(|(name, record)| record.is_removed && name != EVERYBODY);
+        if is_first {
+            state.put(EVERYBODY, &ClusterUser::left_to_file());
+        }
+        let after = file.overridden_by(&state.all());
+        if is_first && !after.has_administrator() {
+            return Err(UserError::FirstIsNoAdministrator);
+        }
+        check_administrator(name, &before, &after).map(|()| is_first)
     }
 
     fn updated_record(
@@ -189,7 +250,8 @@ impl UserChange {
                 user.tokens.drain(..user.tokens.len().saturating_sub(usize::from(*keeps_newest)));
                 user
             }
-            Self::Remove => ClusterUser::removed(),
+            Self::Remove => old.map(|_| ClusterUser::removed())?,
+            Self::LeaveToFile => old.map(|_| ClusterUser::left_to_file())?,
         })
     }
 }
@@ -213,9 +275,7 @@ pub(super) fn check_administrator(
     before: &UsersFile,
     after: &UsersFile,
 ) -> Result<(), UserError> {
-    let has_admin =
-        |users: &UsersFile| users.entries().any(|(_, granted)| granted.covers(SETTINGS));
-    if has_admin(before) && !has_admin(after) {
+    if before.has_administrator() && !after.has_administrator() {
         return Err(UserError::LastAdministrator(name.to_owned()));
     }
     Ok(())
@@ -251,7 +311,8 @@ impl UsersImport {
     ) -> Result<Vec<(String, &'static str)>, UserError> {
         let mut results = Vec::new();
         for (name, record) in &self.0 {
-            let result = if let Some(known) = state.get::<ClusterUser>(name) {
+            let known = state.get::<ClusterUser>(name).filter(ClusterUser::claims_name);
+            let result = if let Some(known) = known {
                 if known == *record { "kept" } else { "differs" }
             } else {
                 record.check(name)?;

@@ -1,23 +1,24 @@
 //! Combines the node's users file with the user records in the cluster state into the users that
 //! are in effect.
 //!
-//! A record overrides the file's entry of the same name. The combination is rebuilt when the file
-//! is reloaded, and on the first access after the records have changed.
+//! Each name has one source, as `record` describes. The combination is rebuilt when the file is
+//! reloaded, and on the first access after the records have changed.
 //!
-//! A node without a file behaves as if its file granted everything to `*`. Adding the first user
-//! therefore locks no client out, and it takes a record for `*` to make the node require a login.
+//! A node without a file has an *implicit* `*` with all permissions, until the cluster has a record
+//! for `*`. Adding the first user writes that record. Release 0.7.0 did not, so a node can have both
+//! users and the implicit `*`, which then applies only to callers without a login.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
 use super::password::{DigestKey, StoredPassword};
-use super::permission::{Needed, Permission};
-use super::record::{ClusterUser, ClusterUsers, UserChange, UserError, UsersImport};
+use super::permission::{Needed, Permission, SETTINGS};
+use super::record::{ClusterUser, ClusterUsers, MemberUsers, UserChange, UserError, UsersImport};
 use super::users::{LoadedUsers, Users};
 use super::users_file::{EVERYBODY, UsersFile};
+use crate::common::findings::{Finding, FindingKind};
 use crate::common::settings::routes::{ListedUser, UserList};
 use crate::common::settings::{ClusterState, SharedClusterState};
 use crate::common::util::hex;
@@ -35,15 +36,31 @@ pub(super) struct UserSources {
     /// The version of the cluster state from which `records` were taken.
     seen: Arc<ClusterState>,
     records: ClusterUsers,
-    /// The users whose entry in the file was edited after their record was created, and differs
-    /// from the record.
-    ignored_edits: BTreeSet<String>,
+    /// The users that `init` has written into the file. Commands are their source, and their
+    /// entries hold only the initial values.
+    initial: &'static [&'static str],
 }
 
 impl UserSources {
     pub(super) fn new(file: Arc<UsersFile>) -> Self {
-        let (cluster, seen, records, ignored_edits) = Default::default();
-        Self { file, loaded: os::wall_clock(), cluster, seen, records, ignored_edits }
+        let (cluster, seen, records) = Default::default();
+        Self { file, loaded: os::wall_clock(), cluster, seen, records, initial: &[] }
+    }
+
+    fn is_claimed(&self, name: &str) -> bool {
+        self.records.get(name).is_some_and(ClusterUser::claims_name)
+    }
+
+    /// Whether the operator's file has an entry of this name.
+    fn is_in_file(&self, name: &str) -> bool {
+        !self.file.is_implicit
+            && self.file.permissions_of(name).is_some()
+            && !self.initial.contains(&name)
+    }
+
+    /// The names whose entry in the file has no effect, because the cluster defines them too.
+    fn ignored(&self) -> impl Iterator<Item = &String> {
+        self.records.keys().filter(|name| self.is_claimed(name) && self.is_in_file(name))
     }
 }
 
@@ -52,6 +69,11 @@ impl Users {
     pub(crate) fn follow(&self, cluster: SharedClusterState) {
         os::lock(&self.sources).cluster = cluster;
         self.in_effect();
+    }
+
+    /// Declares that `init` has written the entries of these users.
+    pub(crate) fn set_initial(&self, names: &'static [&'static str]) {
+        os::lock(&self.sources).initial = names;
     }
 
     /// Returns the users as of the last entry that this node has applied, or that was in its log at
@@ -69,8 +91,6 @@ impl Users {
             let before = std::mem::replace(&mut sources.records, state.all());
             sources.seen = state;
             if before != sources.records {
-                let UserSources { records, ignored_edits, .. } = &mut *sources;
-                ignored_edits.retain(|name| before.get(name) == records.get(name));
                 self.combine(&sources);
                 self.announce_records(&sources, &before);
             }
@@ -78,35 +98,49 @@ impl Users {
         sources
     }
 
-    /// Puts a reloaded users file into effect. Warns of each edit that has no effect because a
-    /// record overrides it.
+    /// Puts a reloaded users file into effect, and warns of each edit that has none.
     pub(super) fn replace_file(&self, file: UsersFile) {
-        self.in_effect();
-        let (old, mut edited) = (self.file(), os::lock(&self.sources).records.clone());
-        edited.retain(|name, _| !file.has_same_entry(name, &old));
-        // This may compute slow hashes, so it runs without any lock that a login needs.
-        let users = file.overridden_by(&edited);
-        let ignored: Vec<_> =
-            edited.iter().filter(|entry| !agrees(entry.0, &file, &users)).collect();
-        let mut sources = os::lock(&self.sources);
-        sources.ignored_edits.retain(|name| !edited.contains_key(name));
-        for (name, record) in ignored {
-            if sources.records.get(name) == Some(record) {
-                sources.ignored_edits.insert(name.clone());
+        let mut sources = self.current_sources();
+        for (name, record) in &sources.records {
+            let is_revoked = record.is_removed && file.permissions_of(name).is_none();
+            if record.claims_name() && !is_revoked && !file.has_same_entry(name, &sources.file) {
+                log::warn!(
+                    "{}: the edit of user {name:?} has no effect, because the cluster defines that \
+                     user: change or remove it with quorlite users",
+                    self.path.display()
+                );
             }
-            log::warn!(
-                "{}: the edit of user {name:?} has no effect, because that user is now managed by \
-                 the cluster: change it with quorlite users",
-                self.path.display()
-            );
         }
         (sources.file, sources.loaded) = (Arc::new(file), os::wall_clock());
         self.combine(&sources);
     }
 
-    pub(crate) fn has_ignored_edits(&self) -> bool {
-        self.in_effect();
-        !os::lock(&self.sources).ignored_edits.is_empty()
+    /// Returns findings for an implicit `*` next to users, and for users with two sources. They name
+    /// no user, because the permission `status` must not reveal names.
+    pub(super) fn source_findings(&self) -> Vec<Finding> {
+        let (users, mut findings) = (Arc::clone(&self.in_effect().users_file), Vec::new());
+        if users.is_implicit && !users.is_open() {
+            let text = "it has users, but a client without a login still has all permissions";
+            let has_administrator = users
+                .entries()
+                .any(|(name, granted)| name != EVERYBODY && granted.covers(SETTINGS));
+            let add =
+                if has_administrator { "" } else { "quorlite users add admin --perms all && " };
+            let fix = format!(
+                "to keep some permissions for such clients, see quorlite help users; to require a \
+                 login, on that machine: {add}quorlite users remove '*'"
+            );
+            findings.push(Finding::new(FindingKind::LoginOptional, text, &fix));
+        }
+        if self.current_sources().ignored().next().is_some() {
+            let text = "an entry of its -auth file has no effect, and deleting it revokes nothing, \
+                        because the cluster defines that user too";
+            let fix = "quorlite users shows such users as coming from both. To keep the cluster's \
+                       user, delete the entry; to keep the file's: quorlite users remove NAME \
+                       --use-file";
+            findings.push(Finding::new(FindingKind::NotInEffect, text, fix));
+        }
+        findings
     }
 
     /// Whether a record now rejects a node that joins with this user's login from the file. Slow
@@ -119,7 +153,7 @@ impl Users {
                 && (user.password.scheme().is_some()
                     || is_same_password(&entry.password, &user.password))
         });
-        self.has_record(name) && !is_accepted && !users.everybody.covers(JOINS)
+        self.current_sources().is_claimed(name) && !is_accepted && !users.everybody.covers(JOINS)
     }
 
     /// Rebuilds the users in effect from the file and the records.
@@ -133,17 +167,10 @@ impl Users {
         *current = Arc::new(current.followed_by(users));
     }
 
-    /// For each record that is not in `before`, logs if it overrides the file's entry or exceeds
-    /// the memory budget.
+    /// Warns of each record that is not in `before` and exceeds the memory budget.
     fn announce_records(&self, sources: &UserSources, before: &ClusterUsers) {
         let users = Arc::clone(&os::lock(&self.current).users_file);
         for name in sources.records.keys().filter(|name| !before.contains_key(*name)) {
-            if self.has_file() && sources.file.permissions_of(name).is_some() {
-                let path = self.path.display();
-                log::info!(
-                    "the user {name:?} is managed by the cluster: its entry in {path} has no effect"
-                );
-            }
             if let Some((_, user)) = users.find(name.as_bytes())
                 && user.password.memory_bytes() > memory::shares().block_bytes_max
             {
@@ -159,10 +186,10 @@ impl Users {
         !self.path.as_os_str().is_empty()
     }
 
-    /// Whether logins are enforced. They are not if the node has no file and no command has
-    /// restricted `*`.
+    /// Whether this node has users, and so checks each login that it receives. Callers without one
+    /// may still have permissions: see [`Self::requires_login`].
     pub(crate) fn are_enforced(&self) -> bool {
-        self.has_file() || self.has_record(EVERYBODY)
+        !self.in_effect().users_file.is_open()
     }
 
     /// Whether anything needs a login on this node, because `*` lacks the permission `all`.
@@ -175,13 +202,9 @@ impl Users {
         self.in_effect().users_file.everybody.covers(needed)
     }
 
-    fn has_record(&self, name: &str) -> bool {
-        self.current_sources().records.contains_key(name)
-    }
-
-    /// Whether the file or a record has this name, even as a removed user.
-    pub(crate) fn knows(&self, name: &str) -> bool {
-        self.has_record(name) || self.file().permissions_of(name).is_some()
+    /// Whether the operator has an entry of this name in this node's file.
+    pub(crate) fn is_in_file(&self, name: &str) -> bool {
+        os::lock(&self.sources).is_in_file(name)
     }
 
     pub(crate) fn token_count(&self, name: &str) -> usize {
@@ -195,17 +218,27 @@ impl Users {
     /// The users in effect, without secrets and hashes.
     pub(crate) fn listing(&self) -> UserList {
         let users = Arc::clone(&self.in_effect().users_file);
-        let records = os::lock(&self.sources).records.clone();
-        let local_source = if self.has_file() { "file" } else { "default" };
-        let rows = users.entries().map(|(name, permissions)| ListedUser {
+        let sources = os::lock(&self.sources);
+        let source = |name: &str| match (sources.is_claimed(name), sources.is_in_file(name)) {
+            (true, true) => "both",
+            (true, false) => "cluster",
+            (false, true) => "file",
+            (false, false) if self.has_file() => "init",
+            (false, false) => "default",
+        };
+        let row = |name: &str, perms| ListedUser {
             username: name.to_owned(),
-            perms: permissions.names(),
+            perms,
             tokens: users.tokens_of(name).count(),
-            source: if records.contains_key(name) { "cluster" } else { local_source }.to_owned(),
-        });
+            source: source(name).to_owned(),
+        };
+        let rows = users.entries().map(|(name, permissions)| row(name, permissions.names()));
+        // A removed user is shown for as long as the file still has it.
+        let hidden = sources.ignored().filter(|name| users.permissions_of(name).is_none());
+        let rows = rows.chain(hidden.map(|name| row(name, Vec::new())));
         let removed =
-            records.iter().filter(|(_, record)| record.is_removed).map(|(name, _)| name.clone());
-        UserList { users: rows.collect(), removed: removed.collect() }
+            sources.records.iter().filter(|(_, record)| record.is_removed && record.claims_name());
+        UserList { users: rows.collect(), removed: removed.map(|(name, _)| name.clone()).collect() }
     }
 
     /// Whether all passwords are plain text, in which case [`Self::digests`] could be used to
@@ -238,27 +271,29 @@ impl Users {
         if self.has_file() {
             let file = self.file();
             let users = file.overridden_by(&known);
-            known.retain(|name, _| agrees(name, &file, &users));
+            known.retain(|name, record| record.claims_name() && agrees(name, &file, &users));
             UsersImport::from_file(&file, &known)
         } else {
             Ok(UsersImport::default())
         }
     }
 
-    /// Does the slow part of a change, and returns a function that applies it to the cluster state.
-    /// A user from this node's file keeps everything that the change does not affect.
+    /// Does the slow part of a change, and returns a function that applies it to the cluster state
+    /// and reports whether it has ended the implicit `*`.
     pub(crate) fn prepare(
         &self,
         name: &str,
         change: &UserChange,
-    ) -> Result<impl Fn(&mut ClusterState) -> Result<(), UserError>, UserError> {
-        let file = self.file();
-        let file_entry = match change {
-            UserChange::Add { .. } | UserChange::Remove => None,
-            _ if self.has_record(name) => None,
-            _ => ClusterUser::from_file(&file, name)?,
-        };
-        Ok(move |state: &mut ClusterState| change.apply(name, &file, file_entry.as_ref(), state))
+        members: MemberUsers,
+    ) -> Result<impl Fn(&mut ClusterState) -> Result<bool, UserError>, UserError> {
+        let sources = self.current_sources();
+        let is_initial = sources.initial.contains(&name) && !sources.is_claimed(name);
+        let file = Arc::clone(&sources.file);
+        drop(sources);
+        let initial = if is_initial { ClusterUser::from_file(&file, name)? } else { None };
+        Ok(move |state: &mut ClusterState| {
+            change.apply(name, &file, initial.as_ref(), &members, state)
+        })
     }
 }
 

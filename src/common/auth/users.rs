@@ -181,7 +181,8 @@ impl Users {
         os::lock(&self.current).users_file.hash_bytes()
     }
 
-    /// Authenticates and authorizes a caller. May sleep for seconds after a wrong password.
+    /// Authenticates and authorizes a caller. A wrong login is refused even if the request needs
+    /// none, and the refusal may be delayed by seconds.
     pub fn check(&self, caller: &Credentials, address: IpAddr, needed: Needed<'_>) -> Verdict {
         self.check_with_reason(caller, address, needed).0
     }
@@ -194,10 +195,13 @@ impl Users {
         needed: Needed<'_>,
     ) -> (Verdict, Denial) {
         let loaded_users = self.in_effect();
-        let everybody = loaded_users.users_file.everybody;
-        if everybody.covers(needed) {
+        let users = &loaded_users.users_file;
+        // A node without users has nothing to check a login against, and some clients always send
+        // one.
+        if users.is_open() || *caller == Credentials::None && users.everybody.covers(needed) {
             return (Verdict::Allowed, Denial::Login);
         }
+        let everybody = users.shared();
         match self.log_in(&loaded_users, caller, address) {
             Ok(granted) if granted.union(everybody).covers(needed) => {
                 (Verdict::Allowed, Denial::Login)
@@ -395,10 +399,10 @@ impl Users {
         }
     }
 
-    /// Returns the problems with the users file that still apply, for health reports.
+    /// Returns the problems with the users and their file that still apply, for health reports.
     pub(crate) fn file_findings(&self) -> Vec<Finding> {
         let (file, path) = (self.file(), absolute(&self.path));
-        let mut findings = Vec::new();
+        let mut findings = self.source_findings();
         // Do not include the notices, because they name users, which the permission `status` must
         // not reveal.
         if !file.notices.is_empty() || file.hash_bytes() > memory::shares().block_bytes_max {

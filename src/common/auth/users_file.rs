@@ -16,8 +16,8 @@ use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
 use super::password::{BadPassword, Scheme, StoredPassword};
-use super::permission::{Permission, Permissions};
-use super::record::ClusterUsers;
+use super::permission::{Permissions, SETTINGS};
+use super::record::{ClusterUser, ClusterUsers};
 use crate::common::text::Utf8;
 use crate::common::util::hex;
 
@@ -44,6 +44,8 @@ pub(super) struct UsersFile {
     tokens: BTreeMap<[u8; 32], String>,
     /// Permissions granted without a password.
     pub(super) everybody: Permissions,
+    /// Whether `everybody` is only the default of a node without a file, which nobody has chosen.
+    pub(super) is_implicit: bool,
     /// The password checked for unknown users, so that rejecting them takes equally long.
     pub(super) decoy: Option<StoredPassword>,
     /// Warnings about content that is valid but probably unintended.
@@ -188,19 +190,39 @@ impl UsersFile {
 
     /// The users of a node without a file: `*` has all permissions.
     pub(super) fn allow_all() -> Self {
-        let mut open = Self::default();
-        open.everybody.insert(Permission::All);
-        open
+        Self { everybody: Permissions::ALL, is_implicit: true, ..Self::default() }
     }
 
-    /// Returns a copy in which each of the cluster's records replaces the entry of the same name.
+    /// Whether nobody has defined a user, not even `*`.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_implicit && self.users.is_empty()
+    }
+
+    /// The permissions that a user has in addition to their own. The implicit `*` adds none,
+    /// because it would make a user's own permissions meaningless.
+    pub(super) fn shared(&self) -> Permissions {
+        if self.is_implicit { Permissions::default() } else { self.everybody }
+    }
+
+    /// Whether a user, or `*`, can change users and settings.
+    pub(super) fn has_administrator(&self) -> bool {
+        self.entries().any(|(_, granted)| granted.covers(SETTINGS))
+    }
+
+    /// Returns a copy with the cluster's users. If this file also has one of their names, the
+    /// record counts, so that an outdated file cannot undo a command.
     pub(super) fn overridden_by(&self, records: &ClusterUsers) -> Self {
         let mut merged = self.clone();
-        merged.users.retain(|name, _| !records.contains_key(name));
-        merged.tokens.retain(|_, name| !records.contains_key(name));
-        for (name, record) in
-            records.iter().filter(|(name, record)| !record.is_removed || *name == EVERYBODY)
-        {
+        if self.is_implicit && records.contains_key(EVERYBODY) {
+            merged = Self::default();
+        }
+        let is_claimed = |name: &str| records.get(name).is_some_and(ClusterUser::claims_name);
+        merged.users.retain(|name, _| !is_claimed(name));
+        merged.tokens.retain(|_, name| !is_claimed(name));
+        if is_claimed(EVERYBODY) {
+            merged.everybody = Permissions::default();
+        }
+        for (name, record) in records.iter().filter(|(_, record)| !record.is_removed) {
             // A later release may store permissions and hashes that this one does not know. They
             // grant nothing here.
             let known = record.perms.iter().filter_map(|perm| Permissions::from_name(perm));
@@ -365,7 +387,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::auth::Needed;
+    use crate::common::auth::{Needed, Permission};
 
     fn allows(users_file: &UsersFile, name: &str, permission: Permission) -> bool {
         let user = users_file.find(name.as_bytes());

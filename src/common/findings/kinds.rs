@@ -132,6 +132,7 @@ kinds! {
     ReadOnlyDisk = "read-only-disk", "read-only disk", Bad, [Doctor], Fix;
     FileDeleted = "file-deleted", "file deleted", Bad, [Doctor], Fix;
     NotInEffect = "not-in-effect", "file not in effect", Warn, [Doctor], Fix;
+    LoginOptional = "login-optional", "open", Bad, [Doctor], Fix;
     ReplicaAway = "replica-away", "unreachable", Bad, [Doctor], Accept;
     DiskFillsUp = "disk-fills-up", "disk fills up", Warn, [Doctor], Accept;
     FewInodes = "few-inodes", "few inodes", Warn, [Doctor], Accept;

@@ -46,11 +46,11 @@ pub(crate) struct ValueAnswer {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct UserAnswer {
-    /// Whether the user exists on the member.
-    pub(crate) knows: bool,
+    /// Whether the member's users file has the user.
+    pub(crate) is_in_file: bool,
     /// Whether the member joins the cluster as this user.
     pub(crate) joins_as: bool,
-    /// Whether the member requires no authentication at all.
+    /// Whether the member has no users at all.
     pub(crate) is_open: bool,
 }
 

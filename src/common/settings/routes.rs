@@ -97,7 +97,8 @@ pub(crate) struct ListedUser {
     pub(crate) perms: Vec<String>,
     /// The number of the user's bearer tokens.
     pub(crate) tokens: usize,
-    /// Where the user is defined: `cluster`, `file`, or `default` on a node without a users file.
+    /// Where the user is defined: `cluster`, `file`, `both`, `init`, or `default` for the `*` of a
+    /// node without a users file.
     pub(crate) source: String,
 }
 
@@ -117,6 +118,9 @@ pub(crate) struct UserRequest {
     /// When tokens are revoked, keeps the newest one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) keep_newest: bool,
+    /// When a user is removed, lets the users files define the name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) use_file: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) force: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -133,5 +137,8 @@ pub(crate) struct ChangedUser {
     pub(crate) password: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<String>,
+    /// Whether this is the first user, so that the cluster requires a login from now on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_first: bool,
     pub(crate) warnings: Vec<String>,
 }

@@ -130,6 +130,9 @@ impl SetupHandler {
         if let Ok(password) = setup.owner_password() {
             api.all_users.admit_owner(ADMIN, &password);
         }
+        if config.users.file == Some(setup.0.join(super::USERS)) {
+            api.all_users.set_initial(&super::keys::FIRST_USERS);
+        }
         let secret = SecretRegister::new(setup.clone(), node.clone(), Arc::clone(&api));
         let keys = KeySteps::new(config, setup.clone(), node.clone(), Arc::clone(&api));
         let has_owner_login = Mutex::default();

@@ -4,7 +4,12 @@ import { attempt, json } from "../api.js";
 import { button, card, el, heading, stack, textTable } from "../dom.js";
 
 /** @type {Record<string, string>} */
-const SOURCES = { cluster: "the cluster", file: "this node's file", default: "the default" };
+const SOURCES = {
+  cluster: "the cluster",
+  file: "this node's file",
+  both: "the cluster, which overrides this node's file",
+  default: "the default",
+};
 
 /** @param {any} user */
 const cells = ({ username, perms, tokens, source }) => [
@@ -16,11 +21,12 @@ const cells = ({ username, perms, tokens, source }) => [
 
 async function list() {
   const { users, removed } = await json("users");
+  const example = users[0]?.source === "default" ? "admin --perms all" : "NAME --perms query";
   return [
     card(
       textTable("Users", ["User", "Permissions", "Tokens", "From"], users.map(cells)),
       removed.length > 0 && el("p", {}, `Removed, whatever a file says: ${removed.join(", ")}`),
-      el("small", {}, "To add one: ", el("code", {}, "quorlite users add NAME --perms query")),
+      el("small", {}, "To add one: ", el("code", {}, `quorlite users add ${example}`)),
     ),
   ];
 }

@@ -19,7 +19,7 @@ const FIX_IMPORT: &str = "make the files and flags the same on all machines, or 
 /// The fix for differing user names. An import alone is not enough, because it does not remove a
 /// user that exists only in another host's file.
 const FIX_REMOVE_OR_IMPORT: &str = "compare quorlite users on those machines. To remove an \
-    unwanted user, run quorlite users remove NAME. To add a missing one, run this first on the \
+    unwanted user, delete it from the -auth file. To add a missing one, run this first on the \
     machine whose flags and passwords are correct, and then on one that has the user: quorlite \
     settings import";
 

@@ -81,9 +81,9 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
     if let Some(address) = &report.open_address {
         let text = format!("whoever reaches {address} can change the data without a password");
         let fix = if report.has_users {
-            "quorlite users remove '*'"
+            "delete the user * from its -auth file, or if it has none: quorlite users remove '*'"
         } else {
-            "on that machine: quorlite users add admin --perms all && quorlite users remove '*'"
+            "on that machine: quorlite users add admin --perms all"
         };
         check.add(FindingKind::OpenHttp, &text, fix);
     }
@@ -119,13 +119,6 @@ fn check_files(check: &mut HealthCheck, report: &MemberReport) {
     {
         let fix =
             "fix this on that machine; the node's log has the details: journalctl -u quorlite";
-        check.add(FindingKind::NotInEffect, text, fix);
-    }
-    if report.has_ignored_edits {
-        let text = "an edit of its users file has no effect, because that user is managed by the \
-                    cluster; its log has the name";
-        let fix = "if the cluster's user is right, restart the node; otherwise use quorlite users \
-                   password or perms, or: quorlite users remove NAME";
         check.add(FindingKind::NotInEffect, text, fix);
     }
     if report.is_join_user_refused {

@@ -103,9 +103,6 @@ pub(crate) struct MemberReport {
     pub(crate) open_address: Option<String>,
     /// The messages about configuration files and backup targets that are not in effect.
     pub(crate) file_errors: Vec<String>,
-    /// Whether an edit of the users file has no effect, because the cluster state defines that
-    /// user.
-    pub(crate) has_ignored_edits: bool,
     /// Whether a command has removed or changed the user of `-join-as`, so that no node can join as
     /// that user.
     pub(crate) is_join_user_refused: bool,

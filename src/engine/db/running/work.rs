@@ -69,9 +69,6 @@ pub(crate) enum WorkPhase {
 pub(crate) struct WorkClient {
     /// The user in the request's credentials. Work without a user belongs to everybody.
     pub(crate) user: Option<String>,
-    /// Whether the password was checked. It is not checked for operations that everybody may
-    /// perform.
-    pub(crate) is_verified: bool,
     /// Whether this is the node's own work, which belongs to no user.
     pub(crate) is_node: bool,
     /// An id that the client has chosen for a request and its retries.
