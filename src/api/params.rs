@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
+use crate::common::auth::AnonymousAccess;
 use crate::common::duration::Span;
 use crate::common::stats::{self, Stat};
 use crate::engine::db::lineage::Lineage;
@@ -18,7 +19,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// The capacity of the list of names already seen. It must be at least the number of names that
 /// [`Params::set`] knows.
-const VALUES_MAX: usize = 30;
+const VALUES_MAX: usize = 32;
 
 /// Parameters that are on or off. `flag` maps their names in the query string to the variants.
 #[derive(Clone, Copy)]
@@ -177,6 +178,10 @@ pub(super) struct Params {
     pub(super) text: Option<String>,
     /// The ancestry of a loaded file: the stored states that it descends from.
     pub(super) ancestors: Lineage,
+    /// The ticket of the restored settings that a load applies first.
+    pub(super) settings_ticket: Option<String>,
+    /// The most that a cluster may allow without a login if it is to accept a load.
+    pub(super) anonymous_max: Option<AnonymousAccess>,
     /// The id of the running work that `/kill` cancels.
     pub(super) work_id: Option<String>,
     /// The client's tag of the running work that `/kill` cancels, as an alternative to `work_id`.
@@ -268,6 +273,8 @@ impl Params {
             "watch" => self.watch = Some(span()?),
             "format" => self.text = Some(value.into_owned()),
             "origin" => self.ancestors = Lineage::parse(&value),
+            "settings" => self.settings_ticket = Some(value.into_owned()),
+            "anonymous" => self.anonymous_max = Some(AnonymousAccess::from_name(&value)),
             "id" => self.work_id = Some(value.into_owned()),
             "tag" => self.work_tag = Some(value.into_owned()),
             "ver" => self.wants_node_list = value == "2",

@@ -60,7 +60,7 @@
 //! | `secrets`         | the commands `keygen` and `hash-password`                   |
 //! | `settings`        | lists and changes the cluster's settings                    |
 //! | `users`           | lists and changes the cluster's users                       |
-//! | `stored_settings` | restores the settings stored at an encrypted target         |
+//! | `stored_settings` | restores the settings stored at a backup target             |
 //! | `settings_call`   | requests for the cluster's settings                         |
 //! | `bench`           | benchmarks                                                  |
 //! | `sidecar`         | compares a backup with its FILE.json                        |
@@ -262,7 +262,14 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
         .map_err(|error| Failure::usage(format!("QUORLITE_EXTENSIONS: {error}")))?;
     let client = Client::new(ConnectionSettings::from(&arguments.connection, terminal)?)?;
     let (identities, downloads) = (OnceCell::new(), OnceCell::new());
-    let session = &mut Session { client, terminal, output, identities, downloads };
+    let session = &mut Session {
+        client,
+        terminal,
+        output,
+        identities,
+        downloads,
+        load_parameters: Vec::new(),
+    };
     let outcome = match arguments.command {
         None => shell::run_default(arguments.batch, arguments.keep_going, session),
         Some(command) => dispatch(command, session),

@@ -22,6 +22,8 @@ pub(super) struct Session {
     /// The secret keys for encrypted backups, once they have been read.
     pub(super) identities: OnceCell<Identities>,
     pub(super) downloads: OnceCell<Downloads>,
+    /// Query parameters that protect data from a backup target. Every upload sends them.
+    pub(super) load_parameters: Vec<String>,
 }
 
 impl Session {

@@ -96,6 +96,7 @@ fn with_weak_etag(mut reply: Reply) -> Reply {
 pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
+    call.protect_load()?;
     let old = call.node.backup(&Format::Binary, false)?.source;
     let (origin, options) = (load::origin(call), upload_options(call));
     let wait_max = call.api.settings.apply_timeout;

@@ -68,6 +68,7 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if start.is_empty() {
         return Ok(refusal(call, NOTHING_LOADED));
     }
+    call.protect_load()?;
     let answer = load_upload(call, &start, Accept::FileOrText)?;
     if was_empty(&answer) {
         return Ok(refusal(call, NOTHING_LOADED));

@@ -63,22 +63,23 @@ impl RouteCall<'_, '_> {
     /// Parses the JSON body, and checks that the caller may change settings. On a follower,
     /// forwards the request and returns the leader's response as `Err`.
     pub(super) fn settings_request<T: DeserializeOwned>(&mut self) -> Result<T, EarlyReturn> {
-        self.secret_settings_request(|_| false)
+        Ok(self.secret_settings_request(|_| false)?.0)
     }
 
     /// Like [`Self::settings_request`], but a request for which `needs_privacy` is true is refused
-    /// unless the members communicate over TLS or loopback.
+    /// unless the members communicate over TLS or loopback. Also returns that value.
     pub(super) fn secret_settings_request<T: DeserializeOwned>(
         &mut self,
         needs_privacy: fn(&T) -> bool,
-    ) -> Result<T, EarlyReturn> {
+    ) -> Result<(T, bool), EarlyReturn> {
         let body = self.body()?;
         let request = parse_request(&body.bytes)?;
-        if needs_privacy(&request) {
+        let is_private = needs_privacy(&request);
+        if is_private {
             self.api.check_secret_transit()?;
         }
         self.forward_settings(&body.bytes)?;
-        Ok(request)
+        Ok((request, is_private))
     }
 
     /// Returns `Ok` if the caller may change settings and this node is the leader. Otherwise `Err`
@@ -145,13 +146,22 @@ impl RouteCall<'_, '_> {
             client: Some((os::now(), self.gone())),
             ..WriteOptions::default()
         };
+        let result = self.node.change_cluster_state(&self.author(), &options, edit)?;
+        self.await_members();
+        Ok(result)
+    }
+
+    /// Describes the caller for the log line of a change.
+    pub(super) fn author(&self) -> String {
         let audit = self.audit.expect("only administrative routes change the cluster state");
-        let result = self.node.change_cluster_state(&audit.author(), &options, edit)?;
-        // Wait for all members to apply the change, because the caller's next request may go to any
-        // of them.
+        audit.author()
+    }
+
+    /// Waits for all members to apply a change, because the caller's next request may go to any of
+    /// them.
+    pub(super) fn await_members(&self) {
         let version = self.node.cluster_state().get().version();
         self.api.ask_about_settings::<IgnoredAny>(&SettingsQuery::Version { version });
-        Ok(result)
     }
 }
 

@@ -8,7 +8,6 @@
 //! This module also decides whether secrets may be sent between the members.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,6 +26,7 @@ use crate::common::settings::calls::{
     RecordsAnswer, SettingsQuery, TicketAnswer, UserAnswer, ValueAnswer,
 };
 use crate::node::Member;
+use crate::recovery::restore::StoredSettings;
 
 const SETTINGS_CALL: &str = "settings";
 
@@ -38,6 +38,13 @@ pub(in crate::api) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
 /// the duration of a command.
 pub(in crate::api) const POLL_EVERY: Duration = Duration::from_millis(10);
 
+/// Restored settings that wait for their load; see `restore`.
+pub(in crate::api) struct WaitingSettings {
+    pub(super) ticket: String,
+    pub(super) author: String,
+    pub(super) settings: StoredSettings,
+}
+
 /// Facts that only this node knows, and that other members may ask it about.
 #[derive(Default)]
 pub(in crate::api) struct LocalFacts {
@@ -47,6 +54,8 @@ pub(in crate::api) struct LocalFacts {
     pub(in crate::api) tickets: Mutex<BTreeSet<String>>,
     /// On the host that ran `init`: whether the cluster's copies of its configuration are current.
     pub(in crate::api) founder: FounderStatus,
+    /// On the leader: the settings of a restore whose data has not arrived yet.
+    pub(in crate::api) waiting_settings: Mutex<Option<WaitingSettings>>,
     /// The user of `-join-as`.
     join_as: OnceLock<String>,
     /// Whether the Raft listener requires a client certificate.
@@ -89,7 +98,7 @@ impl Api {
     /// Fails unless the members communicate over TLS or loopback, so that secrets can be sent
     /// safely.
     pub(in crate::api) fn check_secret_transit(&self) -> Result<(), ApiError> {
-        match self.unencrypted_address() {
+        match self.node.cleartext_address() {
             Some(address) if self.node.cluster().members.len() > 1 => {
                 let message = format!(
                     "nothing was changed: a secret would cross the network unencrypted, because \
@@ -100,13 +109,6 @@ impl Api {
             }
             Some(_) | None => Ok(()),
         }
-    }
-
-    /// Returns the Raft address of a member that is reached over the network without TLS, if any.
-    pub(super) fn unencrypted_address(&self) -> Option<String> {
-        let mut addresses =
-            self.node.cluster().members.into_values().map(|member| member.raft_address);
-        addresses.find(|address| self.settings.caller.is_none() && !is_loopback(address))
     }
 
     pub(crate) fn answer_settings(&self, request: &Value) -> Value {
@@ -212,11 +214,4 @@ impl Api {
                 .collect()
         })
     }
-}
-
-pub(in crate::api) fn is_loopback(address: &str) -> bool {
-    address.starts_with("localhost:")
-        || address
-            .parse::<SocketAddr>()
-            .is_ok_and(|address| address.ip().to_canonical().is_loopback())
 }

@@ -123,7 +123,7 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let AddTargets { targets, force, .. } =
+    let (AddTargets { targets, force, .. }, is_private) =
         call.secret_settings_request(|request: &AddTargets| {
             let is_public =
                 |target| TargetSpec::deserialize(target).is_ok_and(|spec| !spec.has_secret());
@@ -133,13 +133,21 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let targets = targets.map_err(|error| ApiError::from(TargetError::Invalid(error)))?;
     check(call, &targets)?;
     let mut warnings = call.api.admit_targets(&targets, force)?;
+    let before = call.api.target_summaries();
     if !force {
         for target in &targets {
             warnings.extend(target.check_no_other_writer(&call.api.node).map_err(ApiError::from)?);
+            if before.iter().all(|summary| summary.id != target.id()) {
+                target.check_stored_retention(&call.api.node).map_err(ApiError::from)?;
+            }
         }
     }
-    let before = call.api.target_summaries();
-    let added = call.change_state(|state| Ok(add_all(&targets, state)?))?;
+    let added = call.change_state(|state| {
+        if is_private {
+            call.protect_secret(state);
+        }
+        Ok(add_all(&targets, state)?)
+    })?;
     call.api.reload_targets();
     warnings.extend(backup::shortfalls(&call.api.target_summaries(), &before).iter().map(
         |shortfall| {

@@ -46,8 +46,6 @@ pub(super) struct CheckedInput {
     pub(super) sidecar: Option<Sidecar>,
     /// The earlier database states that the backup descends from. Sent with each upload.
     pub(super) origin: Lineage,
-    /// Whether the settings that are applied after the backup's rows enable foreign keys.
-    pub(super) brings_foreign_keys: bool,
     content: RawInput,
     /// Set if `content` is a temporary file.
     copy: Option<TempPath>,
@@ -78,7 +76,6 @@ impl CheckedInput {
             was_encrypted: false,
             sidecar: None,
             origin: Lineage::default(),
-            brings_foreign_keys: false,
             content: raw,
             copy: None,
         };

@@ -49,7 +49,7 @@ use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::{self, FoundState, PointInTimeOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
-use super::stored_settings::SettingsPlan;
+use super::stored_settings::{SettingsOptions, SettingsPlan};
 use super::terminal::print_error;
 use crate::common::util::target_url::url_in;
 use crate::engine::db::lineage::Lineage;
@@ -115,9 +115,12 @@ pub(super) struct RestoreCommand {
     /// Send only the pages that differ from the live database
     #[arg(long, conflicts_with_all = ["dry_run", "tables"])]
     delta: bool,
-    /// Restore only the data to a new cluster, not the users and settings in an encrypted target
+    /// Restore only the data to a new cluster, not the users and settings at the target
     #[arg(long, conflicts_with_all = ["file", "output", "tables"])]
     no_settings: bool,
+    /// Load data that required a login even if this cluster serves it without one
+    #[arg(long, conflicts_with_all = ["file", "output"])]
+    allow_anonymous: bool,
     /// Restore only this table, after showing what changes; may be repeated
     #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
     tables: Vec<String>,
@@ -155,8 +158,6 @@ struct FetchedState {
     ancestry: Lineage,
     /// The entry and time of a historical state. `None` for a whole backup.
     moment: Option<Point>,
-    /// Whether the cluster settings that are restored after the data turn foreign keys on.
-    enables_foreign_keys: bool,
 }
 
 /// A finished upload.
@@ -196,11 +197,9 @@ impl RestoreCommand {
             }
             // `true`: a whole backup always comes from a target.
             let settings = self.plan_settings(true, &ancestry, session)?;
-            let enables_foreign_keys = settings.enables_foreign_keys();
-            let fetched =
-                FetchedState { name: place, ancestry, moment: None, enables_foreign_keys };
+            let fetched = FetchedState { name: place, ancestry, moment: None };
             self.restore(&file, Some(fetched), session)?;
-            return settings.finish(self.dry_run, session);
+            return settings.finish(session);
         }
         let state = self.past.locate(self.offline, session).map_err(with_hint)?;
         let state = state.expect("a file is required without a moment");
@@ -218,28 +217,32 @@ impl RestoreCommand {
                 .map_err(with_hint)?;
             let settings = self.plan_settings(is_from_target, &ancestry, session)?;
             let name = format!("the state after entry {entry}");
-            let (moment, enables_foreign_keys) =
-                (Some(Point { entry, time }), settings.enables_foreign_keys());
-            let fetched = FetchedState { name, ancestry, moment, enables_foreign_keys };
+            let fetched = FetchedState { name, ancestry, moment: Some(Point { entry, time }) };
             self.restore(&file, Some(fetched), session)?;
-            return settings.finish(self.dry_run, session);
+            return settings.finish(session);
         };
         let build = |dir: &Path| state.build(dir, self.on_broken_index(), session);
         point_in_time::write_new(output, build).map_err(with_hint)?;
         self.finish_output(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
     }
 
-    /// Decides whether the users and settings stored at the target are restored too.
+    /// Decides whether the users and settings stored at the target are restored too, and whether
+    /// this cluster may receive the data.
     fn plan_settings(
         &self,
         is_from_target: bool,
         ancestry: &Lineage,
         session: &mut Session,
     ) -> Result<SettingsPlan, Failure> {
-        if !is_from_target || self.no_settings || self.offline || !self.tables.is_empty() {
+        if !is_from_target || self.offline {
             return Ok(SettingsPlan::default());
         }
-        SettingsPlan::for_restore(&self.past.origin, ancestry, session)
+        let options = SettingsOptions {
+            is_wanted: !self.no_settings && self.tables.is_empty(),
+            allows_anonymous: self.allow_anonymous,
+            is_dry_run: self.dry_run,
+        };
+        SettingsPlan::for_restore(&self.past.origin, ancestry, options, session)
     }
 
     /// Records the lineage of the file that `-o` has written, and reports success.
@@ -280,7 +283,6 @@ impl RestoreCommand {
         let mut source = CheckedInput::from_argument(file, session)?;
         if let Some(fetched) = fetched {
             (source.name, source.origin) = (fetched.name, fetched.ancestry);
-            source.brings_foreign_keys = fetched.enables_foreign_keys;
         }
         if self.dry_run {
             return self.describe(file, &source.spooled()?, session);

@@ -63,7 +63,7 @@ pub(in crate::client) fn transfer(
     route: &str,
     source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
-    let Session { client, terminal, .. } = session;
+    let Session { client, terminal, load_parameters, .. } = session;
     let tally = Rc::<RefCell<UploadReadState>>::default();
     let mut open = || {
         let body = source.open()?;
@@ -72,13 +72,10 @@ pub(in crate::client) fn transfer(
         Ok(with_progress(body, Rc::clone(&tally), *terminal))
     };
     // The lineage: the earlier database states that the backup descends from.
-    let origin = &source.origin;
-    let separator = if route.contains('?') { '&' } else { '?' };
-    let target = if origin.is_empty() {
-        route.to_owned()
-    } else {
-        format!("{route}{separator}origin={origin}")
-    };
+    let origin = (!source.origin.is_empty()).then(|| format!("origin={}", source.origin));
+    let target = load_parameters.iter().chain(&origin).fold(route.to_owned(), |target, next| {
+        format!("{target}{}{next}", if target.contains('?') { '&' } else { '?' })
+    });
     let call = ClientCall::post(&target, CallBody::Stream(&mut open), SideEffect::Some);
     let sent = client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)));
     let UploadReadState { bytes, read_error } = tally.take();
@@ -90,7 +87,7 @@ pub(in crate::client) fn transfer(
     if response.error_code() == Some(ErrorCode::HasTables) {
         return Err(dump::has_tables(source, client.settings()));
     }
-    for warning in response.header_values(WARNING_HEADER).filter(|_| !source.brings_foreign_keys) {
+    for warning in response.header_values(WARNING_HEADER) {
         // The warning ends with a command, so append the user's connection options to it.
         print_error(client.settings().aim_sentence(warning));
     }

@@ -13,6 +13,7 @@
 //! | `users_file` | parses and validates the users file |
 //! | `record` | a user as stored in the cluster state, and changes to it |
 //! | `sources` | combines the file with the cluster's users |
+//! | `anonymous` | what is allowed without a login, as backup targets record it |
 //! | `restored` | exports users to an encrypted backup target, and restores them |
 //! | `password` | plain and hashed passwords |
 //! | `credentials` | parses the `Authorization` header |
@@ -35,6 +36,7 @@
 //! "wrong". A right guess looks like an honest client at the same address, so slowing it would let
 //! anyone behind a shared proxy lock out all users.
 
+mod anonymous;
 mod credentials;
 mod denial;
 #[cfg(any(test, fuzzing))]
@@ -49,6 +51,7 @@ mod throttle;
 mod users;
 mod users_file;
 
+pub(crate) use anonymous::AnonymousAccess;
 pub use credentials::Credentials;
 pub(crate) use denial::Denial;
 pub use password::{HashError, Scheme, hash};

@@ -116,7 +116,7 @@ impl ClusterUser {
         Self { is_removed: true, ..Self::default() }
     }
 
-    fn left_to_file() -> Self {
+    pub(super) fn left_to_file() -> Self {
         Self { is_left_to_file: true, ..Self::removed() }
     }
 

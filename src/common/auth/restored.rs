@@ -1,9 +1,9 @@
 //! Exports users to an encrypted backup target, and restores them from there into a new cluster.
 //!
 //! A target stores the cluster's user records and, separately, the users from the node's users
-//! file. A restore adds both to the new cluster as records, which override its file. It must not
-//! lock out the new cluster's own administrators and nodes, or bring back a user whom the operator
-//! has deleted from the file.
+//! file. A restore adds both to the new cluster as records, unless its own file defines the name.
+//! It must not lock out the new cluster's own administrators and nodes, or bring back a user whom
+//! the operator has deleted from the file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,11 +14,14 @@ use serde_json::{Value, json};
 use super::password::StoredPassword;
 use super::permission::SETTINGS;
 use super::record::{ClusterUser, UserError, check_administrator};
-use super::sources::{JOINS, is_same_password};
+use super::sources::is_same_password;
 use super::users::Users;
 use super::users_file::{EVERYBODY, UsersFile};
 use crate::common::os;
 use crate::common::settings::ClusterState;
+
+const NO_ADMINISTRATOR: &str = "users: left out, because none of them is an administrator. To \
+    restore them, first run: quorlite users add NAME --perms all";
 
 /// Records of users in JSON, by name.
 type StoredUsers = BTreeMap<String, Value>;
@@ -51,8 +54,8 @@ impl Users {
     }
 
     /// Adds the users of a lost cluster, and returns a line of report for each. `records` are its
-    /// records and `old_file_users` the users from its file. This cluster keeps its own records,
-    /// and the new administrators and node logins in its own file.
+    /// records and `old_file_users` the users from its file. This cluster keeps its own records
+    /// and the users in its own file.
     pub(crate) fn restore(
         &self,
         records: &StoredUsers,
@@ -60,13 +63,21 @@ impl Users {
         state: &mut ClusterState,
     ) -> Result<Vec<String>, UserError> {
         let (file, mut lines) = (self.file(), Vec::new());
-        let before = file.overridden_by(&state.all());
-        let only_in_file = old_file_users.iter().filter(|(name, _)| !records.contains_key(*name));
-        for (name, user) in records.iter().chain(only_in_file) {
+        let (before, unchanged) = (file.overridden_by(&state.all()), state.clone());
+        // A record that has left its name to the file does not hide the file's user.
+        let is_record = |name: &String| {
+            let record = records.get(name).map(ClusterUser::deserialize);
+            record.is_some_and(|record| {
+                !old_file_users.contains_key(name)
+                    || record.ok().is_none_or(|user| user.claims_name())
+            })
+        };
+        let from_file = old_file_users.iter().filter(|(name, _)| !is_record(name));
+        for (name, user) in records.iter().filter(|(name, _)| is_record(name)).chain(from_file) {
             let user = ClusterUser::deserialize(user).map_err(|_| UserError::BadHash)?;
             user.check(name)?;
             let local = file.find(name.as_bytes()).map(|(_, entry)| entry);
-            let is_record = records.contains_key(name);
+            let is_record = is_record(name);
             if name == EVERYBODY && !is_record && self.has_file() {
                 continue;
             }
@@ -78,14 +89,12 @@ impl Users {
                 ));
                 continue;
             }
-            // If a record had overridden the old file's entry, it also overrides an entry here that
-            // has the same password.
-            let is_needed = local.is_some_and(|entry| {
-                (entry.permissions.covers(SETTINGS) || entry.permissions.covers(JOINS))
-                    && !(is_record && had_password(old_file_users.get(name), &entry.password))
+            // Earlier releases let a record override the file's entry. Such a record also overrides
+            // an entry here that has the same password, which would otherwise be valid again.
+            let is_in_file = local.is_some_and(|entry| {
+                !(is_record && had_password(old_file_users.get(name), &entry.password))
             });
-            let is_in_both_files = local.is_some() && !is_record;
-            let is_kept = is_needed || is_in_both_files || state.get::<ClusterUser>(name).is_some();
+            let is_kept = is_in_file || state.get::<ClusterUser>(name).is_some();
             let result = if is_kept && user.is_removed {
                 "stays as it is here, although it was removed there".to_owned()
             } else if is_kept {
@@ -102,12 +111,14 @@ impl Users {
             }
             lines.push(format!("user {name:?}: {result}"));
         }
-        check_administrator(EVERYBODY, &before, &file.overridden_by(&state.all()))?;
-        if !lines.is_empty()
-            && !self.are_enforced()
-            && state.get::<ClusterUser>(EVERYBODY).is_none()
-        {
-            lines.push("this node needs no login until: quorlite users remove '*'".to_owned());
+        let has_users = state.all::<ClusterUser>().values().any(|user| !user.is_removed);
+        if has_users && !self.has_file() && state.get::<ClusterUser>(EVERYBODY).is_none() {
+            state.put(EVERYBODY, &ClusterUser::left_to_file());
+            lines.push(format!("user {EVERYBODY:?}: removed, so every client must log in"));
+        }
+        if check_administrator(EVERYBODY, &before, &file.overridden_by(&state.all())).is_err() {
+            *state = unchanged;
+            return Ok(vec![NO_ADMINISTRATOR.to_owned()]);
         }
         Ok(lines)
     }

@@ -85,6 +85,8 @@ pub struct Users {
     /// The name and password digest of the *owner* login, which is available to anyone who can read
     /// the set-up that `init` wrote to the data directory.
     owner: OnceLock<(&'static str, KeyedDigest)>,
+    /// The digests of the owner passwords of the lost clusters that this one was restored from.
+    former_owners: OnceLock<Vec<KeyedDigest>>,
     file_watch: Mutex<UsersFileWatch>,
     throttle: Mutex<LoginThrottle>,
     limiter: LoginLimiter,
@@ -130,6 +132,7 @@ impl Users {
             sources: Mutex::new(UserSources::new(Arc::clone(&users_file))),
             current: Mutex::new(Arc::new(LoadedUsers::new(users_file))),
             owner: OnceLock::new(),
+            former_owners: OnceLock::new(),
             file_watch: Mutex::new(UsersFileWatch {
                 read,
                 changed: None,
@@ -147,6 +150,12 @@ impl Users {
         self.owner.get_or_init(|| (name, self.key.digest(password.as_bytes())));
     }
 
+    /// Accepts these passwords for the owner too.
+    pub(crate) fn admit_former_owners(&self, passwords: &[String]) {
+        let digest = |password: &String| self.key.digest(password.as_bytes());
+        self.former_owners.get_or_init(|| passwords.iter().map(digest).collect());
+    }
+
     /// Whether the users file was written by a person, as opposed to `quorlited init`.
     pub(super) fn has_handwritten_file(&self) -> bool {
         self.has_file() && self.owner.get().is_none()
@@ -159,7 +168,9 @@ impl Users {
         let Credentials::Basic { name, password } = in_token.as_ref().unwrap_or(caller) else {
             return None;
         };
-        (name == owner.as_bytes() && digest.matches(&self.key.digest(password))).then_some(*owner)
+        let given = (name == owner.as_bytes()).then(|| self.key.digest(password))?;
+        let mut known = self.former_owners.get().into_iter().flatten().chain([digest]);
+        known.any(|digest| digest.matches(&given)).then_some(*owner)
     }
 
     /// Whether the caller logs in as a user whose own permissions satisfy `needed`, ignoring those

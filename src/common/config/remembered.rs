@@ -24,6 +24,8 @@ pub(crate) const MEMBERS: &str = "members";
 
 /// The file with the private key of the cluster's certificate authority.
 pub(crate) const AUTHORITY_KEY: &str = "ca.key";
+/// The file with the SHA-256 of each CA certificate that this cluster has replaced, one per line.
+pub(crate) const RETIRED: &str = "retired";
 
 /// The file with the client's options, next to the set-up directory.
 pub(crate) const CLIENT: &str = "client.conf";

@@ -4,7 +4,7 @@
 //! The state is a map of records, which Raft replicates so that all members agree on it. Each
 //! change is one log entry. The checkpoint record (`Mark`) and each snapshot hold the whole state.
 //! Loading a database file leaves the state unchanged. The state contains secrets, so only an
-//! encrypted backup target receives a copy.
+//! encrypted backup target receives all of it.
 //!
 //! This module does no I/O. Each kind of [`Record`] is defined where it is used.
 //!
@@ -13,6 +13,7 @@
 //! | `state` | the map of records, and a change to it |
 //! | `named` | the table of named settings, and how their values combine with flags |
 //! | `forgotten` | the record that makes all members discard their undo logs |
+//! | `tls_only` | the record that keeps secrets off unencrypted links |
 //! | `audit` | descriptions of changes for the server's log |
 //! | `routes`, `calls` | the JSON of the HTTP routes and of the calls between members |
 
@@ -22,6 +23,7 @@ mod forgotten;
 mod named;
 pub(crate) mod routes;
 mod state;
+mod tls_only;
 
 pub(crate) use forgotten::UndoLogCutoff;
 pub(crate) use named::{
@@ -30,3 +32,4 @@ pub(crate) use named::{
 pub(crate) use state::{
     ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX, SharedClusterState, StateChange,
 };
+pub(crate) use tls_only::TlsOnly;

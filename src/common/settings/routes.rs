@@ -74,12 +74,24 @@ pub(crate) struct ImportedRecord {
     pub(crate) conflict: Option<String>,
 }
 
+/// Why a restore is refused by a cluster that protects the data less than the backup's cluster did.
+pub(crate) const NEEDS_LOGIN: &str = "nothing was loaded: the backup's cluster required a login, or \
+    its settings cannot be read, and this cluster would serve the data without one. Create an \
+    administrator with `quorlite users add admin --perms all`, or restrict the user *, and repeat \
+    the restore with that login. To serve the data to everybody, add --allow-anonymous";
+
 /// The response of `/settings/restore`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RestoredSettings {
     /// Whether the restored settings came from this same cluster, in which case nothing changes.
     pub(crate) is_own: bool,
     pub(crate) changes: Vec<String>,
+    /// What the cluster allows without a login after these changes: `none`, `some` or `all`.
+    #[serde(default)]
+    pub(crate) anonymous: String,
+    /// Set if the settings wait for a load with this ticket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ticket: Option<String>,
 }
 
 /// The response of `GET /users`.

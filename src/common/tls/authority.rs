@@ -11,6 +11,8 @@ use rcgen::{
 use rustls::DistinguishedName;
 use rustls::pki_types::ServerName;
 
+use crate::common::os;
+
 /// Existing authorities have this name, so it must not change.
 const AUTHORITY_NAME: &str = "Quorlite cluster";
 
@@ -31,24 +33,37 @@ pub(crate) fn new_authority() -> Result<(String, String), CannotIssue> {
 }
 
 /// Returns a certificate for these host names and IP addresses, followed by its key, in PEM.
-pub(crate) fn issue(authority_key: &str, names: &[String]) -> Result<String, CannotIssue> {
-    let issuer = Issuer::new(authority_params()?, KeyPair::from_pem(authority_key)?);
+///
+/// It is valid under each of the authorities with these keys, of which there must be at least one.
+/// The first signs the certificate, and each later one signs an intermediate certificate for the
+/// key before it.
+pub(crate) fn issue(
+    authority_keys: &[impl AsRef<str>],
+    names: &[String],
+) -> Result<String, CannotIssue> {
+    let issuer = |key: &str| -> Result<_, CannotIssue> {
+        Ok(Issuer::new(authority_params()?, KeyPair::from_pem(key)?))
+    };
     let (mut params, key) = (non_expiring_params("Quorlite node", names)?, KeyPair::generate()?);
     params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    Ok(params.signed_by(&key, &issuer)?.pem() + &key.serialize_pem())
+    let mut chain = params.signed_by(&key, &issuer(authority_keys[0].as_ref())?)?.pem();
+    for (earlier, later) in authority_keys.iter().zip(&authority_keys[1..]) {
+        let mut params = further_authority_params()?;
+        // All authorities have the same name, so only this shows that it is not self-signed.
+        params.use_authority_key_identifier_extension = true;
+        let earlier = KeyPair::from_pem(earlier.as_ref())?;
+        chain += &params.signed_by(&earlier, &issuer(later.as_ref())?)?.pem();
+    }
+    Ok(chain + &key.serialize_pem())
 }
 
 /// Returns a CA certificate for the same key that is valid only for servers in private domains.
-/// `serial` must be random, because an issuer must not use a serial number twice.
-pub(crate) fn constrained_authority(
-    authority_key: &str,
-    serial: [u8; 16],
-) -> Result<String, CannotIssue> {
-    let mut params = authority_params()?;
+pub(crate) fn constrained_authority(authority_key: &str) -> Result<String, CannotIssue> {
+    let mut params = further_authority_params()?;
     // A type of name without a constraint is allowed (RFC 5280, 4.2.1.10), so IP addresses must be
     // excluded explicitly.
     let all_addresses = [CidrSubnet::V4([0; 4], [0; 4]), CidrSubnet::V6([0; 16], [0; 16])];
@@ -59,7 +74,6 @@ pub(crate) fn constrained_authority(
         excluded_subtrees: all_addresses.map(GeneralSubtree::IpAddress).into(),
     });
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    params.serial_number = Some(serial.to_vec().into());
     Ok(params.self_signed(&KeyPair::from_pem(authority_key)?)?.pem())
 }
 
@@ -90,8 +104,17 @@ pub(super) fn are_cluster_authorities(subjects: &[DistinguishedName]) -> bool {
 
 fn authority_params() -> Result<CertificateParams, CannotIssue> {
     let mut params = non_expiring_params(AUTHORITY_NAME, &[])?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
+}
+
+/// For another certificate of an existing key. Its serial number is random, because an issuer must
+/// not use one twice.
+fn further_authority_params() -> Result<CertificateParams, CannotIssue> {
+    let (mut params, mut serial) = (authority_params()?, [0; 16]);
+    os::fill_random(&mut serial);
+    params.serial_number = Some(serial.to_vec().into());
     Ok(params)
 }
 
@@ -124,12 +147,12 @@ mod tests {
         let read = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let (unconstrained, key) = new_authority().unwrap();
         let mut roots = RootCertStore::empty();
-        roots.add(read(&constrained_authority(&key, [1; 16]).unwrap())).unwrap();
+        roots.add(read(&constrained_authority(&key).unwrap())).unwrap();
         let verifier = WebPkiServerVerifier::builder(Arc::new(roots)).build().unwrap();
         let private = ["localhost", "Box.LAN", "a.b.home.arpa"];
         for name in private.into_iter().chain(["milan", "a.lan.com", "10.0.0.1", "::1"]) {
             let (leaf, chain) =
-                (read(&issue(&key, &[name.to_owned()]).unwrap()), [read(&unconstrained)]);
+                (read(&issue(&[&key], &[name.to_owned()]).unwrap()), [read(&unconstrained)]);
             let (server, now) = (name.try_into().unwrap(), UnixTime::now());
             let is_valid = verifier.verify_server_cert(&leaf, &chain, &server, &[], now).is_ok();
             assert_eq!([is_valid, is_private_name(name)], [private.contains(&name); 2], "{name}");
@@ -146,7 +169,7 @@ mod tests {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().unwrap();
         let is_valid = |key: &str, name: &'static str, seconds| {
-            let issued = read(&issue(key, &["box".to_owned(), "10.0.0.1".to_owned()]).unwrap());
+            let issued = read(&issue(&[key], &["box".to_owned(), "10.0.0.1".to_owned()]).unwrap());
             let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             verifier.verify_server_cert(&issued, &[], &name.try_into().unwrap(), &[], now).is_ok()
         };

@@ -39,7 +39,8 @@ const SERVICE_PARAMS: [&str; 3] = ["endpoint", "region", "force_path_style"];
 const KEEP_PARAMS: [&str; 3] = ["daily", "weekly", "monthly"];
 
 /// The parameters that only `-auto-restore` accepts.
-const RESTORE_PARAMS: [&str; 5] = ["at", "before", "timeline", "settings", "continue_on_failure"];
+const RESTORE_PARAMS: [&str; 6] =
+    ["at", "before", "timeline", "settings", "allow_anonymous", "continue_on_failure"];
 
 /// The parameters that are needed to read backups, in addition to the backend parameters.
 const READER_PARAMS: [&str; 2] = ["name", "identity_file"];

@@ -109,6 +109,7 @@ use serde_json::{Value, json};
 pub(crate) use answers::{
     BackupsReport, OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome,
 };
+pub(crate) use carry::authority::InheritedAuthorities;
 pub use local_catalogue::Keeper;
 pub(crate) use needs::BackupNeeds;
 pub(crate) use page_repair::{offer_file, offer_targets};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::policy::{RemovalKind, RetentionPolicy};
 use crate::recovery::archive;
-use crate::recovery::backends::{self, BackendError, StorageBackend};
+use crate::recovery::backends::{self, BackendError, BackendKind, StorageBackend};
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
 use crate::recovery::restore::index::is_name;
 use crate::recovery::restore::{ArchiveError, ArchiveStore, StoredSettings, Succession};
@@ -98,8 +98,10 @@ pub(super) fn remove_logs(
     for timeline in logs.filter(|timeline| is_name(timeline)).collect::<BTreeSet<_>>() {
         archive::prune_ended(store, lists, timeline, &names)?;
     }
-    let encrypted = backups.iter().filter(|backup| !backup.encrypted_to.is_empty());
-    for cluster in encrypted.map(BackupRecord::cluster).collect::<BTreeSet<_>>() {
+    // A command without an archive has stored no settings, and may ignore the name of a file.
+    let is_command = store.backend().kind() == BackendKind::Command;
+    let with_settings = backups.iter().filter(|backup| !is_command || backup.log.is_some());
+    for cluster in with_settings.map(BackupRecord::cluster).collect::<BTreeSet<_>>() {
         let mut records = catalogue.records.iter().chain(&catalogue.others);
         if is_name(cluster)
             && records.all(|backup| backup.cluster() != cluster || names.contains(&backup.name))

@@ -74,6 +74,10 @@ impl Safeguards {
         Self { keep: summary.keep, append_only: Some(summary.append_only), ..Self::default() }
     }
 
+    pub(super) fn keeping(keep: Option<RetentionPolicy>) -> Self {
+        Self { keep, ..Self::default() }
+    }
+
     /// Describes the retention in the notation of a URL, such as `keep=30d&monthly=12`.
     pub(super) fn describe_keep(&self) -> String {
         let Some(RetentionPolicy { within, count, daily, weekly, monthly }) = self.keep else {

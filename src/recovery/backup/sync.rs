@@ -111,7 +111,7 @@ impl Board {
                 None => sync_and_check(target, goal, !read_back.is_empty(), keep_waiting),
             };
             let done = synced.and_then(|()| {
-                if let Some(reason) = target.await_settings(keep_waiting) {
+                if let Some(reason) = target.await_settings(true, keep_waiting) {
                     return Err(OnDemandError::Failed(reason));
                 }
                 check_restorable(target, node, keep_waiting)?;
@@ -178,7 +178,9 @@ fn check_restorable(
         }
         diverged = find()?;
     }
-    keep_waiting().then(|| target.record_diverged(diverged.as_ref())).ok_or(OnDemandError::Ended)
+    keep_waiting()
+        .then(|| target.record_diverged(node, diverged.as_ref()))
+        .ok_or(OnDemandError::Ended)
 }
 
 /// Reads the newest backup of a directory target if it is small, and returns whether that fails or

@@ -73,9 +73,11 @@ impl std::fmt::Debug for TargetStatus {
 pub(super) struct TargetState {
     /// The findings that a thread has set explicitly. Others are derived from the fields below.
     pub(super) findings: Vec<Finding>,
+    /// Keeps the node from serving while the archive has writes that the node has lost.
+    pub(super) rollback: Option<Arc<String>>,
     pub(super) heartbeat_error: Option<String>,
     /// Sends requests to the `backup-settings` thread, if the target stores the cluster's settings.
-    pub(super) request_settings: Option<Sender<Sender<()>>>,
+    pub(super) request_settings: Option<Sender<(bool, Sender<()>)>>,
     pub(super) settings_error: Option<String>,
     /// Number of backups that are not encrypted.
     pub(super) unencrypted: usize,

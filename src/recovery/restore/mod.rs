@@ -33,7 +33,7 @@
 //! | `catalogue`, `index`, `log_file` | the file formats |
 //! | `location`, `store` | the targets of a configuration; access to an archive's files |
 //! | `file_fingerprint`, `loss` | how the daily check recognises a file; the losses it found |
-//! | `settings_file` | the cluster's settings at an encrypted target |
+//! | `settings_file` | the cluster's settings at a target |
 //! | `label`, `zstd_label` | the metadata that is embedded in a gzip or zstd backup |
 //! | `listing` | the backups at a target, including those missing from its catalogue |
 //! | `stored_files` | which files of an archive exist at the target |
@@ -141,7 +141,7 @@ pub(crate) use presence::{UnreadTarget, new_target_marker, remove_new_target_mar
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use settings_file::{
-    FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSettings,
+    FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSecrets, StoredSettings,
 };
 pub(crate) use store::{ArchiveError, ArchiveStore};
 pub(crate) use strangers::{OtherWriter, forked_timeline_at, other_writer};

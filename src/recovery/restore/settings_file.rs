@@ -1,11 +1,15 @@
-//! The file in which an encrypted target stores a cluster's settings, so that a restore can bring
-//! back the users, named settings and backup targets, which are not part of the database.
+//! The file in which a target stores a cluster's settings, so that a restore can bring back what is
+//! not part of the database.
 //!
 //! Each cluster has a separate file, so a new cluster cannot overwrite the settings of a lost one.
 //! `StoredSettings::find` chooses the right file for a restore.
 //!
-//! The file holds secrets, so it is never stored unencrypted. Note that age does not authenticate
-//! the sender: anyone who can write to the target and knows the public key can create such a file.
+//! The file begins with a line of JSON that holds no secret, and a line with its CRC-32C. Every
+//! reader can therefore tell whether the data needs a login. At an encrypted target, the complete
+//! settings follow as an age file. Before release 0.8.0, that age file was all there was.
+//!
+//! Note that age does not authenticate the sender: anyone who can write to the target and knows the
+//! public key can create such a file.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +21,7 @@ use super::descent::{StoredState, TimelineStates};
 use super::index::is_name;
 use super::location::TargetLocation;
 use super::store::{ArchiveError, ArchiveStore};
+use crate::common::auth::AnonymousAccess;
 use crate::common::encrypt::{self, DecryptionError};
 use crate::common::settings::{NamedValues, STATE_BYTES_MAX, Setting};
 use crate::common::util::advice::{Advice, advice};
@@ -25,20 +30,34 @@ use crate::common::util::streams;
 use crate::engine::db::lineage::{Ancestor, Lineage};
 use crate::recovery::backends::{self, BackendError, BackendKind, BackendPurpose, LOG};
 
-pub(crate) const SETTINGS_FORMAT: u64 = 1;
+pub(crate) const SETTINGS_FORMAT: u64 = 2;
+
+/// The format that had no unencrypted part, and did not record `anonymous` and `safeguards`.
+const ENCRYPTED_FORMAT: u64 = 1;
 
 /// Limit on the file. It is enough for the cluster state plus a large users file.
 const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
 
 /// The message for a new cluster after a restore that has found no settings.
 pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets were not \
-    restored, because the target holds none. Only an encrypted target stores them. Set them again";
+    restored, because the target holds none. Set them again";
 
 /// The message for a cluster that has loaded tables whose foreign keys it does not enforce.
 pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this cluster does \
     not enforce them, so no DELETE cascades. If you rely on them, run: quorlite settings set fk true";
 
-/// The content of the file. It includes password hashes and the credentials of buckets.
+/// Whether a reader has obtained the users, keys and targets.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) enum StoredSecrets {
+    /// The target is not encrypted.
+    #[default]
+    Absent,
+    /// None of the reader's keys decrypts them. Holds the message.
+    Locked(String),
+    Read,
+}
+
+/// The content of the file. It includes password hashes, keys and the credentials of buckets.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StoredSettings {
@@ -48,6 +67,10 @@ pub(crate) struct StoredSettings {
     pub(crate) entry: u64,
     pub(crate) unix_ms: i64,
     pub(crate) foreign_keys: bool,
+    /// What the cluster allowed without a login. A restore must not allow more.
+    pub(crate) anonymous: AnonymousAccess,
+    /// The retention of the target that holds this file.
+    pub(crate) safeguards: Option<Value>,
     /// The users in the cluster state, including the records of removed users.
     pub(crate) users: BTreeMap<String, Value>,
     /// The users in the leader's users file.
@@ -56,20 +79,50 @@ pub(crate) struct StoredSettings {
     pub(crate) values: NamedValues,
     /// The configurations of the backup targets.
     pub(crate) targets: Vec<Value>,
+    /// The keys of the certificate authorities that clients may trust, the cluster's own last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) authorities: Vec<String>,
+    #[serde(skip)]
+    pub(crate) secrets: StoredSecrets,
 }
 
 impl StoredSettings {
+    /// Stands in for settings that cannot be read, and so may have required a login.
+    pub(crate) fn unreadable() -> Self {
+        Self { anonymous: AnonymousAccess::None, ..Self::default() }
+    }
+
+    /// The part that may be stored unencrypted.
+    fn without_secrets(&self) -> Self {
+        let mut values = self.values.clone();
+        values.remove(Setting::CDC.name);
+        Self {
+            version: self.version,
+            cluster: self.cluster.clone(),
+            entry: self.entry,
+            unix_ms: self.unix_ms,
+            foreign_keys: self.foreign_keys,
+            anonymous: self.anonymous,
+            safeguards: self.safeguards.clone(),
+            values,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn remove(store: &ArchiveStore, cluster: &str) -> Result<(), ArchiveError> {
         store.remove_list(&file_name(cluster))
     }
 
     /// Stores the settings, and returns the checksum of the stored file.
-    pub(crate) fn write(&self, store: &ArchiveStore) -> Result<Option<u32>, ArchiveError> {
-        assert!(store.keys.recipients.is_some(), "settings are never stored unencrypted");
-        let path = store.path(&file_name(&self.cluster));
-        store
-            .put_body(&path, json!(self).to_string().as_bytes())
-            .map(|fingerprint| fingerprint.crc32c)
+    pub(crate) fn write(&self, store: &ArchiveStore) -> Result<u32, ArchiveError> {
+        let line = json!(self.without_secrets()).to_string();
+        let mut bytes = format!("{line}\n{}\n", line_checksum(line.as_bytes())).into_bytes();
+        if let Some(recipients) = &store.keys.recipients {
+            let all = json!(self).to_string();
+            bytes.extend(streams::read_prefix(recipients.encrypt(all.as_bytes())?, u64::MAX)?);
+        }
+        store.upload(&store.path(&file_name(&self.cluster)), &mut bytes.as_slice())?;
+        Ok(crc32c::crc32c(&bytes))
     }
 
     /// The checksum of a cluster's file, if it exists. This needs no decryption key.
@@ -92,8 +145,7 @@ impl StoredSettings {
         stop: &Stop,
     ) -> Result<Option<Self>, ArchiveError> {
         let (mut candidates, mut failures) = (Vec::new(), Vec::new());
-        for location in locations.iter().filter(|location| location.has_keys() && is_name(cluster))
-        {
+        for location in locations.iter().filter(|_| is_name(cluster)) {
             match Self::read_at(location, cluster, stop) {
                 Ok(settings) => candidates.extend(settings),
                 Err(error) => failures.push(error),
@@ -105,7 +157,35 @@ impl StoredSettings {
         for error in failures {
             log::warn!("one target is left out, and may have newer settings: {error}");
         }
-        Ok(candidates.into_iter().max_by_key(|settings| (settings.entry, settings.unix_ms)))
+        candidates.sort_by_key(|settings| (settings.entry, settings.unix_ms));
+        Ok(candidates.into_iter().reduce(Self::followed_by))
+    }
+
+    /// Returns the `later` settings. If their target is unencrypted, or their key is missing while
+    /// the cluster is the same, the secrets are taken from `self`.
+    fn followed_by(self, later: Self) -> Self {
+        let lacks_secrets = match later.secrets {
+            StoredSecrets::Absent => self.secrets != StoredSecrets::Absent,
+            StoredSecrets::Locked(_) => {
+                self.secrets == StoredSecrets::Read && self.cluster == later.cluster
+            }
+            StoredSecrets::Read => false,
+        };
+        if !lacks_secrets {
+            return later;
+        }
+        let Self { foreign_keys, anonymous, mut values, .. } = later;
+        values.extend(self.values.clone().remove_entry(Setting::CDC.name));
+        Self { foreign_keys, anonymous, values, ..self }
+    }
+
+    /// The `safeguards` of the cluster that took the newest backup at the target, if they can be
+    /// read.
+    pub(crate) fn safeguards_at(location: &TargetLocation) -> Option<Value> {
+        let (location, stop) = (location.without_identity_files().folding(), Stop::default());
+        let records = location.store(&stop).ok()?.catalogue()?.records;
+        let newest = records.iter().max_by_key(|record| record.sequence)?;
+        Self::read(&[location], newest.cluster(), &stop).ok()??.safeguards
     }
 
     /// Finds the settings for a restore with this `ancestry`. Unless the timeline `is_named` by the
@@ -128,17 +208,22 @@ impl StoredSettings {
                     .or_else(|error| if error.is_locked() { Ok(None) } else { Err(error) })?;
             }
         }
-        if is_named || !is_name(cluster) || !locations.iter().any(TargetLocation::has_keys) {
+        if is_named || !is_name(cluster) {
             return Ok(newest);
         }
         let first = newest.as_ref().map_or(cluster, |settings| &settings.cluster).to_owned();
         for successor in successors(locations, &first, stop) {
             let Some(mut later) = Self::read(locations, &successor, stop)? else { continue };
-            // The successor may have been restored without the settings, so keep the earlier users.
-            for (name, user) in newest.map(|settings| settings.users).unwrap_or_default() {
-                later.users.entry(name).or_insert(user);
+            let earlier = newest.unwrap_or_default();
+            // The successor may have been restored without the settings, so keep the earlier users
+            // and their protection.
+            later.anonymous = later.anonymous.min(earlier.anonymous);
+            if later.secrets == StoredSecrets::Read {
+                for (name, user) in &earlier.users {
+                    later.users.entry(name.clone()).or_insert_with(|| user.clone());
+                }
             }
-            newest = Some(later);
+            newest = Some(earlier.followed_by(later));
         }
         Ok(newest)
     }
@@ -158,27 +243,67 @@ impl StoredSettings {
         let name = format!("{}{LOG}/{}", backend.name(), file_name(cluster));
         let file = match backends::optional(backend.get(&name)) {
             // Without the permission to list, a bucket also denies access to a missing file.
+            Err(BackendError::Denied(_)) if !location.has_keys() => None,
             Err(BackendError::Denied(reason)) => return Err(ArchiveError::Locked(reason)),
             file => file?,
         };
         let (Some(file), path) = (file, backend.locate(&name)) else { return Ok(None) };
         let bytes = streams::read_prefix(file, BYTES_MAX).map_err(BackendError::from)?;
         let damaged = || ArchiveError::Damaged(format!("{path} is damaged, or of a later release"));
-        let keys =
-            location.identities().map_err(|error| ArchiveError::Locked(error.to_string()))?;
-        let plaintext = match keys.open(bytes.as_slice()) {
-            Ok(plaintext) if encrypt::is_encrypted(&bytes) => {
-                streams::read_prefix(plaintext, BYTES_MAX).ok()
+        let (public, encrypted) = Self::split(&bytes).ok_or_else(damaged)?;
+        let decrypted = (!encrypted.is_empty()).then(|| Self::decrypt(location, encrypted, &path));
+        let settings = match (decrypted, public) {
+            (None, public) => public,
+            (Some(Ok(all)), _) => all,
+            (Some(Err(reason)), Some(public)) => {
+                Some(Self { secrets: StoredSecrets::Locked(reason), ..public })
             }
-            Err(error @ DecryptionError::WrongIdentity) => {
-                return Err(ArchiveError::Locked(format!("{path} {error}")));
+            (Some(Err(reason)), None) if location.has_keys() => {
+                return Err(ArchiveError::Locked(reason));
             }
-            Ok(_) | Err(_) => None,
+            (Some(Err(_)), None) => return Ok(None),
         };
-        let settings = plaintext.and_then(|bytes| Self::parse(&bytes));
-        let settings = settings
-            .filter(|settings| settings.version == SETTINGS_FORMAT && settings.cluster == cluster);
-        settings.map(Some).ok_or_else(damaged)
+        let is_known = |settings: &Self| {
+            (ENCRYPTED_FORMAT..=SETTINGS_FORMAT).contains(&settings.version)
+                && settings.cluster == cluster
+        };
+        settings.filter(is_known).map(Some).ok_or_else(damaged)
+    }
+
+    /// Splits a file into its unencrypted settings and its encrypted part, which may be empty.
+    /// Returns `None` if it is damaged.
+    fn split(bytes: &[u8]) -> Option<(Option<Self>, &[u8])> {
+        if encrypt::is_encrypted(bytes) {
+            return Some((None, bytes));
+        }
+        let mut parts = bytes.splitn(3, |byte| *byte == b'\n');
+        let (line, checksum, rest) = (parts.next()?, parts.next()?, parts.next()?);
+        let public = Self::parse(line).filter(|_| checksum == line_checksum(line).as_bytes())?;
+        // Users must not come from a part that can be written without even the public key.
+        (rest.is_empty() || encrypt::is_encrypted(rest))
+            .then(|| (Some(public.without_secrets()), rest))
+    }
+
+    /// Returns `None` if the encrypted part is damaged, and a message if no key decrypts it.
+    fn decrypt(
+        location: &TargetLocation,
+        encrypted: &[u8],
+        path: &str,
+    ) -> Result<Option<Self>, String> {
+        let keys = location.identities().map_err(|error| error.to_string())?;
+        let plaintext = match keys.open(encrypted) {
+            Ok(plaintext) => streams::read_prefix(plaintext, BYTES_MAX).ok(),
+            Err(error @ (DecryptionError::NoIdentity | DecryptionError::WrongIdentity)) => {
+                return Err(format!("{path} {error}"));
+            }
+            Err(_) => None,
+        };
+        Ok(plaintext.and_then(|bytes| Self::parse(&bytes)).map(|mut all| {
+            if all.version == ENCRYPTED_FORMAT {
+                all.anonymous = AnonymousAccess::from_stored_users(&all.users, &all.file_users);
+            }
+            Self { secrets: StoredSecrets::Read, ..all }
+        }))
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
@@ -186,10 +311,15 @@ impl StoredSettings {
     }
 
     /// Removes the settings that would make a restore drill write to production systems (CDC and
-    /// backup targets), and returns advice on how to enable them. `source` holds the client's
-    /// options for the target and the key.
+    /// backup targets), and returns advice on all that a restore leaves out. `source` holds the
+    /// client's options for the target and the key.
     pub(crate) fn take_outputs(&mut self, source: &Advice) -> Vec<String> {
         let mut advice = Vec::new();
+        if self.secrets == StoredSecrets::Absent && self.anonymous != AnonymousAccess::All {
+            let text = "users were not restored, because only an encrypted target stores them. \
+                        Create them again with quorlite users add";
+            advice.push(text.to_owned());
+        }
         if self.values.remove(Setting::CDC.name).is_some() {
             let text = "a restore does not start CDC. If this is not a drill, run: quorlite \
                         settings set cdc-config FILE";
@@ -206,8 +336,12 @@ impl StoredSettings {
 
     pub(crate) fn is_empty(&self) -> bool {
         let has_users = !self.users.is_empty() || !self.file_users.is_empty();
-        !has_users && !self.foreign_keys && self.values.is_empty()
+        !has_users && !self.foreign_keys && self.values.is_empty() && self.authorities.is_empty()
     }
+}
+
+fn line_checksum(line: &[u8]) -> String {
+    format!("{:08x}", crc32c::crc32c(line))
 }
 
 fn file_name(cluster: &str) -> String {

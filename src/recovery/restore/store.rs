@@ -396,7 +396,7 @@ impl ArchiveStore {
         self.remove_all(&paths)
     }
 
-    fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
+    pub(super) fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
         let put =
             PutRequest { name: path, content: FileRole::Log, source, may_replace: &mut || Ok(()) };
         Ok(self.storage.put(put)?)

@@ -2,9 +2,10 @@
 //! HTTP address, and keeps the stored list of members up to date.
 //!
 //! `/setup/ca` returns the CA certificate to anyone. Every other request body begins with a
-//! *proof*. For `/setup/join`, that is the secret from the join token. For the other paths it is
+//! *proof*. For `/setup/join`, that is the pass from the join token. For the other paths it is
 //! the SHA-256 of the CA's key, which only someone with access to a member's setup files can know.
 
+use std::cell::Cell;
 use std::io::Read as _;
 use std::sync::{Arc, Mutex, Once};
 
@@ -27,6 +28,7 @@ use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::os;
 use crate::common::util::hex;
 use crate::node::{Handle, Member};
+use crate::recovery::backup::InheritedAuthorities;
 use crate::replication::storage::durable;
 use crate::server::peers::{read_question, text};
 use crate::server::pending::{PendingReasons, PendingSettings};
@@ -106,7 +108,9 @@ impl Handler for SetupHandler {
                 text(200, &answer)
             }
             Ok(answer) => text(200, &answer),
-            Err(error @ SetupError::WrongSecret) => text(403, &error.to_string()),
+            Err(error @ (SetupError::WrongSecret | SetupError::ExpiredToken)) => {
+                text(403, &error.to_string())
+            }
             Err(error @ SetupError::OldFlags) => text(409, &error.to_string()),
             Err(error @ SetupError::Removed) => text(410, &error.to_string()),
             Err(error) => text(503, &error.to_string()),
@@ -172,6 +176,12 @@ impl SetupHandler {
         self.keep_client_working();
     }
 
+    /// Returns true once this node honours the authorities that a restore has brought back.
+    fn inherit(&self) -> bool {
+        InheritedAuthorities::from_state(&self.node.cluster_state().get())
+            .is_some_and(|inherited| self.setup.inherit(inherited, &self.api.all_users).is_ok())
+    }
+
     fn key_step(&self, proof: &[u8], request: &mut Request<'_>) -> Result<String, SetupError> {
         check(proof, &digest(&self.setup.read(AUTHORITY_KEY)?))?;
         let step = read_question(request).and_then(|step| serde_json::from_value(step).ok());
@@ -184,7 +194,7 @@ impl SetupHandler {
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
         let mut pending = PendingReasons::new();
         if path == JOIN_PATH {
-            check(proof, &self.secret.sync()?.bytes)?;
+            self.secret.sync()?.check(proof, &self.setup.read(AUTHORITY_KEY)?, os::wall_clock())?;
         } else {
             check(proof, &digest(&self.setup.read(AUTHORITY_KEY)?))?;
             // The command has just changed the flags, and must wait for this node to restart.
@@ -231,8 +241,9 @@ impl SetupHandler {
     pub(in crate::server) fn poll_task(self: Arc<Self>) -> PollTask {
         let known = Mutex::new(String::new());
         self.finish_founding();
-        let warned = Once::new();
+        let (warned, has_inherited) = (Once::new(), Cell::new(self.inherit()));
         Box::new(move || {
+            has_inherited.set(has_inherited.get() || self.inherit());
             if let Err(error) = self.setup.update_spare() {
                 warned.call_once(|| {
                     log::warn!("the setup files have no spare copy: {error}");

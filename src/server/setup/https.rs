@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use super::token::digest;
 use super::{AUTHORITY_KEY, CERTIFICATE, NODE_NAME, SetupDir, SetupError};
 use crate::common::config::{Config, remembered};
+use crate::common::tls;
 use crate::common::util::hex;
-use crate::common::{os, tls};
 
 const LAN_AUTHORITY: &str = "lan-ca.pem";
 const LAN_CERTIFICATE: &str = "lan.pem";
@@ -29,22 +29,20 @@ impl SetupDir {
     pub(super) fn certify_lan(&self, names: &[String]) -> Result<(), SetupError> {
         let is_wanted = |name: &&String| tls::is_private_name(name) && *name != NODE_NAME;
         let names: Vec<String> = names.iter().filter(is_wanted).cloned().collect();
-        let key = self.read(AUTHORITY_KEY)?;
+        let keys = self.issuing_keys()?;
         // The digest in the first line detects a new key, a damaged file, and a crash between the
         // two writes.
         let head = |authority: &str| {
-            let origin = hex::encode(&digest(&format!("lan {key}{authority}")));
+            let origin = hex::encode(&digest(&format!("lan {}{authority}", keys.concat())));
             format!("# From {origin:.16} for {}\n", names.join(" "))
         };
         let stored = |name| self.read(name).unwrap_or_default();
         if stored(LAN_CERTIFICATE).starts_with(&head(&stored(LAN_AUTHORITY))) {
             return Ok(());
         }
-        let mut serial = [0; 16];
-        os::fill_random(&mut serial);
-        let authority = tls::constrained_authority(&key, serial)?;
+        let authority = tls::constrained_authority(&self.read(AUTHORITY_KEY)?)?;
         self.write(LAN_AUTHORITY, &authority)?;
-        self.write(LAN_CERTIFICATE, &(head(&authority) + &tls::issue(&key, &names)?))
+        self.write(LAN_CERTIFICATE, &(head(&authority) + &tls::issue(&keys, &names)?))
     }
 
     /// The arguments with which curl reaches this node and is shown a certificate from the

@@ -15,6 +15,7 @@ use super::{
     ADMIN, AUTHORITY, AUTHORITY_KEY, CERTIFICATE, NODE_NAME, OWNER_PASSWORD, PASSWORD, SECRET,
     SHARED, SetupDir, SetupError, USERS,
 };
+pub(super) use crate::common::config::remembered::RETIRED;
 use crate::common::util::hex;
 use crate::common::{os, tls};
 use crate::replication::storage::durable;
@@ -25,9 +26,6 @@ const NEXT_KEYS: &str = "keys.next";
 
 /// Enough disk space for `NEXT_KEYS` and for installing its files, with a thousand users.
 const KEYS_BYTES_MAX: usize = 256 << 10;
-
-/// The file with the SHA-256 of each CA certificate that this cluster has replaced, one per line.
-pub(super) const RETIRED: &str = "retired";
 
 /// The users that `init` creates.
 pub(super) const FIRST_USERS: [&str; 2] = [ADMIN, "node"];
@@ -110,7 +108,7 @@ impl SetupDir {
         }
         // Reissue the certificate now, because `certify` does so only when the names change, and no
         // node starts without this file.
-        setup.write(CERTIFICATE, &tls::issue(&setup.read(AUTHORITY_KEY)?, &[NODE_NAME.into()])?)?;
+        setup.write(CERTIFICATE, &tls::issue(&setup.issuing_keys()?, &[NODE_NAME.into()])?)?;
         setup.certify(&[])?;
         // Write the CA certificate last, because `join` uses it to decide whether a host still
         // needs the keys.

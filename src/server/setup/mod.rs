@@ -20,6 +20,7 @@
 //! | `secret` | how the members agree on the token's secret |
 //! | `keys` | creating the shared files, and replacing them on one host |
 //! | `rekey`, `key_steps`, `key_watch` | `quorlited rekey`, and the nodes' part in it |
+//! | `inherited` | honouring the CA of a lost cluster after a restore |
 //! | `spare` | a spare copy from which damaged setup files are repaired |
 //! | `locator`, `sightings`, `address_book` | finding the members when addresses change |
 //! | `contents` | what a data directory already holds, and which process runs in it |
@@ -29,6 +30,7 @@ mod commands;
 mod contents;
 mod handler;
 mod https;
+mod inherited;
 mod key_steps;
 mod key_watch;
 mod keys;
@@ -152,9 +154,10 @@ impl SetupDir {
         );
         let is_name = |name: &String| name.is_ascii() && !name.is_empty() && !name.starts_with('.');
         let names: Vec<String> = names.into_iter().filter(is_name).collect();
-        let head = format!("# For {}\n", names.join(" "));
+        let keys = self.issuing_keys()?;
+        let head = format!("# For {}\n", names.join(" ")) + &"# Inherited\n".repeat(keys.len() - 1);
         if !self.read(CERTIFICATE).is_ok_and(|text| text.starts_with(&head)) {
-            self.write(CERTIFICATE, &(head + &tls::issue(&self.read(AUTHORITY_KEY)?, &names)?))?;
+            self.write(CERTIFICATE, &(head + &tls::issue(&keys, &names)?))?;
         }
         self.certify_lan(&names)
     }
@@ -186,7 +189,7 @@ impl SetupDir {
 
     /// Derives the owner password (see `OWNER_PASSWORD`) from the CA's key.
     fn owner_password(&self) -> Result<String, SetupError> {
-        Ok(hex::encode(&token::digest(&format!("owner {}", self.read(AUTHORITY_KEY)?))))
+        Ok(owner_password(&self.read(AUTHORITY_KEY)?))
     }
 
     /// The name of the password file with which clients on this host log in.
@@ -261,6 +264,10 @@ impl SetupDir {
     }
 }
 
+fn owner_password(authority_key: &str) -> String {
+    hex::encode(&token::digest(&format!("owner {authority_key}")))
+}
+
 pub(super) fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-.".contains(letter), "")
@@ -323,7 +330,7 @@ pub(in crate::server) enum SetupError {
     #[error(
         "no member has admitted this machine, and nothing was changed:\n\
          {0}\n\
-         quorlited init DIR on a running member prints the current token"
+         quorlited init DIR on a running member prints a new token"
     )]
     NotAdmitted(String),
     #[error(
@@ -349,6 +356,11 @@ pub(in crate::server) enum SetupError {
     Refused(String),
     #[error("the token is wrong, or was replaced")]
     WrongSecret,
+    #[error(
+        "the token has expired by this node's clock: it is valid for 24 hours, and not at all if a \
+         release before 0.8.0 printed it"
+    )]
+    ExpiredToken,
     #[error(
         "only {0} of {1} voters answer, and a majority must confirm the token: start the others"
     )]

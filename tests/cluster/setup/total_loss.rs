@@ -1,6 +1,7 @@
-//! Tests recovery after the loss of all nodes. An encrypted backup target also stores the users and
-//! settings, so that a restore brings them to the new cluster.
+//! Tests recovery after the loss of all nodes. A backup target also stores the settings, and an
+//! encrypted one the users, so that a restore brings them to the new cluster.
 
+use std::cell::OnceCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,12 +12,16 @@ use super::{SetupNode, TIMEOUT, expect_success, run_command, start_founder};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 
+mod access;
+
 /// A directory that serves as the backup target, and its encryption key.
 struct Offsite {
     temp_dir: tempfile::TempDir,
     url: String,
     key: String,
     recipient: String,
+    /// The login of the administrator, once the production cluster has one.
+    root: OnceCell<String>,
 }
 
 impl Offsite {
@@ -31,13 +36,17 @@ impl Offsite {
             temp_dir,
             key,
             recipient,
+            root: OnceCell::new(),
         }
     }
 
-    /// Starts a node that backs up to this target, with a row, foreign keys, a setting and the user
-    /// `app`. Returns the node and that user's login.
+    /// Starts a node that backs up to this target, with a row, foreign keys, a setting and the users
+    /// `root` and `app`. Returns the node and the login of `app`.
     fn production(&self, query: &str) -> (SetupNode, String) {
-        let node = plain_node();
+        let mut node = plain_node();
+        let password = node.client(&["users", "add", "root", "--perms", "all"]);
+        self.root.set(format!("root:{password}")).unwrap();
+        self.log_in(&mut node);
         node.client(&["execute", "CREATE TABLE t AS SELECT 77 AS v"]);
         node.client(&["backups", "add", &format!("{}?same_disk=true&{query}", self.url)]);
         node.client(&["settings", "set", "fk", "true"]);
@@ -45,6 +54,18 @@ impl Offsite {
         let login = add_user(&node, "app");
         node.client(&["backups", "sync"]);
         (node, login)
+    }
+
+    fn log_in(&self, node: &mut SetupNode) {
+        let login = self.root.get().map_or("root:secret", String::as_str);
+        node.environment.push(("QUORLITE_USER".to_owned(), login.to_owned()));
+    }
+
+    /// Starts a node without users, whose client sends the login of the production cluster.
+    fn new_node(&self) -> SetupNode {
+        let mut node = plain_node();
+        self.log_in(&mut node);
+        node
     }
 
     fn encrypted(&self) -> String {
@@ -133,7 +154,7 @@ fn init_and_one_restore_recover_everything_but_removed_users() {
     new.client(&["backups", "sync"]);
     drop((SetupNode::joined(&token), new));
 
-    let third = plain_node();
+    let third = site.new_node();
     let output = site.restored(&third, &["--at", &moment]);
     assert!(!has_app(&third) && output.contains("user \"app\": stays removed"), "{output}");
 }
@@ -144,9 +165,9 @@ fn a_test_restore_starts_no_jobs_and_a_cluster_in_use_keeps_its_users() {
     let (production, app) = site.production(&site.encrypted());
     production.client(&["settings", "set", "cdc-config", &format!("http://{}/", production.http)]);
     production.client(&["backups", "sync"]);
-    let drill = plain_node();
-    site.restored(&drill, &["--no-settings"]);
-    let output = site.restored(&drill, &["--newest-copy"]);
+    let drill = site.new_node();
+    site.restored(&drill, &["--no-settings", "--allow-anonymous"]);
+    let output = site.restored(&drill, &["--newest-copy", "--allow-anonymous"]);
     assert!(!has_app(&drill));
     let (_, output) = try_run(&drill, &advised(&output, "settings restore"));
     assert_fully_restored(&drill, &app);
@@ -195,29 +216,42 @@ fn an_append_only_target_gets_a_file_for_each_change_and_serves_auto_restore() {
 }
 
 #[test]
-fn an_unencrypted_settings_file_is_rejected_but_the_rows_are_restored() {
+fn damaged_settings_keep_the_rows_from_a_node_without_users() {
     let site = Offsite::new();
     drop(site.production(&site.encrypted()));
     let file = &site.settings_files()[0];
-    assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/v1"));
-    let cluster = file.file_stem().unwrap().display();
-    fs::write(file, format!(r#"{{"version": 1, "cluster": "{cluster}"}}"#)).unwrap();
+    let text = String::from_utf8_lossy(&fs::read(file).unwrap()).into_owned();
+    let changed = text.replace(r#""anonymous":"none""#, r#""anonymous":"all""#);
+    fs::write(file, changed.split_inclusive('\n').take(2).collect::<String>()).unwrap();
     let new = plain_node();
     let (is_ok, output) = site.restore(&new, &[]);
+    assert!(!is_ok && output.contains("--allow-anonymous"), "{output}");
+    assert_eq!(new.client(&["tables"]), "");
+    let (is_ok, output) = site.restore(&new, &["--allow-anonymous"]);
     assert!(!is_ok && output.contains("only the rows come back"), "{output}");
     assert!(new.client(&["query", "SELECT v FROM t"]).contains("77"));
 }
 
 #[test]
-fn an_unencrypted_target_has_no_settings_and_the_restore_reports_it() {
+fn the_retention_at_a_target_outlasts_its_removal_and_the_cluster() {
     let site = Offsite::new();
-    drop(site.production("label=clear"));
-    assert_eq!(site.settings_files().len(), 0);
-    assert!(site.restored(&plain_node(), &[]).contains("were not restored, because"));
-    // An unattended start must restore the foreign key setting, because nobody would read a
-    // warning.
-    let rebuilt = diskless(&site, &[]);
-    assert_eq!(rebuilt.client(&["status", "store.db_conf.fk_constraints"]), "true");
+    let (old, _) = site.production(&format!("{}&keep=30d&monthly=12", site.encrypted()));
+    let add = |node: &SetupNode, rules: &str| {
+        let url = format!("{}?same_disk=true&{}&{rules}", site.url, site.encrypted());
+        try_run(node, &["backups", "add", &url])
+    };
+    let assert_guarded = |node: &SetupNode| {
+        let (is_ok, output) = add(node, "keep=30d");
+        assert!(!is_ok && output.contains("has the retention keep=30d&monthly=12"), "{output}");
+    };
+    old.client(&["backups", "remove", "1"]);
+    assert_guarded(&old);
+    drop(old);
+    let new = site.new_node();
+    site.restored(&new, &[]);
+    assert_guarded(&new);
+    let (is_ok, output) = add(&new, "keep=30d&monthly=12");
+    assert!(is_ok, "{output}");
 }
 
 #[test]
@@ -249,7 +283,7 @@ fn spawn_diskless(site: &Offsite, query: &str, more: &[&str]) -> SetupNode {
 
 fn diskless(site: &Offsite, more: &[&str]) -> SetupNode {
     let mut node = spawn_diskless(site, "", more);
-    node.environment.push(("QUORLITE_USER".to_owned(), "root:secret".to_owned()));
+    site.log_in(&mut node);
     node.client(&["ready", "--wait", "2m"]);
     node
 }
@@ -258,17 +292,20 @@ fn diskless(site: &Offsite, more: &[&str]) -> SetupNode {
 fn a_rebuild_with_the_same_users_file_revives_no_revoked_login() {
     let site = Offsite::new();
     let file = site.temp_dir.path().join("users.json");
-    let start = |names: &[&str]| {
-        let user = |name| json!({ "username": name, "password": "secret", "perms": ["all"] });
+    let start = |names: &[&str], password: &str| {
+        let user = |name: &&str| {
+            let password = if *name == "changed" { password } else { "secret" };
+            json!({ "username": name, "password": password, "perms": ["all"] })
+        };
         let everybody = json!({ "username": "*", "perms": ["query", "ready"] });
-        let users = names.iter().map(user).chain((names.len() == 4).then_some(everybody));
+        let users = names.iter().map(user).chain((names.len() == 3).then_some(everybody));
         fs::write(&file, Value::from_iter(users).to_string()).unwrap();
         diskless(&site, &["-auth", file.to_str().unwrap()])
     };
-    let old = start(&["root", "removed", "changed", "deleted"]);
+    let old = start(&["root", "changed", "deleted"], "secret");
     old.client(&["execute", "CREATE TABLE t AS SELECT 77 AS v"]);
+    let removed = add_user(&old, "removed");
     old.client(&["users", "remove", "removed"]);
-    let changed = format!("changed:{}", old.client(&["users", "password", "changed"]));
     old.client(&["backups", "sync"]);
     drop(old);
 
@@ -278,8 +315,8 @@ fn a_rebuild_with_the_same_users_file_revives_no_revoked_login() {
     assert!(!try_run(&without_file, &["query", "SELECT v FROM t"]).0);
     assert!(try_run(&without_file, &["ready"]).0);
 
-    let new = start(&["root", "removed", "changed"]);
-    let logins = ["root:secret", &changed, "removed:secret", "changed:secret", "deleted:secret"];
+    let new = start(&["root", "changed"], "other");
+    let logins = ["root:secret", "changed:other", &removed, "changed:secret", "deleted:secret"];
     assert_eq!(logins.map(|login| can_read(&new, login)), [true, true, false, false, false]);
 }
 
@@ -304,7 +341,7 @@ fn auto_restore_never_serves_the_rows_without_their_settings() {
     let mut refused = spawn_diskless(&site, "", &[]);
     refused.await_line("settings=false");
     assert!(!refused.node.take().unwrap().wait().unwrap().success());
-    let rows = spawn_diskless(&site, "&settings=false", &[]);
+    let rows = spawn_diskless(&site, "&settings=false&allow_anonymous=true", &[]);
     rows.client(&["ready", "--wait", "2m"]);
     assert!(rows.client(&["query", "SELECT v FROM t"]).contains("77"));
 }
@@ -332,6 +369,7 @@ fn each_way_into_a_new_cluster_warns_of_foreign_keys_that_are_off() {
         }
     }
     assert!(!site.restored(&plain_node(), &[]).contains(WARNING));
-    assert!(site.restored(&plain_node(), &["--no-settings"]).contains(WARNING));
-    spawn_diskless(&site, "&settings=false", &[]).await_line(WARNING);
+    let data_only = ["--no-settings", "--allow-anonymous"];
+    assert!(site.restored(&plain_node(), &data_only).contains(WARNING));
+    spawn_diskless(&site, "&settings=false&allow_anonymous=true", &[]).await_line(WARNING);
 }

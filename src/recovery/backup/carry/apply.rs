@@ -1,9 +1,10 @@
 //! Applies the users and settings that a lost cluster stored at a backup target to this cluster.
 //! Values that this cluster has already set take precedence.
 
+use super::authority;
 use crate::common::auth::{UserError, Users};
-use crate::common::settings::{ClusterState, ClusterValue, Setting};
-use crate::node::Handle;
+use crate::common::settings::{ClusterState, ClusterValue, Setting, overrides_foreign_keys};
+use crate::node::{Handle, StateError, WriteOptions};
 use crate::recovery::restore::StoredSettings;
 
 impl StoredSettings {
@@ -14,8 +15,29 @@ impl StoredSettings {
             || node.monitor().replaced_timelines().contains(&self.cluster)
     }
 
-    /// Adds the users and the named settings to `state`. Returns a report line for each of them,
-    /// and one for foreign key enforcement, which the caller must turn on itself.
+    /// Puts the settings into effect, and logs them. A restore must call this before it loads the
+    /// data, so that no node ever serves the data without the users that protect it.
+    pub(crate) fn apply<E: From<UserError>>(
+        &self,
+        author: &str,
+        node: &Handle,
+        users: &Users,
+    ) -> Result<Vec<String>, StateError<E>> {
+        let edit = |state: &mut ClusterState| Ok(self.add_to(state, node, users)?);
+        let lines = node.change_cluster_state(author, &WriteOptions::default(), edit)?;
+        if self.enables_foreign_keys(&node.cluster_state().get()) {
+            node.set_foreign_keys(Some(true)).map_err(StateError::Propose)?;
+        }
+        lines.iter().for_each(|line| log::info!("restored from a backup target: {line}"));
+        Ok(lines)
+    }
+
+    fn enables_foreign_keys(&self, state: &ClusterState) -> bool {
+        self.foreign_keys && !overrides_foreign_keys(state)
+    }
+
+    /// Makes the changes of [`Self::apply`] in `state`, and returns a report line for each. Foreign
+    /// key enforcement is only reported, because it is not part of the cluster state.
     pub(crate) fn add_to(
         &self,
         state: &mut ClusterState,
@@ -41,7 +63,8 @@ impl StoredSettings {
                 state.put(name, &ClusterValue { value, is_from_init: false });
             }
         }
-        lines.extend(self.foreign_keys.then(|| "foreign keys: on".to_owned()));
+        lines.extend(self.enables_foreign_keys(state).then(|| "foreign keys: on".to_owned()));
+        lines.extend(authority::inherit(&self.authorities, node.folder(), state));
         Ok(lines)
     }
 }

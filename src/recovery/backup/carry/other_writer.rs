@@ -1,4 +1,5 @@
-//! Prevents a cluster from adding a backup target that belongs to another one.
+//! Prevents a cluster from adding a backup target that belongs to another one, or with a retention
+//! that would delete the backups which are already there.
 //!
 //! A cluster may take a target over only if it has a *claim*: it was restored from a timeline at
 //! that target, or has taken over from it. Any other cluster would make the timelines diverge, so
@@ -6,14 +7,28 @@
 //! cluster has written since the restore.
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use serde::Deserialize as _;
 
 use crate::node::Handle;
 use crate::recovery::backup::host::live_state;
+use crate::recovery::backup::safeguards::Safeguards;
 use crate::recovery::backup::shared::record::TargetError;
 use crate::recovery::backup::spec::TargetSpec;
-use crate::recovery::restore::{OtherWriter, local_time, other_writer};
+use crate::recovery::restore::{OtherWriter, StoredSettings, local_time, other_writer};
 
 impl TargetSpec {
+    /// Fails if the retention is shorter than the one that is recorded at the target. That record
+    /// outlasts `backups remove` and the loss of the cluster.
+    pub(crate) fn check_stored_retention(&self, node: &Handle) -> Result<(), TargetError> {
+        let plan = self.plan(node.folder())?;
+        let stored = StoredSettings::safeguards_at(&plan.location());
+        let stored = stored.and_then(|stored| Safeguards::deserialize(stored).ok());
+        match stored.filter(|stored| plan.stated.shortens(stored)) {
+            Some(longer) => Err(TargetError::Shortened(self.place(), longer.describe_keep())),
+            None => Ok(()),
+        }
+    }
+
     /// Fails if the target holds another cluster on which this one has no claim, or which has
     /// written since this one was restored. Otherwise returns a warning about that cluster, because
     /// an idle one cannot be distinguished from a lost one.

@@ -1,5 +1,5 @@
-//! The `backup-settings` thread, which stores the cluster's users and settings at an encrypted
-//! backup target so that a restore can bring them back.
+//! The `backup-settings` thread, which stores the cluster's users and settings at a backup target
+//! so that a restore can bring them back.
 //!
 //! It is separate from the `backup` thread because that one may be busy for hours. The leader
 //! writes the settings file after each change, and again after each full backup, so that a rule
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select, unbounded};
 use serde_json::{Value, json};
 
+use super::authority;
 use crate::common::auth::{ClusterUser, Users};
 use crate::common::os::{self, Gate, Sleeper, Worker};
 use crate::common::settings::{Setting, SettingValues};
@@ -20,6 +21,7 @@ use crate::common::util::stop::Stop;
 use crate::node::Handle;
 use crate::recovery::archive::{self, NotLeading};
 use crate::recovery::backends::{BackendPurpose, StorageBackend};
+use crate::recovery::backup::safeguards::Safeguards;
 use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings};
@@ -60,8 +62,8 @@ struct SettingsWriter {
     stored: Option<SettingsStamp>,
     /// The checksum of the stored settings file, to detect its loss or replacement.
     checksum: Option<u32>,
-    /// The time of the archive's last daily check. After each such check, this thread checks that
-    /// the settings file is still there.
+    /// The time of the archive's last daily check. After each such check, and on request, this
+    /// thread checks that the settings file is still there.
     checked_at: Option<i64>,
     /// The version of the users file, and its users with hashed passwords.
     file_users: Option<(Duration, BTreeMap<String, Value>)>,
@@ -90,7 +92,7 @@ impl SettingsThread {
         let plan = &status.plan;
         // A command target without an archive may ignore the file name, and would then overwrite
         // the backup.
-        if plan.keys.recipients.is_none() || plan.address.kind == "exec" && plan.log.is_none() {
+        if plan.address.kind == "exec" && plan.log.is_none() {
             return Ok(None);
         }
         let (stop, (request, requests)) = (Stop::default(), unbounded());
@@ -121,7 +123,7 @@ impl SettingsThread {
     pub(in crate::recovery::backup) fn drain(&self) {
         let began = Instant::now();
         // The thread logs a failure.
-        self.status.await_settings(&|| began.elapsed() < DRAIN_MAX);
+        self.status.await_settings(false, &|| began.elapsed() < DRAIN_MAX);
     }
 }
 
@@ -133,13 +135,15 @@ impl Drop for SettingsThread {
 
 impl TargetStatus {
     /// Waits until the settings are stored, for as long as `keep_waiting` returns true. Returns an
-    /// error message if the target does not have them.
+    /// error message if the target does not have them. With `reads_back`, the target is asked even
+    /// if nothing has changed.
     pub(in crate::recovery::backup) fn await_settings(
         &self,
+        reads_back: bool,
         keep_waiting: &dyn Fn() -> bool,
     ) -> Option<String> {
         let (reply, done) = bounded(1);
-        self.with(|state| state.request_settings.clone())?.send(reply).ok();
+        self.with(|state| state.request_settings.clone())?.send((reads_back, reply)).ok();
         loop {
             match done.recv_timeout(POLL_EVERY) {
                 Ok(()) => return self.with(|state| state.settings_error.clone()),
@@ -151,11 +155,11 @@ impl TargetStatus {
 }
 
 impl SettingsWriter {
-    fn run(&mut self, requests: &Receiver<Sender<()>>, sleeper: &Sleeper) {
+    fn run(&mut self, requests: &Receiver<(bool, Sender<()>)>, sleeper: &Sleeper) {
         let mut pause = POLL_EVERY;
         loop {
-            let reply = select! {
-                recv(requests) -> reply => reply.ok(),
+            let request = select! {
+                recv(requests) -> request => request.ok(),
                 recv(sleeper.0) -> _ => return,
                 default(pause) => None,
             };
@@ -164,7 +168,8 @@ impl SettingsWriter {
                 self.status.with(|state| state.settings_error = None);
                 continue;
             }
-            let error = self.store_if_due().err().map(|cause| {
+            let (reads_back, reply) = request.unzip();
+            let error = self.store_if_due(reads_back == Some(true)).err().map(|cause| {
                 format!(
                     "the target does not have the newest users and settings of the cluster: \
                     {cause}"
@@ -183,26 +188,27 @@ impl SettingsWriter {
         }
     }
 
-    fn store_if_due(&mut self) -> Result<(), SettingsWriteError> {
+    fn store_if_due(&mut self, reads_back: bool) -> Result<(), SettingsWriteError> {
         // Wait for the first backup, which shows that this cluster may use the target.
         let Some(newest) = self.status.newest() else { return Ok(()) };
         let stamp = SettingsStamp {
             cluster: self.node.cluster_name(),
             settings_version: self.node.cluster_state().get().settings_version(),
-            foreign_keys: self.node.has_foreign_keys(),
+            // The flag `-fk` takes effect only with the first SQL.
+            foreign_keys: self.node.has_foreign_keys() || self.node.wants_foreign_keys(),
             users_file: self.users.file_version(),
             newest_backup: (newest.sequence, newest.taken_at),
         };
         let checked_at = self.status.archive(|log| log.check().map(|check| check.unix_ms));
         let is_check_due = std::mem::replace(&mut self.checked_at, checked_at) != checked_at;
         let is_lost = || StoredSettings::checksum(&self.store, &stamp.cluster) != self.checksum;
-        if self.stored.as_ref() != Some(&stamp) || is_check_due && is_lost() {
+        if self.stored.as_ref() != Some(&stamp) || (reads_back || is_check_due) && is_lost() {
             // A write that reports an error may still have reached the target.
             self.stored = None;
             let settings = self.collect(&stamp);
             self.disk.check().map_err(ArchiveError::from)?;
             archive::confirm_lead(&self.node)?;
-            self.checksum = settings.write(&self.store)?;
+            self.checksum = Some(settings.write(&self.store)?);
             self.stored = Some(stamp);
         }
         Ok(())
@@ -211,7 +217,9 @@ impl SettingsWriter {
     fn collect(&mut self, stamp: &SettingsStamp) -> StoredSettings {
         self.file_users.take_if(|(version, _)| *version != stamp.users_file);
         let hash = || (stamp.users_file, self.users.stored_file_users());
-        let file_users = self.file_users.get_or_insert_with(hash).1.clone();
+        // Hashing is slow, and an unencrypted target does not get the result.
+        let is_encrypted = self.store.keys.recipients.is_some();
+        let file_users = is_encrypted.then(|| self.file_users.get_or_insert_with(hash).1.clone());
         let (state, local) = (self.node.cluster_state().get(), self.node.setting_values());
         let values = SettingValues::new(&local.flags, local.is_founder, &state);
         let changed =
@@ -223,12 +231,16 @@ impl SettingsWriter {
             entry: self.node.progress().1,
             unix_ms: os::unix_milliseconds(),
             foreign_keys: stamp.foreign_keys,
+            anonymous: self.users.anonymous_access(&state),
+            safeguards: Some(json!(Safeguards::keeping(self.status.plan.keep))),
+            authorities: authority::all_keys(self.node.folder(), &state),
             users: users.map(|(name, user)| (name, json!(user))).collect(),
-            file_users,
+            file_users: file_users.unwrap_or_default(),
             values: changed
                 .map(|setting| (setting.name.to_owned(), values.get(*setting)))
                 .collect(),
             targets: TargetSpec::all_in(&state).iter().map(|target| json!(target)).collect(),
+            ..StoredSettings::default()
         }
     }
 }

@@ -48,8 +48,12 @@ pub(in crate::recovery::backup) struct AutoRestoreConfig {
     pub(super) goal: RestoreGoal,
     /// The timeline (one cluster's history at the target), if the user has specified one.
     pub(super) timeline: Option<String>,
-    /// The targets from which users and settings are restored too.
+    /// The targets at which the settings are looked for.
     pub(super) settings_at: Vec<TargetLocation>,
+    /// Whether users and settings are restored too.
+    pub(super) restores_settings: bool,
+    /// Whether data that required a login may be served without one.
+    pub(super) allows_anonymous: bool,
     /// Whether the node starts empty if no backup can be fetched.
     pub(super) continues_on_failure: bool,
     /// The targets, if they specify neither a point in time nor a timeline. Otherwise empty.
@@ -86,7 +90,8 @@ pub(in crate::recovery::backup) fn parse(
     moments.dedup();
     let locations: Vec<_> = targets.iter().map(|target| target.location.clone()).collect();
     let restores_settings = targets.iter().all(|target| target.restores_settings);
-    let settings_at = if restores_settings { locations.clone() } else { Vec::new() };
+    let allows_anonymous = targets.iter().any(|target| target.allows_anonymous);
+    let settings_at = locations.clone();
     let has_log =
         targets.iter().any(|target| target.is_backup_config && !target.location.has_no_log);
     let is_plain = moments.is_empty() && timeline.is_none();
@@ -109,7 +114,15 @@ pub(in crate::recovery::backup) fn parse(
             ));
         }
     };
-    Ok(AutoRestoreConfig { goal, timeline, settings_at, continues_on_failure, backup_targets })
+    Ok(AutoRestoreConfig {
+        goal,
+        timeline,
+        settings_at,
+        restores_settings,
+        allows_anonymous,
+        continues_on_failure,
+        backup_targets,
+    })
 }
 
 /// One target in the file.
@@ -120,6 +133,7 @@ struct RestoreTargetConfig {
     /// The idle timeout of the download.
     timeout: Option<Duration>,
     restores_settings: bool,
+    allows_anonymous: bool,
     continues_on_failure: bool,
     moment: Option<ConfiguredMoment>,
     timeline: Option<String>,
@@ -151,6 +165,7 @@ impl RestoreTargetConfig {
         let moment = at.map(ConfiguredMoment::At).or(before.map(ConfiguredMoment::Before));
         let timeline = fields.text("timeline")?;
         let restores_settings = fields.flag("settings")?.unwrap_or(true);
+        let allows_anonymous = fields.flag("allow_anonymous")?.unwrap_or(false);
         forbid(
             has_encrypt && !is_of_backups,
             "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
@@ -166,6 +181,7 @@ impl RestoreTargetConfig {
             is_backup_config: is_of_backups,
             timeout,
             restores_settings,
+            allows_anonymous,
             continues_on_failure,
             moment,
             timeline,

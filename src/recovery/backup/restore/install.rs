@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::settings::NEEDS_LOGIN;
 use super::{ADOPTED, Restore, remove};
 use crate::common::auth::Users;
 use crate::common::os::fs::{self, File};
@@ -144,11 +145,13 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
     if let Some(reason) = &restore.failure {
         return InstallAttempt::NoBackup(reason.clone());
     }
-    if let Err(reason) = restore.apply_settings(node, users) {
-        return match reason {
-            Refused(reason) | NoRoom(reason) | NotReady(reason) => InstallAttempt::Failed(reason),
-            NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
-        };
+    match restore.apply_settings(node, users) {
+        Ok(true) => {}
+        Ok(false) => return InstallAttempt::NoBackup(NEEDS_LOGIN.to_owned()),
+        Err(Refused(reason) | NoRoom(reason) | NotReady(reason)) => {
+            return InstallAttempt::Failed(reason);
+        }
+        Err(NotLeader | OutcomeUnknown(_) | Stopped) => return InstallAttempt::TooEarly,
     }
     let path = restore.backup_path();
     let mut file = match File::open(&path) {

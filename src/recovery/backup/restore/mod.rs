@@ -23,7 +23,7 @@
 //! | `config` | the configuration file; refusing a command that would overwrite the backup |
 //! | `first_start` | whether the backup targets are known to be new |
 //! | `install` | the thread that waits until the backup can be loaded, or is not needed |
-//! | `settings` | the users and settings that an encrypted target holds |
+//! | `settings` | the users and settings that a target holds |
 
 pub(super) mod config;
 mod first_start;
@@ -97,6 +97,8 @@ pub struct Restore {
     dir: PathBuf,
     /// The reason why there is no backup, if the node has started without one.
     failure: Option<String>,
+    /// Whether data that required a login may be served without one.
+    allows_anonymous: bool,
 }
 
 impl Restore {
@@ -116,7 +118,8 @@ impl Restore {
             read_file("auto-restore", file, |text, lookup| config::parse(text, lookup, stop))
         };
         let plan = file.map(read).transpose()?;
-        let restore = Self { dir: directory.join(RESTORE_DIR), failure: None };
+        let allows_anonymous = plan.as_ref().is_some_and(|plan| plan.allows_anonymous);
+        let restore = Self { dir: directory.join(RESTORE_DIR), failure: None, allows_anonymous };
         if plan.is_none() && !fs::is_present(&restore.dir) {
             return Ok(None);
         }
@@ -193,12 +196,15 @@ impl Restore {
         stop: &Stop,
     ) -> Result<Option<Self>, AutoRestoreError> {
         let is_moment = matches!(plan.goal, RestoreGoal::Moment(..));
-        let fetched = self.fetch_goal(
-            plan.goal,
-            (plan.timeline, plan.continues_on_failure),
-            plan.settings_at,
-            stop,
-        );
+        let settings = SettingsSource {
+            locations: plan.settings_at,
+            is_restored: plan.restores_settings,
+            is_named: plan.timeline.is_some(),
+            had_foreign_keys: false,
+            stop: stop.clone(),
+        };
+        let fetched =
+            self.fetch_goal(plan.goal, plan.timeline, plan.continues_on_failure, settings);
         let fetched =
             fetched.map_err(|error| error.with_directory(self.dir.parent().unwrap_or(&self.dir)));
         let fetch_error = if let Err(AutoRestoreError::Fetch(fetch_error)) = &fetched {
@@ -246,16 +252,10 @@ impl Restore {
     fn fetch_goal(
         &self,
         goal: RestoreGoal,
-        (timeline, continues_on_failure): (Option<String>, bool),
-        settings_at: Vec<TargetLocation>,
-        stop: &Stop,
+        timeline: Option<String>,
+        continues_on_failure: bool,
+        mut settings: SettingsSource,
     ) -> Result<(), AutoRestoreError> {
-        let mut settings = SettingsSource {
-            locations: settings_at,
-            is_named: timeline.is_some(),
-            had_foreign_keys: false,
-            stop: stop.clone(),
-        };
         let choice = timeline.as_deref().map(Ancestor::choice);
         let options = TimelineOptions {
             timeline,
@@ -419,7 +419,8 @@ pub(crate) enum AutoRestoreError {
     #[error(
         "the users and settings cannot be read: {0}. Without them, anybody might be able to access \
          the data. Start the node again, or restore only the data: add \"settings\": false to the \
-         file of -auto-restore, or settings=false to its URL"
+         file of -auto-restore, or settings=false to its URL. A node that requires no login also \
+         needs allow_anonymous=true"
     )]
     Settings(ArchiveError),
     #[error(transparent)]

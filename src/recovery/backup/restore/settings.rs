@@ -1,5 +1,4 @@
-//! Restores the users and settings stored at an encrypted backup target, as part of
-//! `-auto-restore`.
+//! Restores the users and settings stored at a backup target, as part of `-auto-restore`.
 //!
 //! They are fetched together with the backup, and applied before the backup is loaded, so that a
 //! crash can never leave the data without the users that protect it.
@@ -9,18 +8,24 @@ use std::io;
 use serde_json::json;
 
 use super::{AutoRestoreError, Restore};
-use crate::common::auth::Users;
+use crate::common::auth::{UserError, Users};
 use crate::common::os::fs;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::engine::db::lineage::Lineage;
-use crate::node::{Handle, ProposeError, StateError, WriteOptions};
-use crate::recovery::restore::{NO_SETTINGS, StoredSettings, TargetLocation};
+use crate::node::{Handle, ProposeError, StateError};
+use crate::recovery::restore::{NO_SETTINGS, StoredSecrets, StoredSettings, TargetLocation};
 use crate::replication::storage::{copies, durable};
 
 /// The file with the settings that are waiting to be applied. It is written before the backup gets
 /// its final name.
 const FILE: &str = "settings";
+
+/// The reason why a node stops instead of loading the backup.
+pub(super) const NEEDS_LOGIN: &str = "the backup's cluster required a login, or its settings cannot \
+    be read, and this node would serve the data without one. Start the node with -auth FILE, or run \
+    quorlited init on its directory first. To serve the data to everybody, add \"allow_anonymous\": \
+    true to the file of -auto-restore, or allow_anonymous=true to its URL";
 
 /// Placeholder options for the client commands that messages suggest.
 fn source() -> Advice {
@@ -29,86 +34,94 @@ fn source() -> Advice {
 
 /// Where a restore looks for settings.
 pub(super) struct SettingsSource {
-    /// Empty if the user has turned off the restore of settings.
     pub(super) locations: Vec<TargetLocation>,
+    /// If false, the settings only show whether the data needs a login.
+    pub(super) is_restored: bool,
     /// Whether the user has specified the timeline (which cluster's history to restore).
     pub(super) is_named: bool,
-    /// Whether foreign keys were enforced according to the archived log. Used if the targets hold
-    /// no settings.
+    /// Whether foreign keys were enforced according to the archived log. Used for a target of an
+    /// earlier release, which may hold no settings.
     pub(super) had_foreign_keys: bool,
     pub(super) stop: Stop,
 }
 
 impl Restore {
-    /// Fetches the settings. Fails if they exist but cannot be read, because the node would then
-    /// serve the data without authentication. A key that is not allowed to read them is the
-    /// operator's choice, and is only logged.
+    /// Fetches the settings. Fails if they exist but cannot be read. A key that is not allowed to
+    /// read them is the operator's choice, and is only logged.
     pub(super) fn fetch_settings(
         &self,
         from: &SettingsSource,
         origin: &Lineage,
     ) -> Result<(), AutoRestoreError> {
-        let path = self.dir.join(FILE);
-        durable::remove(&path)?;
-        match StoredSettings::find(&from.locations, origin, from.is_named, &from.stop) {
+        let found = StoredSettings::find(&from.locations, origin, from.is_named, &from.stop);
+        let settings = match found {
+            Ok(Some(settings)) if !from.is_restored => {
+                StoredSettings { anonymous: settings.anonymous, ..StoredSettings::default() }
+            }
+            Ok(None) if !from.is_restored => StoredSettings::default(),
+            Err(_) if !from.is_restored => StoredSettings::unreadable(),
             Ok(Some(mut settings)) => {
+                if let StoredSecrets::Locked(reason) = &settings.secrets {
+                    report_missing(&settings.cluster, reason);
+                }
                 // Remove CDC and backup targets, so that a restore drill does not write to
                 // production systems.
+                for warning in settings.take_outputs(&source()) {
+                    log::warn!("auto-restore: {warning}");
+                }
                 settings
-                    .take_outputs(&source())
-                    .iter()
-                    .for_each(|warning| log::warn!("auto-restore: {warning}"));
-                durable::replace(&path, json!(settings).to_string().as_bytes())?;
-                copies::make_private(&path)?;
             }
-            Ok(None) if from.locations.is_empty() => {}
             Ok(None) if from.had_foreign_keys => {
-                log::info!(
-                    "auto-restore: an unencrypted target stores only the foreign key setting"
-                );
-                let settings = StoredSettings { foreign_keys: true, ..StoredSettings::default() };
-                durable::replace(&path, json!(settings).to_string().as_bytes())?;
+                log::info!("auto-restore: the target records only the foreign key setting");
+                StoredSettings { foreign_keys: true, ..StoredSettings::default() }
             }
-            Ok(None) => log::info!("auto-restore: {NO_SETTINGS}"),
-            // "Locked" means that the settings are encrypted and cannot be decrypted.
+            Ok(None) => {
+                log::info!("auto-restore: {NO_SETTINGS}");
+                StoredSettings::default()
+            }
             Err(error) if error.is_locked() => {
                 let cluster = StoredSettings::cluster_of(origin).unwrap_or_default();
                 report_missing(cluster, &error.to_string());
+                StoredSettings::unreadable()
             }
             Err(error) => return Err(AutoRestoreError::Settings(error)),
-        }
-        Ok(())
+        };
+        let path = self.dir.join(FILE);
+        durable::replace(&path, json!(settings).to_string().as_bytes())?;
+        Ok(copies::make_private(&path)?)
     }
 
-    /// Applies the fetched settings to the cluster. After an error, the caller retries.
-    pub(super) fn apply_settings(&self, node: &Handle, users: &Users) -> Result<(), ProposeError> {
+    /// Applies the fetched settings to the cluster, and returns whether it now protects the data
+    /// well enough to load it. After an error, the caller retries.
+    pub(super) fn apply_settings(
+        &self,
+        node: &Handle,
+        users: &Users,
+    ) -> Result<bool, ProposeError> {
         let local = |error: io::Error| ProposeError::NotReady(error.to_string());
         let path = self.dir.join(FILE);
-        let bytes = durable::optional(&path, fs::read(&path)).map_err(local)?;
-        let settings = bytes.and_then(|bytes| StoredSettings::parse(&bytes));
-        // Skip settings that come from this node's own cluster.
-        let Some(settings) = settings.filter(|stored| !stored.belong_to(node)) else {
-            return Ok(());
+        // An adopted database has no settings.
+        let Some(bytes) = durable::optional(&path, fs::read(&path)).map_err(local)? else {
+            return Ok(true);
         };
-        if settings.foreign_keys {
-            node.set_foreign_keys(Some(true))?;
-        }
-        let (cluster, options) = (&settings.cluster, WriteOptions::default());
-        match node.change_cluster_state("-auto-restore", &options, |state| {
-            settings.add_to(state, node, users)
-        }) {
-            Ok(lines) => lines.iter().for_each(|line| log::info!("auto-restore: {line}")),
-            Err(StateError::Propose(error)) => return Err(error),
-            Err(StateError::NotUpgraded(ids)) => {
-                let ids = ids.join(", ");
-                return Err(ProposeError::NotReady(format!(
-                    "the settings need release 0.5.0 on {ids}"
-                )));
+        let settings = StoredSettings::parse(&bytes).unwrap_or_else(StoredSettings::unreadable);
+        if !settings.is_empty() && !settings.belong_to(node) {
+            let cluster = &settings.cluster;
+            match settings.apply::<UserError>("-auto-restore", node, users) {
+                Ok(_) => {}
+                Err(StateError::Propose(error)) => return Err(error),
+                Err(StateError::NotUpgraded(ids)) => {
+                    let ids = ids.join(", ");
+                    return Err(ProposeError::NotReady(format!(
+                        "the settings need release 0.5.0 on {ids}"
+                    )));
+                }
+                Err(StateError::Refused(error)) => report_missing(cluster, &error.to_string()),
+                Err(StateError::TooLarge) => report_missing(cluster, "they are too large"),
             }
-            Err(StateError::Refused(error)) => report_missing(cluster, &error.to_string()),
-            Err(StateError::TooLarge) => report_missing(cluster, "they are too large"),
         }
-        durable::remove(&path).map_err(local)
+        let anonymous = users.anonymous_access(&node.cluster_state().get());
+        Ok(self.allows_anonymous || anonymous <= settings.anonymous)
     }
 }
 
