@@ -207,15 +207,19 @@ fn an_auth_file_change_without_effect_is_a_problem_until_fixed() {
     let file = write(&node, "users", &json!([root, joiner, fiona]));
     node.change_flags(&["-auth", &file, "-join-as=node"]);
     node.start();
+    run_until_ok(&node, "settings import --yes");
     run_until_ok(&node, "users perms fiona query");
-    write(&node, "users", &json!([root, joiner]));
-    run_until_ok(&node, &advice(&node, "has no effect").replace("NAME", "fiona"));
+    let keep_entry = advice(&node, "has no effect");
+    for name in ["root", "fiona"] {
+        run_until_ok(&node, &keep_entry.replace("NAME", name));
+    }
     run_until_ok(&node, "users remove node --force");
     fs::write(node.temp_dir().join("password"), "node").unwrap();
     run_until_ok(
         &node,
         &advice(&node, "-join-as").replace("NAME", "node").replace(" - ", " password "),
     );
+    run_until_ok(&node, &keep_entry.replace("NAME", "node"));
     let output = node.get("/doctor").text();
     assert!(!output.contains("has no effect") && !output.contains("-join-as"), "{output}");
 }

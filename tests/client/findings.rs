@@ -309,15 +309,18 @@ fn the_certificate_in_use_is_a_problem_until_it_is_renewed() {
 #[test]
 fn the_log_records_who_changed_what_but_no_secrets() {
     let node = with_backups(Options::default().login("root", "root"));
-    node.await_line("a caller without a login at 127.0.0.1 has given the cluster the target ");
+    node.await_line("an unverified caller at 127.0.0.1 has given the cluster the target ");
     let post = |path: &str, body: Value| {
         let reply = node.post(path, &body);
         assert_eq!(reply.status(), 200, "{}", reply.text());
     };
-    post("/users", json!({"username": "root", "password": "a SECRET", "perms": ["all"]}));
-    // The node does not require a login yet, so it has accepted the wrong password.
+    post("/users", json!({"username": "root", "password": "root", "perms": ["all"]}));
+    // The node had no users yet, so it could not check the login.
+    node.await_line("an unverified caller at 127.0.0.1 has given the cluster the user \"root\"");
     post("/users/password", json!({"username": "root", "password": "root"}));
-    node.await_line("without a login at 127.0.0.1 has changed the user \"root\": password\n");
+    node.await_line("user \"root\" at 127.0.0.1 has changed the user \"root\": password\n");
+    post("/users", json!({"username": "ann", "password": "a SECRET", "perms": []}));
+    post("/users/perms", json!({"username": "*", "perms": ["all"]}));
     let endpoint = format!("settings set cdc-config http://a:SECRET@{}/SECRET", node.http());
     for (command, words) in [
         ("users add app --perms query", r#"given the cluster the user "app": perms=["query"]"#),

@@ -42,10 +42,12 @@ fn a_wrong_password_is_distinguished_from_a_missing_permission() {
     let run = |login: &str, words: &[&str]| {
         quorlite(&server, words).environment("QUORLITE_USER", login).run()
     };
-    let add = |name, perms| format!("{name}:{}", run("", &["users", "add", name, perms]).expect());
-    let (admin, ann) = (add("admin", "all"), add("ann", "query"));
-    let (admin, ann) = (admin.trim(), ann.trim());
-    run(admin, &["users", "perms", "*", ""]).expect();
+    let add = |login: &str, name, perms| {
+        format!("{name}:{}", run(login, &["users", "add", name, perms]).expect().trim())
+    };
+    let admin = add("", "admin", "all");
+    let ann = add(&admin, "ann", "query");
+    let (admin, ann) = (admin.as_str(), ann.as_str());
     let wrong = run("ann:wrong", &["status"]);
     wrong.fails(5, "the password of ann is wrong, or there is no such user");
     assert_eq!(run("eve:wrong", &["status"]).stderr.replace("eve", "ann"), wrong.stderr);

@@ -41,15 +41,15 @@ fn files_are_guarded_counted_and_revalidated() {
 #[test]
 fn the_session_reports_only_a_verified_user() {
     let server = with_users(&["ui"]);
-    for (password, status, user, permissions) in [
-        ("reader", 204, json!("reader"), json!(["query", "ui"])),
-        ("wrong", 401, Value::Null, json!(["ui"])),
-    ] {
-        let login = basic("reader", password);
-        let get = |path| server.request("GET", path, &[("Authorization", &login)], b"");
-        let session = get("/console/session").json();
-        assert_eq!((&session["user"], &session["permissions"]), (&user, &permissions));
-        assert_eq!(get("/console/sign-in").status(), status);
+    let get = |path, password| {
+        server.request("GET", path, &[("Authorization", &basic("reader", password))], b"")
+    };
+    let session = get("/console/session", "reader").json();
+    let expected = (&json!("reader"), &json!(["query", "ui"]));
+    assert_eq!((&session["user"], &session["permissions"]), expected);
+    assert_eq!(get("/console/sign-in", "reader").status(), 204);
+    for path in ["/console/session", "/console/sign-in"] {
+        assert_eq!(get(path, "wrong").status(), 401, "{path}");
     }
 }
 

@@ -48,6 +48,7 @@ def lose_and_bring_back(world: World, way: str) -> None:
     box.insist(f"{AS_OWNER} settings set fk true")
     box.insist(f"{AS_EX} {WRITE}")
     if way != "edited file":
+        box.must(f"{AS_OWNER} settings import --yes")
         box.must(f"{AS_OWNER} users remove ex")
     box.insist(f"{AS_OWNER} backups sync")
     box.cut_power()

@@ -3,9 +3,11 @@
 
 use std::net::SocketAddr;
 
+use serde_json::json;
+
 use crate::support::client::exchange;
 use crate::support::eventually;
-use crate::support::server::{Options, START_MAX, Server};
+use crate::support::server::{Options, START_MAX, Server, basic};
 
 /// Sends a request and returns the status. A POST tries to create a table.
 fn status(address: SocketAddr, line: &str, headers: &str) -> u16 {
@@ -57,6 +59,43 @@ fn a_page_on_a_neighbouring_host_may_not_write() {
     };
     let write = |origin, site| status(server.http(), WRITE, &headers(origin, site));
     assert_eq!(write("http://wiki.localhost", "same-site"), 403);
-    assert_eq!(write("http://localhost:8080", "same-site"), 200, "a program of this machine");
+    assert_eq!(write("http://localhost:8080", "same-site"), 403, "another port");
     assert_eq!(write("http://localhost:4001", "same-origin"), 200);
+}
+
+#[test]
+fn without_fetch_metadata_the_whole_origin_is_compared() {
+    let server = Server::fresh();
+    let proxied = "Host: db.local\r\nX-Forwarded-Proto: https";
+    for (headers, origin, expected) in [
+        ("Host: db.local:4001", "http://db.local:4001", 200),
+        ("Host: db.local:80", "http://db.local", 200),
+        ("Host: db.local:4001", "http://db.local:8080", 403),
+        ("Host: db.local:4001", "http://db.local", 403),
+        ("Host: db.local:4001", "https://db.local:4001", 403),
+        (proxied, "https://db.local", 200),
+        (proxied, "http://db.local", 403),
+        (proxied, "https://db.local:8443", 403),
+        ("Host: localhost:4001\r\nX-Forwarded-Host: db.local:81", "http://db.local:81", 200),
+    ] {
+        let headers = format!("{headers}\r\nOrigin: {origin}");
+        assert_eq!(status(server.http(), WRITE, &headers), expected, "{headers}");
+    }
+}
+
+#[test]
+fn a_public_host_name_works_for_metrics_and_with_a_login() {
+    let server = Options::default().login("admin", "secret").start();
+    let host = "Host: db1.example.com:4001";
+    let with_login = &format!("{host}\r\nAuthorization: {}", basic("admin", "secret"));
+    let ask = |line, headers| status(server.http(), line, headers);
+    assert_eq!([ask("GET /metrics", host), ask(READ, with_login)], [200, 403]);
+
+    let admin = json!({ "username": "admin", "password": "secret", "perms": ["all"] });
+    assert_eq!(server.post("/users", &admin).status(), 200);
+    assert_eq!([ask("GET /metrics", host), ask("GET /metrics", with_login)], [401, 200]);
+    assert_eq!([ask(READ, host), ask(READ, with_login)], [401, 200]);
+
+    server.post("/users/perms", &json!({ "username": "*", "perms": ["query"] }));
+    assert_eq!([ask(READ, host), ask(READ, with_login)], [403, 200]);
 }

@@ -12,6 +12,7 @@ quorlite backup -o app.db.age --recipient "$recipient"
 fails quorlite query --in app.db.age 'SELECT v FROM t'
 rows 1 --identity backup.key --in app.db.age 'SELECT v FROM t'
 
+quorlite users perms '*' all
 quorlite users add app --perms query >/dev/null
 quorlite backups add "$target?same_disk=true" --recipient "$recipient"
 sql 'INSERT INTO t VALUES (2)'

@@ -5,9 +5,8 @@ source "$(dirname "$0")/lib.sh"
 start_node 1
 sql 'CREATE TABLE t(v)'
 quorlite users add admin --perms all >admin.password
-password=$(quorlite users add app --perms query)
-quorlite users remove '*'
 admin() { quorlite -u admin --password-file admin.password "$@"; }
+password=$(admin users add app --perms query)
 exits 5 quorlite query 'SELECT 1'
 rows 0 -u "app:$password" 'SELECT count(*) FROM t'
 exits 5 quorlite -u "app:$password" execute 'INSERT INTO t VALUES (1)'

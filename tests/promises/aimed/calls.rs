@@ -23,6 +23,7 @@ const SET_UP: &str = "set -e; mkdir work nas usb; cd work
     echo text >app.db
     printf 'id,v\\n5000,x\\n' >rows.csv
     echo 'INSERT INTO t(v) VALUES(2);' >insert.sql
+    quorlite users perms '*' all
     quorlite users add admin --perms all
     quorlite settings set past-keep 48h
     quorlite backups add --force \"file://$HOME/nas?same_disk=true\"";

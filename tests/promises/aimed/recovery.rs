@@ -14,6 +14,7 @@ use crate::support::server::{Options, START_MAX, Server};
 const SET_UP: &str = "set -e; quorlite ready --wait 1m
     quorlite execute 'CREATE TABLE t(v); INSERT INTO t VALUES(1)'
     quorlite settings set fk true
+    quorlite users perms '*' all
     quorlite users add bob --perms all
     quorlite settings set past-keep 48h";
 

@@ -9,7 +9,8 @@ use crate::support::server::Server;
 #[test]
 fn client_settings() {
     let (old, new) = (Server::fresh(), Server::fresh());
-    let set_up = "exec 2>&1; set -e; quorlite users add bob --perms all
+    let set_up = "exec 2>&1; set -e; quorlite users perms '*' all
+        quorlite users add bob --perms all
         quorlite execute 'CREATE TABLE t(v)'
         quorlite backups add file://$HOME/nas?same_disk=true --recipient $(quorlite keygen -o key)
         quorlite backups sync";

@@ -53,7 +53,8 @@ fn each_administrative_request_has_one_line() {
             by_root,
         ),
         (ROOT, "POST /db/load", "INSERT INTO t VALUES('SECRET');", "POST /db/load", by_root),
-        // Everybody may take a snapshot, so the password is not checked.
+        // Everybody may take a snapshot, but a login is recorded all the same.
+        (ROOT, "POST /snapshot", "", "POST /snapshot", by_root),
         (wrong, "POST /snapshot", "", "POST /snapshot", "by an unverified caller"),
         (wrong, "POST /clock", "", "POST /clock", "by an unverified caller"),
         (("app", "a SECRET"), "POST /clock", "", "POST /clock", r#"by user "app""#),

@@ -13,19 +13,19 @@ use crate::support::server::{Options, START_MAX, Server, basic};
 const READ: &str = "/db/query?level=none&q=SELECT+1";
 
 /// Runs `quorlite users`. An empty `login` stands for none.
-fn users(server: &Server, login: &str, words: &str) -> RunOutput {
+pub(super) fn users(server: &Server, login: &str, words: &str) -> RunOutput {
     let words: Vec<_> = ["users"].into_iter().chain(words.split_whitespace()).collect();
     quorlite(server, &words).environment("QUORLITE_USER", login).input("chosen one\n").run()
 }
 
-fn secret(ran: RunOutput) -> String {
+pub(super) fn secret(ran: RunOutput) -> String {
     let line = ran.expect();
     assert_eq!((line.len(), line.lines().count()), (33, 1), "{line}");
     line.trim().to_owned()
 }
 
 /// Waits until a local read with `token` gets `status`. An empty token counts as no login.
-fn await_read_status(server: &Server, token: &str, status: u16) {
+pub(super) fn await_read_status(server: &Server, token: &str, status: u16) {
     let header = format!("Bearer {token}");
     eventually(&format!("{status} for {token:?}"), SOON, || {
         let reply = from_new_address(server.http()).request(
@@ -43,7 +43,7 @@ fn start_closed(server: &mut Server) {
     eventually("it listens", SOON, || std::net::TcpStream::connect(server.http()).ok());
 }
 
-fn replica_of(leader: &Server, id: &str) -> Options {
+pub(super) fn replica_of(leader: &Server, id: &str) -> Options {
     let join = leader.raft().to_string();
     Options::default().flags(&["-node-id", id, "-raft-non-voter", "-join", &join])
 }
@@ -52,19 +52,15 @@ fn replica_of(leader: &Server, id: &str) -> Options {
 fn user_changes_also_reach_nodes_that_are_offline_or_new() {
     let mut leader = Server::fresh();
     let mut replica = replica_of(&leader, "2").start();
-    let added = users(&replica, "", "add app --perms query");
-    assert!(added.stderr.contains("users remove '*'"), "{added:?}");
-    let app = format!("app:{}", secret(added));
-    await_read_status(&replica, "", 200);
-    users(&replica, "", "remove *").fails(1, "last administrator");
     let boss = format!("boss:{}", secret(users(&replica, "", "add boss --perms settings")));
-    users(&replica, "", "remove *").expect();
+    let app = format!("app:{}", secret(users(&replica, &boss, "add app --perms query")));
     await_read_status(&replica, "", 401);
     await_read_status(&replica, &app, 200);
     users(&replica, &app, "perms app all").fails(5, "401");
 
     replica.kill9();
     let renewed = format!("app:{}", secret(users(&leader, &boss, "password app")));
+    users(&leader, &boss, "perms * join").expect();
     let mut late = replica_of(&leader, "3").build();
     replica.change_http();
     for node in [&mut replica, &mut late] {
@@ -81,36 +77,38 @@ fn user_changes_also_reach_nodes_that_are_offline_or_new() {
 }
 
 #[test]
-fn a_command_overrides_the_file_and_leaves_its_other_names() {
+fn each_user_is_changed_only_by_its_source() {
     // The password is U*U.
     let hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
-    let mut file = vec![root(), user("gone", "pw", &["query"]), user("hashed", hash, &[])];
+    let mut file = vec![root(), user("gone", "pw", &["query"]), user("hashed", hash, &["query"])];
     let (mut server, path) = prepared(&file, &[]);
     server.start();
     let login = format!("{}:{}", ROOT.0, ROOT.1);
     let run = |words: &str| users(&server, &login, words);
     await_read_status(&server, "gone:pw", 200);
     let backup = server.get("/db/backup").body;
-    assert_eq!(run("remove gone").expect() + &run("perms hashed query").expect(), "");
+    for words in ["remove gone --force", "perms gone all", "password gone", "token gone"] {
+        run(words).fails(1, "defined by the -auth file of node");
+    }
     assert_eq!(run("add own --perms query --new-password-file -").expect(), "");
     let [old, new] = [(); 2].map(|()| secret(run("token own")));
     await_read_status(&server, &old, 200);
     run("token own --revoke old").expect();
     assert_eq!(server.post_bytes("/db/load", &backup).status(), 200);
-    file[1] = user("gone", "again", &["all"]);
+    file[1] = user("own", "again", &["all"]);
     file.push(user("edited", "pw", &["query"]));
     write(&path, &file);
     server.signal(Signal::HUP);
     for token in ["edited:pw", "hashed:U*U", "own:chosen one", &new] {
         await_read_status(&server, token, 200);
     }
-    for token in ["gone:pw", "gone:again", &old] {
+    for token in ["gone:pw", "own:again", &old] {
         await_read_status(&server, token, 401);
     }
-    server.await_line("the edit of user \"gone\" has no effect");
+    server.await_line("the edit of user \"own\" has no effect");
     let listed: Value = serde_json::from_str(&run("--json").expect()).unwrap();
-    let expected = json!({"username": "own", "perms": ["query"], "tokens": 1, "source": "cluster"});
-    assert_eq!((&listed["users"][2], &listed["removed"]), (&expected, &json!(["gone"])));
+    let expected = json!({"username": "own", "perms": ["query"], "tokens": 1, "source": "both"});
+    assert_eq!(listed["users"][2], expected);
     let shown = server.log() + &server.get("/status").text() + &run("").expect();
     let stored = std::fs::read_to_string(server.directory().join("db/mark")).unwrap();
     assert!(stored.contains("$2b$") && !shown.contains("$2b$"));
@@ -121,10 +119,10 @@ fn a_command_overrides_the_file_and_leaves_its_other_names() {
     );
 
     for (words, status, error) in [
-        ("remove root", 1, "last administrator"),
-        ("remove nobody", 1, "no member that answers has"),
-        ("password gone", 1, "neither the cluster nor"),
-        ("add edited --perms query", 1, "exists"),
+        ("remove nobody", 1, "there is no user"),
+        ("password gone", 1, "there is no user"),
+        ("add edited --perms query", 1, "-auth file"),
+        ("add own --perms query", 1, "exists"),
         ("add x --perms qurey", 1, "no permission \"qurey\""),
         ("add a:b --perms query", 1, "no colon"),
         ("token *", 1, "everybody"),
@@ -137,6 +135,16 @@ fn a_command_overrides_the_file_and_leaves_its_other_names() {
         let reply = server.post("/users/password", &body);
         assert!(reply.status() == 400 && !reply.text().contains("hunter2"), "{}", reply.text());
     }
+
+    // A removal must not bring the file's entry into effect, unless it asks for that.
+    run("remove own").expect();
+    await_read_status(&server, "own:again", 401);
+    run("remove own --use-file").expect();
+    await_read_status(&server, "own:again", 200);
+    run("perms own query").fails(1, "-auth file");
+    file.remove(1);
+    write(&path, &file);
+    await_read_status(&server, "own:again", 401);
 }
 
 #[test]
@@ -163,6 +171,7 @@ fn without_a_login_only_the_local_host_changes_users() {
 #[test]
 fn concurrent_removals_keep_an_administrator_and_access_can_be_recovered() {
     let mut server = Server::fresh();
+    users(&server, "", "perms * all").expect();
     let logins = ["a", "b"].map(|name| {
         format!("{name}:{}", secret(users(&server, "", &format!("add {name} --perms all"))))
     });
@@ -207,6 +216,7 @@ fn restart_after_a_removal(knows_commit: bool) {
     // An empty member that has applied its whole log waits for data, and answers no read.
     leader.execute(&["CREATE TABLE t(a)"]);
     let mut replica = replica_of(&leader, "2").start();
+    users(&leader, "", "perms * all").expect();
     let [boss, bob] = ["boss", "bob"].map(|name| {
         format!("{name}:{}", secret(users(&leader, "", &format!("add {name} --perms all"))))
     });
@@ -233,6 +243,7 @@ fn restart_after_a_removal(knows_commit: bool) {
 fn a_rejoin_names_the_changes_that_the_survivor_has_missed() {
     let mut old = Server::fresh();
     let mut survivor = replica_of(&old, "2").start();
+    users(&old, "", "perms * all").expect();
     for name in ["boss", "eve"] {
         users(&old, "", &format!("add {name} --perms all")).expect();
     }

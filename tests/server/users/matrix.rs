@@ -169,7 +169,10 @@ fn check_wildcard_user(
                 for claim in
                     credential_cases(&people[0]).iter().skip(2).chain(&invalid_credentials())
                 {
-                    client.expect(method, path, claim, covers(&[granted], needs));
+                    // A wrong login is refused even if the request needs none.
+                    let is_anonymous = claim.headers.is_empty();
+                    let may = needs.is_empty() || is_anonymous && covers(&[granted], needs);
+                    client.expect(method, path, claim, may);
                 }
             }
             cases += client.cases;

@@ -5,6 +5,7 @@ mod audit;
 mod cases;
 mod commands;
 mod files;
+mod first;
 mod joining;
 mod matrix;
 mod query_log;

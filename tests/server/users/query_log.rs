@@ -87,7 +87,7 @@ fn writes_that_share_a_transaction_keep_their_users() {
 }
 
 #[test]
-fn a_line_has_no_literals_no_line_breaks_and_no_unverified_user() {
+fn a_line_has_no_literals_and_no_line_breaks() {
     let server = started(&[root(), user("*", "", &["query"])], &["-query-log", "stderr"]);
     let long = format!("SELECT {}", "\u{e9}".repeat(9000));
     for (sql, logged) in [
@@ -98,8 +98,8 @@ fn a_line_has_no_literals_no_line_breaks_and_no_unverified_user() {
         ("SELECT `a\n\u{2028}\x1b`", "SELECT `a\n\u{2028}\x1b`"),
         (&long, &format!("{}...", &long[..2047])),
     ] {
-        post_as(&server, "root", "/db/query", &json!([sql]));
-        assert_once(&server, "", logged);
+        server.post("/db/query", &json!([sql]));
+        assert_once(&server, "root", logged);
     }
     assert!(!server.log().contains(['\r', '\u{2028}', '\x1b']));
 }

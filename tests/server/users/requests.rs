@@ -119,7 +119,7 @@ fn continue_is_sent_only_after_authorization() {
 #[test]
 fn the_leader_checks_what_a_follower_lets_through() {
     let everybody = user("*", "", &["execute", "query", "backup", "load", "remove", "leader-ops"]);
-    let (leader, follower) = leader_and_follower(&users(), &[root(), everybody]);
+    let (leader, follower) = leader_and_follower(&users(), &[users(), vec![everybody]].concat());
     leader.execute(&["CREATE TABLE t (a)"]);
     let insert = r#"["INSERT INTO t VALUES(1)"]"#;
     for (login, method, target, body, expected) in [
@@ -130,7 +130,6 @@ fn the_leader_checks_what_a_follower_lets_through() {
         (READER, "POST", "/db/load", "DROP TABLE t;", "remote load not authorized\n"),
         (READER, "DELETE", "/remove", r#"{"id":"2"}"#, "remote remove not authorized\n"),
         (READER, "POST", "/leader", "", "remote stepdown not authorized\n"),
-        (("reader", "wrong"), "POST", "/db/execute", insert, "remote Execute not authorized\n"),
     ] {
         let reply = as_user(&follower, login, method, target, body);
         assert_eq!((reply.status(), reply.text()), (401, expected.to_owned()), "{method} {target}");
