@@ -140,8 +140,9 @@ def restore_on_bench(world: World) -> Box:
     if world.dice.random() < 0.5:
         key = "?identity_file=/owner/backup.key" if world.setup.is_encrypted else ""
         bench.flags = f"-auto-restore '{world.url(world.setup.places[0])}{key}'"
-    # The users of an encrypted target come back too, so the operator needs a login.
-    if world.setup.is_encrypted:
+    # The users of an encrypted target come back too, so the operator needs a login. The data of a
+    # cluster from `init` is refused by a node that requires none.
+    if world.setup.is_encrypted or world.setup.boxes > 1:
         bench.must(f"quorlited init {DATA}")
     world.boot(bench)
     if not bench.flags:
