@@ -186,7 +186,7 @@ fn an_import_asks_about_uncompared_passwords_and_fails_if_it_keeps_what_differs(
     for _ in 0..2 {
         settings(&leader, "import --yes").expect();
     }
-    eventually("the replica has it", START_MAX, || replica.get("/users").text().find("cluster"));
+    eventually("the replica has it", START_MAX, || replica.get("/users").text().find("both"));
     let second = settings(&replica, "import --yes --json");
     assert!(second.stderr.contains("user app, which differs"), "{}", second.stderr);
     second.fails(1, "backups add FILE");

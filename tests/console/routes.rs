@@ -2,7 +2,7 @@
 
 use std::net::Shutdown;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::console::{WAIT_MAX, after_an_accident, replica_of, with_users, write_archived};
 use crate::support::client::{Client, Reply};
