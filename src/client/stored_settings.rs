@@ -127,7 +127,7 @@ impl SettingsPlan {
             let anonymous = outcome.as_ref().map(|new| AnonymousAccess::from_name(&new.anonymous));
             if anonymous.is_some_and(|anonymous| anonymous > anonymous_max) {
                 plan.failure.iter().for_each(warn);
-                return Err(Failure::refused(NEEDS_LOGIN));
+                return Err(Failure::refused(session.client.settings().aim_sentence(NEEDS_LOGIN)));
             }
             session.load_parameters.push(format!("anonymous={}", anonymous_max.name()));
         }

@@ -20,7 +20,8 @@ fn a_backup_is_taken_verified_described_and_restored() {
     let server = server(&target.config(&json!({})));
     server.execute(&["INSERT INTO t(v) VALUES('one'), ('two')"]);
     let report = await_backup(&server);
-    assert_eq!(target.names(), ["METADATA.json", "b.gz", "b.gz.catalogue.json"]);
+    let names = ["METADATA.json", "b.gz", "b.gz.catalogue.json", "b.gz.log"];
+    eventually("the backup and the settings", WAIT_MAX, || (target.names() == names).then_some(()));
     let dir = target.dir().display().to_string();
     assert_eq!(report["upload_destination"], format!("dir:{dir}, file:b.gz"));
     assert_eq!(report["upload_interval"], "100ms");

@@ -61,10 +61,11 @@ impl TestTarget {
         path.to_str().expect("it is text").to_owned()
     }
 
-    /// Lists the backups in sorted order, without the JSON metadata files.
+    /// Lists the backups in sorted order, without the metadata and the directory of log and
+    /// settings.
     pub(crate) fn backups(&self) -> Vec<String> {
         let mut names = self.names();
-        names.retain(|name| !name.ends_with(".json"));
+        names.retain(|name| !name.ends_with(".json") && !name.ends_with(".log"));
         names
     }
 

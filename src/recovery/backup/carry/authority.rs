@@ -71,7 +71,7 @@ pub(super) fn inherit(
     let result = match known.pop() {
         None => "left out, because this node was not set up with quorlited init",
         Some(_) if setup_file(data_dir, RETIRED).is_some() => {
-            "left out, because quorlited rekey has replaced this cluster's keys"
+            "left out, because rekey has replaced the keys of this cluster"
         }
         Some(_) if !known.is_empty() => "left out, because this cluster has restored another one",
         Some(own) => {
@@ -79,7 +79,7 @@ pub(super) fn inherit(
             keys.drain(1..=keys.len().saturating_sub(KEYS_MAX));
             state.put(NAME, &InheritedAuthorities { heir: digest(&own), keys });
             "the old ca.pem and client.conf work too. If an old machine or disk may be in other \
-             hands, see quorlited rekey in: quorlite help rescue"
+             hands, replace the keys. See: quorlite help rescue"
         }
     };
     Some(format!("certificate authority: {result}"))

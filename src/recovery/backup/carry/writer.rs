@@ -20,7 +20,7 @@ use crate::common::settings::{Setting, SettingValues};
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
 use crate::recovery::archive::{self, NotLeading};
-use crate::recovery::backends::{BackendPurpose, StorageBackend};
+use crate::recovery::backends::{BackendError, BackendKind, BackendPurpose, StorageBackend};
 use crate::recovery::backup::safeguards::Safeguards;
 use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::backup::target_status::TargetStatus;
@@ -205,11 +205,24 @@ impl SettingsWriter {
         if self.stored.as_ref() != Some(&stamp) || (reads_back || is_check_due) && is_lost() {
             // A write that reports an error may still have reached the target.
             self.stored = None;
+            if let Err(error) = self.check_directory(&newest.name) {
+                // The `backup` thread reports this, and the next poll tries again.
+                return if reads_back { Err(ArchiveError::from(error).into()) } else { Ok(()) };
+            }
             let settings = self.collect(&stamp);
-            self.disk.check().map_err(ArchiveError::from)?;
             archive::confirm_lead(&self.node)?;
             self.checksum = Some(settings.write(&self.store)?);
             self.stored = Some(stamp);
+        }
+        Ok(())
+    }
+
+    /// Fails if the target is a directory that lacks the `newest` backup. A settings file would make
+    /// an emptied directory, or the mount point of a missing disk, look like the real target.
+    fn check_directory(&self, newest: &str) -> Result<(), BackendError> {
+        self.disk.check()?;
+        if self.disk.kind() == BackendKind::Folder {
+            self.disk.stat(newest)?;
         }
         Ok(())
     }
