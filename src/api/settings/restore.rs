@@ -3,8 +3,8 @@
 //!
 //! The restored users must be in effect before the data is loaded, but they would lock out the
 //! client that is about to send the data. With `with_load`, the leader therefore only keeps the
-//! settings and returns a ticket. The load that presents this ticket applies them, after it has been
-//! authorised and before it reads its body.
+//! settings and returns a ticket. The load that presents this ticket applies them, after it has
+//! been authorised and before it reads its body.
 
 use serde::Deserialize;
 use serde_json::json;

@@ -40,8 +40,8 @@ impl Offsite {
         }
     }
 
-    /// Starts a node that backs up to this target, with a row, foreign keys, a setting and the users
-    /// `root` and `app`. Returns the node and the login of `app`.
+    /// Starts a node that backs up to this target, with a row, foreign keys, a setting and the
+    /// users `root` and `app`. Returns the node and the login of `app`.
     fn production(&self, query: &str) -> (SetupNode, String) {
         let mut node = plain_node();
         let password = node.client(&["users", "add", "root", "--perms", "all"]);

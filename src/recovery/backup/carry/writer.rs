@@ -217,8 +217,8 @@ impl SettingsWriter {
         Ok(())
     }
 
-    /// Fails if the target is a directory that lacks the `newest` backup. A settings file would make
-    /// an emptied directory, or the mount point of a missing disk, look like the real target.
+    /// Fails if the target is a directory that lacks the `newest` backup. A settings file would
+    /// make an emptied directory, or the mount point of a missing disk, look like the target.
     fn check_directory(&self, newest: &str) -> Result<(), BackendError> {
         self.disk.check()?;
         if self.disk.kind() == BackendKind::Folder {

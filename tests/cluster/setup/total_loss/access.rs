@@ -1,4 +1,4 @@
-//! Tests that a recovered cluster serves no data without a login, and that clients keep their files.
+//! Tests that a recovered cluster serves no data without a login, and accepts old clients.
 
 use std::fs;
 use std::process::Command;
