@@ -155,6 +155,14 @@ impl TempWorkspace {
         source.with_advice(too_large(self.reserve(source)), &self.data_dir)
     }
 
+    /// Deletes the cached state and all files, unless a request is using them.
+    pub(super) fn clear(self: &Arc<Self>) {
+        if let Ok(mut guard) = self.acquire(Duration::ZERO) {
+            guard.cached = None;
+            fs::remove_dir_all(&self.temp_dir).ok();
+        }
+    }
+
     /// Drops the cached state if it has been idle for `IDLE_MAX` or the disk is short of space.
     /// Does nothing while a request holds the lock.
     fn sweep(self: &Arc<Self>, now: Instant) {

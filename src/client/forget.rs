@@ -1,16 +1,18 @@
-//! `quorlite history --forget`: deletes the undo log on all members of the cluster.
-//!
-//! The undo log holds the old contents of changed pages, from which a node can show or revert
-//! recent writes without a backup. It therefore also retains deleted data.
+//! `quorlite history --forget`: erases the undo log and all other deleted data from the members of
+//! the cluster, or fails and reports what remains.
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use serde_json::Value;
 
-use super::connection::{CallBody, ClientCall, SideEffect};
+use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::session::{self, Session};
 use super::terminal::warn;
+
+/// The leader reads the whole database before it responds.
+const WAIT_MAX: Duration = Duration::from_hours(1);
 
 /// Asks the user for confirmation if the client runs interactively.
 pub(super) fn confirm(session: &Session) -> Result<(), Failure> {
@@ -18,14 +20,17 @@ pub(super) fn confirm(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     session::confirm(&format!(
-        "This deletes the undo log on all members of the cluster of {}. Earlier writes can then be \
-         reverted only from backups and archives.",
+        "This erases deleted data, the undo log and the database from before the last restore on \
+         all members of the cluster of {}. Earlier writes can then be reverted only from backups \
+         and archives.",
         session.client.node()
     ))
 }
 
 pub(super) fn run(prints_json: bool, session: &mut Session) -> Result<(), Failure> {
-    let call = ClientCall::post("db/archive/forget", CallBody::Empty, SideEffect::Some);
+    let target = format!("db/archive/forget?timeout={}s", WAIT_MAX.as_secs());
+    let call = ClientCall::post(&target, CallBody::Empty, SideEffect::Some)
+        .with_timeout(TimeoutPolicy::WhileAlive(WAIT_MAX));
     let response = session.client.send(call)?;
     if response.lacks_route() {
         return Err(Failure::refused(format!(
@@ -51,12 +56,13 @@ pub(super) fn run(prints_json: bool, session: &mut Session) -> Result<(), Failur
     for member in texts("forgotten") {
         session
             .terminal
-            .remark(format_args!("node {member} has deleted its undo log up to entry {entry}"));
+            .remark(format_args!("node {member} has erased its old data up to entry {entry}"));
     }
-    for member in texts("pending") {
-        warn(format_args!(
-            "node {member} has not confirmed it; it deletes its undo log as soon as it is back"
-        ));
+    if !texts("pending").is_empty() {
+        return Err(Failure::refused(format!(
+            "deleted data remains in the cluster. Solve these problems, and repeat the command:\n  {}",
+            texts("problems").join("\n  ")
+        )));
     }
     warn(format_args!("deleted data may still be in:\n  {}", texts("remains").join("\n  ")));
     Ok(())

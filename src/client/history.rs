@@ -62,7 +62,7 @@ pub(super) struct HistoryCommand {
     /// Print one JSON object per line
     #[arg(long)]
     json: bool,
-    /// Delete the undo log on all members, including the deleted data that it holds
+    /// Erase deleted data, including the undo log, from the data directories of all members
     #[arg(long, conflicts_with_all = ["table", "grep", "since", "limit", "from", "timeline"])]
     forget: bool,
     /// With --forget: do not ask for confirmation

@@ -51,7 +51,7 @@
 //! | `revert`          | reverts earlier writes and keeps later ones                 |
 //! | `diff`            | compares two databases                                      |
 //! | `history`         | lists the statements that changed the database              |
-//! | `forget`          | `history --forget`, which deletes the undo log              |
+//! | `forget`          | `history --forget`, which erases deleted data               |
 //! | `parts`           | splits a long response into parts as it arrives             |
 //! | `point_in_time`   | fetches a historical state from the cluster or an archive   |
 //! | `live_cluster`    | asks the live cluster about an archive                      |

@@ -167,6 +167,11 @@ impl BodyRefs {
         true
     }
 
+    /// Whether a received body is waiting for its entry.
+    pub(super) fn has_peer_refs(&self) -> bool {
+        !self.lock().peer_refs.is_empty()
+    }
+
     /// Releases peers' references that have expired.
     pub(super) fn expire_peer_refs(&self) {
         let mut refs = self.lock();

@@ -18,6 +18,7 @@ use super::cluster::membership::Membership;
 use super::cluster::ranking::RankReport;
 use super::cluster::routes::PeerRoutes;
 use super::joining::error::JoinError;
+use super::obstacles::Obstacle;
 use super::proposals::{NewEntry, Proposal, WriterRequest};
 use super::requests::{MemberError, ProposeError};
 use super::scrub::error::{RepairError, RepairRefusal, ScrubError};
@@ -154,6 +155,9 @@ pub(super) enum WriterMessage {
     Discard(PathBuf),
     /// Make a checkpoint now, keeping `trailing` entries in the log.
     Checkpoint { trailing: u64, reply: oneshot::Sender<Result<bool, Fault>> },
+    /// Erase old data from the files, and reply with what prevents that. The leader's archives have
+    /// the entries up to `archived`.
+    Erase { archived: Index, reply: oneshot::Sender<Result<(), Obstacle>> },
     /// Pause the writes of clients.
     HoldWrites(WriteHoldRequest),
     /// A liveness check.

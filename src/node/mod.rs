@@ -100,6 +100,7 @@ mod legacy;
 mod loads;
 mod maintenance;
 mod messages;
+mod obstacles;
 mod page_source;
 mod peer_requests;
 mod proposals;
@@ -148,6 +149,7 @@ pub(crate) use identity::{RecoveryCommand, RecoveryProgress, monitor::ProcessHoo
 pub use joining::discovery::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
 pub use joining::permissions::Reach;
+pub(crate) use obstacles::Obstacle;
 pub(crate) use proposals::WriteOptions;
 pub(crate) use refill::fetch::Refill;
 pub use replay::{BodyOf, Replay, Unapplied};

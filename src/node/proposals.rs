@@ -155,6 +155,8 @@ pub(crate) struct WriteOptions {
     pub(crate) passes_hold: bool,
     /// Whether the request applies the flag `-fk`, which `settings set fk` overrides.
     pub(crate) is_from_flag: bool,
+    /// The write also clears the unused space of the database, and gets an entry of its own.
+    pub(crate) wipes: bool,
 }
 
 /// The facts on which an undo was planned. Its file takes time to check and replicate, so they are

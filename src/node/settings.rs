@@ -8,9 +8,10 @@ use std::time::Duration;
 use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::Member;
 use super::joining::discovery::Discovery;
+use crate::common::os::network::is_loopback;
 use crate::common::tls::Caller;
 use crate::engine::db::capture::Wanted;
-use crate::replication::transport::Secret;
+use crate::replication::transport::{ClusterKey, Secret, Way};
 
 /// The settings that a node starts with.
 #[derive(Clone, Debug)]
@@ -88,10 +89,28 @@ pub struct ClusterSettings {
     pub connect_timeout: Duration,
     /// The secret shared by all nodes of the cluster.
     pub secret: Option<Secret>,
+    /// The key by which the members recognise each other.
+    pub key: ClusterKey,
+    /// Whether secrets may be sent to other hosts without TLS.
+    pub allows_cleartext: bool,
     /// TLS for connections to other nodes; `None` means unencrypted.
     pub tls: Option<Arc<Caller>>,
     /// The user this node joins as.
     pub join_as: Option<JoinAs>,
+}
+
+impl ClusterSettings {
+    /// The credentials and TLS settings for a call that needs no login.
+    pub(crate) fn way(&self) -> Way<'_> {
+        let (secret, tls) = (self.secret.as_ref(), self.tls.as_ref());
+        Way { secret, key: Some(&self.key), tls, user: None }
+    }
+
+    /// Whether a secret must not be sent to this Raft address, because it would cross the network
+    /// unencrypted and the operator has not allowed that.
+    pub(crate) fn would_expose(&self, address: &str) -> bool {
+        self.tls.is_none() && !self.allows_cleartext && !is_loopback(address)
+    }
 }
 
 /// Returns the credentials header for joining. Called each time, because the users file may change.
@@ -150,8 +169,6 @@ pub(super) const TICKS_TO_MISS_HEARTBEAT: u32 = TICKS_PER_IDLE_HEARTBEAT + TICKS
 pub struct Capture {
     /// The changes to record while this node leads.
     pub wanted: Wanted,
-    /// Whether the endpoint gets a notice when a file replaces the database.
-    pub announces_loads: bool,
 }
 
 /// Host-specific input from the server, which the writer needs to apply the cluster's named

@@ -88,9 +88,15 @@ fn outside_writes_and_damage_are_repaired_even_after_a_kill() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)", FILL, "CREATE TABLE n AS SELECT 0 AS n"]);
     let (mut mirror, path) = start(&server, server.temp_dir());
-    let open = || File::options().write(true).open(&path).unwrap();
+    let open = || {
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        File::options().write(true).open(&path).unwrap()
+    };
     let harms: [&dyn Fn(); 6] = [
-        &|| Connection::open(&path).unwrap().execute_batch("DROP TABLE t").unwrap(),
+        &|| {
+            drop(open());
+            Connection::open(&path).unwrap().execute_batch("DROP TABLE t").unwrap();
+        },
         &|| open().write_all_at(&[7; 9000], 400_000).unwrap(),
         &|| open().write_all_at(&[0; 50], 0).unwrap(),
         &|| open().write_all_at(&[9; 3000], 100).unwrap(),
@@ -309,6 +315,72 @@ fn another_database_that_has_got_the_name_of_a_mirror_is_kept_once() {
     }
 }
 
+#[test]
+fn a_mirror_is_private_and_read_only_and_keeps_its_readers() {
+    let server = Server::fresh();
+    let path = server.temp_dir().join("mirror.db");
+    let modes = || {
+        let mode = |ending| path.with_extension(ending).metadata().unwrap().permissions().mode();
+        ["db", "db-wal", "db-shm"].map(|ending| mode(ending) & 0o777)
+    };
+    once(&server, &path).expect();
+    assert_eq!(modes(), [0o400, 0o600, 0o600]);
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o660)).unwrap();
+    once(&server, &path).expect();
+    assert_eq!(modes(), [0o440, 0o640, 0o640]);
+}
+
+#[test]
+fn a_foreign_commit_or_a_copy_onto_the_mirror_is_saved_once() {
+    for (is_killed, is_copied) in [(false, false), (false, true), (true, false), (true, true)] {
+        let server = Server::fresh();
+        let own = server.temp_dir().join("own.db");
+        let sql = "CREATE TABLE mine AS SELECT 7";
+        Connection::open(&own).unwrap().execute_batch(sql).unwrap();
+        server.execute(&["CREATE TABLE t(a)"]);
+        let (mirror, path) = start(&server, server.temp_dir());
+        let await_rows = |rows: i64| {
+            eventually("it follows", START_MAX, || {
+                let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
+                (value(&Connection::open_with_flags(&path, flags).ok()?, COUNT)? == rows.into())
+                    .then_some(())
+            });
+        };
+        // The second write certainly stays in the WAL.
+        for rows in [1, 2] {
+            server.execute(&["INSERT INTO t VALUES(1)"]);
+            await_rows(rows);
+        }
+        let mirror = (!is_killed).then_some(mirror);
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        if is_copied {
+            fs::copy(&own, &path).unwrap();
+        } else {
+            Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+        }
+        let _mirror = mirror.unwrap_or_else(|| start(&server, server.temp_dir()).0);
+        server.execute(&["INSERT INTO t VALUES(1)"]);
+        await_rows(3);
+        let copy = Connection::open(only_copy(&path, "changed")).unwrap();
+        await_value(&copy, "SELECT * FROM mine", 7);
+    }
+}
+
+#[test]
+fn a_restart_of_an_untouched_mirror_saves_nothing() {
+    let server = Server::fresh();
+    server.execute(&["PRAGMA auto_vacuum=FULL", "VACUUM", "CREATE TABLE t(a)"]);
+    for (sql, rows) in [(FILL, 1000), ("DELETE FROM t WHERE rowid > 9", 9), (FILL, 1009)] {
+        let (mirror, path) = start(&server, server.temp_dir());
+        let reader = Connection::open(&path).unwrap();
+        server.execute(&[sql]);
+        await_value(&reader, COUNT, rows);
+        drop((mirror, reader));
+        once(&server, &path).expect();
+        assert!(copies(&path, "").is_empty(), "{sql}");
+    }
+}
+
 /// Makes a mirror and deletes its database, so that only the lock file and the origin remain.
 fn deleted_mirror(server: &Server) -> PathBuf {
     let path = server.temp_dir().join("mirror.db");
@@ -416,6 +488,7 @@ fn a_damaged_mirror_of_another_cluster_is_kept_as_it_is() {
     let path = server.temp_dir().join("mirror.db");
     server.execute(&["CREATE TABLE t(a)", FILL]);
     once(&server, &path).expect();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     File::options().write(true).open(&path).unwrap().write_all_at(&[0; 50], 0).unwrap();
     let damaged = fs::read(&path).unwrap();
     start_empty(&mut server);

@@ -199,7 +199,7 @@ fn the_endpoint_learns_of_writes_without_capture() {
 
 #[test]
 fn the_endpoint_learns_of_a_lost_state_and_of_a_restore() {
-    let endpoint = Endpoint::start(500, json!({ "announce_restores": true }));
+    let endpoint = Endpoint::start(500, json!({ "announce_restores": false }));
     let mut server = Options::default().flags(&endpoint.flags).start();
     server.execute(&[TABLE, "INSERT INTO t(id) VALUES(1)"]);
     server.post_bytes("/snapshot", b"");

@@ -21,6 +21,7 @@ mod bad_peers;
 mod changes;
 #[cfg(test)]
 mod checkpoints;
+mod closed;
 mod corruption;
 mod counters;
 #[cfg(test)]
@@ -33,10 +34,14 @@ mod disk_space;
 mod erased;
 mod extensions;
 #[cfg(test)]
+#[cfg(test)]
+mod forgetting;
 mod forks;
 #[cfg(test)]
 mod hangs;
 mod idle;
+#[cfg(test)]
+mod images;
 mod kills;
 mod large;
 mod loads;

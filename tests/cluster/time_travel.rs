@@ -183,6 +183,7 @@ fn forget_reaches_a_stopped_member_and_refusals_report_the_oldest_state() {
     await_count(&replica, "level=none", "0\n");
     replica.kill9();
     let done = leader.post_bytes("/db/archive/forget", b"").json();
+    assert!(done["problems"].to_string().contains("node second: it does not respond"), "{done}");
     assert_eq!([&done["forgotten"], &done["pending"]], [&json!(["first"]), &json!(["second"])]);
     replica.start();
     let refusal = eventually("it has forgotten", START_MAX, || {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::disk::Disk;
 use crate::support::eventually;
+use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, START_MAX, Server};
 
 /// Executes `sql` and returns the index of its log entry.
@@ -104,6 +105,20 @@ fn the_settings_bound_its_size_and_its_age_also_on_an_idle_node() {
     eventually("all has expired", START_MAX, || {
         (files(&server).is_empty() && status(&server)["oldest_entry"] == last).then_some(())
     });
+}
+
+#[test]
+fn an_idle_node_that_restarts_often_expires_its_records() {
+    let faults = Faults::prepare();
+    let mut server = start(Options::default().environment(faults.environment("node")));
+    let entry = overwrite(&server, 10);
+    for days in [3, 6, 9] {
+        assert_eq!(before(&server, entry), Some(0), "before day {days}");
+        server.kill9();
+        faults.begin("node", Fault::Clock(days * 86_400));
+        server.start();
+    }
+    eventually("it has expired", START_MAX, || before(&server, entry).is_none().then_some(()));
 }
 
 #[test]

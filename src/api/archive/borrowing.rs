@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `{}` | the `oldest` state that this node can reconstruct |
 //! | `{"up_to":7,"offset":0,..}` | `bytes` of the segment up to that entry; empty at its end |
-//! | `{"forgotten":7}` | `has_forgotten`: whether all states before that entry are deleted |
+//! | `{"forgotten":7,..}` | erases old data up to that entry, and lists the `obstacles` |
 //!
 //! Undo records contain user data, and the Raft address may be unauthenticated. The lender
 //! therefore first calls back the `member` specified in the request, and checks that this member
@@ -28,7 +28,7 @@ use crate::api::settings::members::{POLL_EVERY, SETTINGS_ANSWER_MAX};
 use crate::common::settings::UndoLogCutoff;
 use crate::common::util::streams;
 use crate::common::{memory, os};
-use crate::node::Member;
+use crate::node::{Member, Obstacle};
 use crate::recovery::restore::{Moment, Point};
 
 /// The name of the node-to-node call that this module implements.
@@ -182,7 +182,19 @@ impl Api {
     /// Handles the call `past` from another member. See the module comment for its three forms.
     pub(crate) fn answer_undo_log_call(&self, request: &Value) -> Value {
         if let Some(entry) = request["forgotten"].as_u64() {
-            return json!({ "has_forgotten": self.await_forgetting(entry) });
+            let has_forgotten = self.await_forgetting(entry);
+            let obstacles = match request["archived"].as_u64() {
+                Some(archived) if has_forgotten && entry > 0 => {
+                    self.temp_db.clear();
+                    self.node.erase_files(archived)
+                }
+                _ => vec![Obstacle::Behind],
+            };
+            return json!({
+                "has_forgotten": has_forgotten,
+                "may_pass": obstacles.iter().any(Obstacle::may_pass),
+                "obstacles": obstacles.iter().map(Obstacle::to_string).collect::<Vec<_>>(),
+            });
         }
         match SliceRequest::deserialize(request).map(|request| self.lend(&request)) {
             Ok(Ok(bytes)) => {

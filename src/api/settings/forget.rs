@@ -1,32 +1,37 @@
-//! `/db/archive/forget`: makes all members delete their undo log (the local record of earlier
-//! database states).
+//! `/db/archive/forget`: erases deleted data from the data directories of all members.
 //!
-//! The command is stored as a record in the replicated cluster state, so a member that is down
-//! carries it out when it returns. The response lists the other locations in which old data may
-//! remain; those are the `IN_*` texts below.
+//! The leader clears the unused space of the database with an ordinary write. It then stores a
+//! cutoff in the cluster state, at which each member deletes its undo log, even if it is down now.
+//! Finally it asks each member to erase its other files, until all have done so or time runs out.
+//! A member counts as `forgotten` only once it has confirmed that nothing remains.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::json;
 
-use super::members::SETTINGS_ANSWER_MAX;
+use crate::api::Api;
 use crate::api::archive::borrowing::UNDO_LOG_CALL;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::common::settings::UndoLogCutoff;
 use crate::node::Level;
 
-const IN_FREE_PAGES: &str = "the unused space of the database and its WAL, until it is written \
-    again. VACUUM clears the database, but its old pages go into the undo log: forget after it";
+/// Where deleted data may be outside the data directories.
+const REMAINS: [&str; 2] = [
+    "the earlier backups and the archived log at the targets, until their retention ends",
+    "downloaded backups, mirrors, receivers of CDC, query logs, the machines of removed members, \
+     and the free blocks of the disks",
+];
 
-const IN_LOG: &str = "the Raft log of each member, until later writes push the entries out. No \
-    command clears it: to erase at once, start a new cluster from quorlite backup --vacuum FILE";
+/// How long the members have to erase their files, which takes a checkpoint.
+const ERASE_MAX: Duration = Duration::from_secs(20);
 
-const IN_PREVIOUS: &str = "the database from before the last load or restore, which members keep \
-    for quorlite undo until the next one";
+const RETRY_EVERY: Duration = Duration::from_millis(300);
 
-const IN_TARGETS: &str = "the backups and archives at the targets, until their retention ends";
+const NO_RESPONSE: &str = "it does not respond. Start it, or remove it from the cluster";
 
-const IN_COPIES: &str = "downloaded backups, mirrors, receivers of CDC, the machines of removed \
-    members, and the free blocks of the disks";
+const OLDER_RELEASE: &str = "it runs an older release, which deletes only its undo log. Upgrade it";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,26 +41,59 @@ pub(in crate::api) fn forget(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let ForgetRequest {} = call.settings_request()?;
     let api = call.api;
     api.node.await_leader(Level::Linearizable, api.settings.apply_timeout)?;
-    let has_previous = !matches!(api.node.previous(api.settings.apply_timeout), Ok(None));
-    let entry = call.change_state(|state| {
-        let (_, applied) = api.node.progress();
-        UndoLogCutoff::set(state, applied);
-        Ok(applied)
-    })?;
+    let cut_undo_log = || {
+        call.change_state(|state| {
+            let (_, applied) = api.node.progress();
+            UndoLogCutoff::set(state, applied);
+            Ok(applied)
+        })
+    };
+    // The first cutoff frees disk space. The second deletes the record of the wiped pages.
+    cut_undo_log()?;
+    let wiped = api.node.wipe_database(api.settings.apply_timeout);
+    let entry = cut_undo_log()?;
     call.log_field("up_to_entry", entry);
-    let request = json!({ "forgotten": entry });
+    let mut problems = Vec::from_iter(
+        wiped
+            .as_ref()
+            .err()
+            .map(|error| format!("the unused space of the database was not cleared: {error}")),
+    );
     let (mut forgotten, mut pending) = (Vec::new(), Vec::new());
-    let local_response = || api.answer_undo_log_call(&request);
-    for (member, response) in
-        api.ask_all(UNDO_LOG_CALL, &request, SETTINGS_ANSWER_MAX, &local_response)
-    {
-        if response["has_forgotten"] == true { &mut forgotten } else { &mut pending }
-            .push(member.id);
+    for (member, obstacles) in erase_on_members(api, entry) {
+        problems.extend(obstacles.iter().map(|obstacle| format!("node {member}: {obstacle}")));
+        if wiped.is_ok() && obstacles.is_empty() { &mut forgotten } else { &mut pending }
+            .push(member);
     }
-    let mut remains = vec![IN_FREE_PAGES, IN_LOG];
-    remains.extend(has_previous.then_some(IN_PREVIOUS));
-    remains.extend([IN_TARGETS, IN_COPIES]);
-    let summary =
-        json!({ "entry": entry, "forgotten": forgotten, "pending": pending, "remains": remains });
+    let summary = json!({
+        "entry": entry,
+        "forgotten": forgotten,
+        "pending": pending,
+        "problems": problems,
+        "remains": REMAINS,
+    });
     Ok(call.served(call.json(&summary)))
+}
+
+/// Returns each member's id, with the reasons why old data remains there.
+fn erase_on_members(api: &Api, entry: u64) -> BTreeMap<String, Vec<String>> {
+    let began = Instant::now();
+    loop {
+        if let Some(board) = &api.settings.backups {
+            board.hurry_archives();
+        }
+        let request = json!({ "forgotten": entry, "archived": api.node.archived_entry() });
+        let local_response = || api.answer_undo_log_call(&request);
+        let responses = api.ask_all(UNDO_LOG_CALL, &request, ERASE_MAX, &local_response);
+        let may_pass = responses.iter().any(|(_, response)| response["may_pass"] == true);
+        if !may_pass || began.elapsed() >= ERASE_MAX {
+            let described = responses.into_iter().map(|(member, response)| {
+                let reason = if response.is_null() { NO_RESPONSE } else { OLDER_RELEASE };
+                let obstacles = Vec::deserialize(&response["obstacles"]);
+                (member.id, obstacles.unwrap_or_else(|_| vec![reason.to_owned()]))
+            });
+            return described.collect();
+        }
+        std::thread::sleep(RETRY_EVERY);
+    }
 }

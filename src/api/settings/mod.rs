@@ -14,7 +14,7 @@
 //! | `founder` | keeps the cluster state in step with the host that ran `init` |
 //! | `restore` | restores settings from a backup target |
 //! | `accepted` | accepts a finding of `doctor` |
-//! | `forget` | deletes the undo log on all members |
+//! | `forget` | erases deleted data on all members |
 
 pub(super) mod accepted;
 mod change;

@@ -5,9 +5,9 @@
 //! that differ, as a delta backup does. Then it long-polls the leader for new log entries and
 //! applies their pages. Any mismatch leads to another full comparison.
 //!
-//! The mirror may hold writes that the cluster has lost. `position_file` detects that case, and
-//! `preserve` then saves the old content before it is overwritten. `lock_file` excludes a second
-//! process.
+//! The mirror may hold writes that the cluster has lost. `position_file` detects that case, and a
+//! `ContentRecord` reveals writes by other programs. `preserve` then saves the old content before it
+//! is overwritten. `lock_file` excludes a second process.
 
 mod lock_file;
 mod position_file;
@@ -19,19 +19,19 @@ use std::time::{Duration, Instant};
 
 use self::lock_file::{MirrorLockFile, age};
 use self::position_file::{PositionFile, TimelinePosition};
-use self::preserve::copy_access;
+use super::backup::PreserveReason;
 use super::connection::{
     CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
 };
 use super::failure::{Failure, Status};
-use super::interrupt::{self, TempPath};
+use super::interrupt;
 use super::session::Session;
 use super::terminal;
 use crate::common::os;
-use crate::common::os::fs::{self, File};
+use crate::common::os::fs;
 use crate::engine::db::delta::{self, Patched};
 use crate::engine::db::mirror as file;
-use crate::engine::db::mirror::{MirrorError, MirrorPosition, with_suffix};
+use crate::engine::db::mirror::{ContentRecord, MirrorError, MirrorPosition, with_suffix};
 use crate::replication::storage::durable;
 
 /// How long one request waits for a change. Between requests, the file is checked and its age is
@@ -58,10 +58,10 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-Any program can read FILE with SQLite at any time, even while the cluster is unreachable. Changes
-that other programs make to FILE are overwritten. If FILE came from another cluster, or has writes
-that the cluster has lost, its old contents are first saved next to it. Requires the backup
-permission.
+Programs can read FILE with SQLite at any time, even while the cluster is unreachable. FILE is
+read-only. Only you can read a new FILE, and also the directory's group if the directory has mode
+2750. If FILE was changed by another program, came from another cluster, or has writes that the
+cluster has lost, its old contents are first saved next to it. Requires the backup permission.
 
   quorlite mirror /var/lib/app/mirror.db &
   sqlite3 -readonly /var/lib/app/mirror.db 'SELECT * FROM settings'
@@ -189,7 +189,7 @@ impl MirrorState<'_> {
 
     /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
     fn compare(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
-        if self.position_file.is_mirror_replaced() {
+        if self.other_file().is_some() {
             // Leave the other file alone until a leader has answered. Its owner may go on writing to
             // it during an outage, and an earlier copy would lack those writes.
             drop(request_whole(session)?);
@@ -205,13 +205,14 @@ impl MirrorState<'_> {
             Ok((sums, mut file)) => {
                 let (at, mut response) = request_delta(session, sums)?;
                 let state = TimelinePosition::from_response(at, &response);
-                if self.position_file.reason_to_keep(&state).is_some() {
+                let sum = Some(file.content_sum());
+                if self.reason_to_keep(&state, sum).is_some() {
                     // Close the connection first, because the leader would not wait while a large
                     // file is being preserved.
                     drop((file, response));
-                    return self.prepare_for(&state, None, session).map(|()| None);
+                    return self.prepare_for(&state, sum, None, session).map(|()| None);
                 }
-                self.prepare_for(&state, None, session)?;
+                self.prepare_for(&state, sum, None, session)?;
                 let mut delta = BufReader::with_capacity(BUFFER_BYTES, response.reader());
                 file.resync(&mut delta).map(|()| OpenMirror {
                     file,
@@ -235,9 +236,7 @@ impl MirrorState<'_> {
     fn recreate(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let path = with_suffix(self.file, "-mirror-new");
-        let (temp_path, mut new) =
-            TempPath::create(&path, || File::create(&path)).map_err(local)?;
-        copy_access(self.file, &new).map_err(local)?;
+        let (temp_path, mut new) = preserve::create_like(self.file, &path).map_err(local)?;
         let (at, mut response) = request_whole(session)?;
         let state = TimelinePosition::from_response(at, &response);
         let truncated = |error| self.failure(&MirrorError::Cut(error));
@@ -251,7 +250,9 @@ impl MirrorState<'_> {
         durable::sync(&new, &path).map_err(local)?;
         drop(new);
         self.lock_file.allow_overwrite(self.file)?;
-        self.prepare_for(&state, Some(&path), session)?;
+        self.keep_other_file(session)?;
+        let sum = file::Mirror::open(self.file).ok().map(|file| file.content_sum());
+        self.prepare_for(&state, sum, Some(&path), session)?;
         if self.file.exists() {
             let name = self.file.display();
             terminal::print_error(format_args!(
@@ -259,6 +260,7 @@ impl MirrorState<'_> {
             ));
             file::Mirror::open(self.file).map(file::Mirror::retire).ok();
         }
+        ContentRecord::clear(self.file).map_err(local)?;
         // Remove the old WAL first, because SQLite would apply it to the new file.
         let publish = || {
             let mut old =
@@ -270,11 +272,21 @@ impl MirrorState<'_> {
         // This command keeps running, so a later signal must not report the file as just published.
         interrupt::forget_published();
         let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
-        Ok(file.was_opened_as(sealed).then(|| OpenMirror {
-            file,
-            position: at,
-            compared_at: Instant::now(),
-        }))
+        if !file.was_opened_as(sealed) {
+            // No content has these checksums, so the next comparison saves the file.
+            ContentRecord { sums: [0; 2], main: None }.write(self.file).map_err(local)?;
+            return Ok(None);
+        }
+        file.record_content().map_err(|error| self.failure(&error))?;
+        Ok(Some(OpenMirror { file, position: at, compared_at: Instant::now() }))
+    }
+
+    /// Returns why the file must be saved before it gets the content of `state`. `sum` is the
+    /// checksum of its content, or `None` if SQLite cannot read it.
+    fn reason_to_keep(&self, state: &TimelinePosition, sum: Option<u64>) -> Option<PreserveReason> {
+        let is_changed = ContentRecord::read(self.file)
+            .is_some_and(|record| sum.is_none_or(|sum| !record.sums.contains(&sum)));
+        self.position_file.reason_to_keep(state).or(is_changed.then_some(PreserveReason::Changed))
     }
 
     /// Must be called before the file is overwritten with `state`, or replaced by `new_file`.
@@ -282,24 +294,35 @@ impl MirrorState<'_> {
     fn prepare_for(
         &mut self,
         state: &TimelinePosition,
+        sum: Option<u64>,
         new_file: Option<&Path>,
         session: &Session,
     ) -> Result<(), Failure> {
         self.keep_other_file(session)?;
-        if let Some(reason) = self.position_file.reason_to_keep(state) {
+        if let Some(reason) = self.reason_to_keep(state, sum) {
+            let saved = |sum| ContentRecord { sums: [sum; 2], main: None }.write(self.file);
             preserve::keep(self.file, reason, session.client.settings())
+                .and_then(|()| sum.map_or_else(|| ContentRecord::clear(self.file), saved))
                 .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         }
         self.position_file.replace(state, new_file)
     }
 
-    /// Preserves a file that has replaced the mirror. Must be called before SQLite opens the file,
-    /// because SQLite would apply the former mirror's WAL to it.
-    fn keep_other_file(&mut self, session: &Session) -> Result<(), Failure> {
-        if !self.position_file.is_mirror_replaced() {
-            return Ok(());
+    /// Returns a reason if another database may have taken the place of the mirror's main file.
+    fn other_file(&self) -> Option<PreserveReason> {
+        if self.position_file.is_mirror_replaced() {
+            return Some(PreserveReason::Unknown);
         }
-        preserve::keep_unopened(self.file, session.client.settings())
+        let record = ContentRecord::read(self.file)?;
+        record.is_main_overwritten(self.file).then_some(PreserveReason::Changed)
+    }
+
+    /// Preserves a file that has replaced or overwritten the mirror. Must be called before SQLite
+    /// opens the file, because SQLite would apply the former mirror's WAL to it.
+    fn keep_other_file(&mut self, session: &Session) -> Result<(), Failure> {
+        let Some(reason) = self.other_file() else { return Ok(()) };
+        preserve::keep_unopened(self.file, reason, session.client.settings())
+            .and_then(|()| ContentRecord::clear(self.file))
             .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         self.position_file.adopt_file()
     }

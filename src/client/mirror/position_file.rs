@@ -7,7 +7,8 @@
 //! because `--age` of release 0.4.0 parses that whole file.
 //!
 //! A second line identifies the SQLite file that the position describes. If the user deletes a
-//! mirror and gives its name to another database, that database is therefore preserved.
+//! mirror and gives its name to another database, that database is therefore preserved. The
+//! third line is a `ContentRecord`.
 
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -19,14 +20,9 @@ use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::common::os::fs::{self, File};
 use crate::engine::db::lineage::{Ancestor, Lineage, TermRange};
-use crate::engine::db::mirror::{MirrorPosition, with_suffix};
+use crate::engine::db::mirror::{LINE_BYTES, MirrorPosition, ORIGIN_ENDING, with_suffix};
 use crate::engine::db::verdict::DataVersion;
 use crate::replication::storage::durable;
-
-const ENDING: &str = "-mirror-origin";
-
-/// Each line is padded to this length, so that it can be overwritten in place even on a full disk.
-const TEXT_BYTES: usize = 127;
 
 /// Identifies a state of a cluster's database.
 pub(super) struct TimelinePosition {
@@ -49,7 +45,7 @@ impl TimelinePosition {
 
     fn text(&self) -> String {
         let newest = self.newest().map(TermRange::to_string).unwrap_or_default();
-        format!("{:TEXT_BYTES$}\n", format!("{} {newest}", self.position.text()))
+        format!("{:LINE_BYTES$}\n", format!("{} {newest}", self.position.text()))
     }
 
     fn newest(&self) -> Option<&TermRange> {
@@ -109,11 +105,11 @@ pub(super) struct PositionFile {
 
 impl PositionFile {
     pub(super) fn read(mirror: &Path) -> Self {
-        let path = with_suffix(mirror, ENDING);
+        let path = with_suffix(mirror, ORIGIN_ENDING);
         let content = fs::read_to_string(&path).unwrap_or_default();
         let mut lines = content.split_inclusive('\n');
         let text = lines.next().unwrap_or_default().to_owned();
-        let identities = lines.flat_map(str::split_whitespace).map(str::to_owned).collect();
+        let identities = lines.take(1).flat_map(str::split_whitespace).map(str::to_owned).collect();
         Self { mirror: mirror.to_owned(), path, text, identities, is_written: true }
     }
 
@@ -170,7 +166,7 @@ impl PositionFile {
         // the mirror.
         (self.text, self.is_written) = (text, false);
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
-        let content = format!("{}{:TEXT_BYTES$}\n", self.text, self.identities.join(" "));
+        let content = format!("{}{:LINE_BYTES$}\n", self.text, self.identities.join(" "));
         file.write_all_at(content.as_bytes(), 0)?;
         self.is_written = true;
         Ok(file)

@@ -5,7 +5,7 @@
 //! in its WAL.
 
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::Path;
 
 use crate::client::backup::{PreserveReason, PreservedFile, UNKNOWN_WAL_ENDING};
@@ -14,7 +14,7 @@ use crate::client::interrupt::TempPath;
 use crate::client::terminal;
 use crate::common::os::fs::{self, File};
 use crate::engine::db::mirror::{Mirror, MirrorError, with_suffix};
-use crate::replication::storage::durable;
+use crate::replication::storage::{copies, durable};
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
 
@@ -39,11 +39,15 @@ pub(super) fn keep(
     Ok(())
 }
 
-/// Copies a file that has replaced the mirror, and warns the user. The WAL may belong to either
+/// Copies a file that has replaced or overwritten the mirror, and warns the user. The WAL may belong to either
 /// file, so its copy gets a name that SQLite ignores.
-pub(super) fn keep_unopened(mirror: &Path, settings: &ConnectionSettings) -> io::Result<()> {
+pub(super) fn keep_unopened(
+    mirror: &Path,
+    reason: PreserveReason,
+    settings: &ConnectionSettings,
+) -> io::Result<()> {
     let Some(metadata) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
-    let preserved = PreservedFile::plan(mirror, PreserveReason::Unknown, &metadata);
+    let preserved = PreservedFile::plan(mirror, reason, &metadata);
     copy_raw(mirror, &preserved.path, UNKNOWN_WAL_ENDING)
         .map_err(|error| preserved.failure(&error, ADVICE))?;
     terminal::warn(preserved.warning(settings));
@@ -97,8 +101,7 @@ fn write(
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     let path = with_suffix(mirror, "-mirror-old");
-    let (temp_path, mut copy) = TempPath::create(&path, || File::create(&path))?;
-    copy_access(mirror, &copy)?;
+    let (temp_path, mut copy) = create_like(mirror, &path)?;
     fill(&mut copy)?;
     durable::sync(&copy, &path)?;
     durable::rename(&path, to)?;
@@ -106,14 +109,21 @@ fn write(
     Ok(())
 }
 
-/// Gives `new` the owner and the permissions of the mirror, if that exists.
-pub(super) fn copy_access(mirror: &Path, new: &File) -> io::Result<()> {
+/// Creates a temporary file with the owner and the readers of the mirror. Without a mirror, the file
+/// gets the permissions of a new backup.
+pub(super) fn create_like(mirror: &Path, path: &Path) -> io::Result<(TempPath, File)> {
+    // A file that a crash has left may be readable by others.
+    durable::unlink(path)?;
+    let create = || File::options().write(true).create_new(true).mode(0o600).open(path);
+    let (temp_path, new) = TempPath::create(path, create)?;
     if let Ok(old) = mirror.metadata() {
         // Only root can change the owner, and other users may not be in the group.
-        fchown(new, Some(old.uid()), Some(old.gid()))
-            .or_else(|_| fchown(new, None, Some(old.gid())))
+        fchown(&new, Some(old.uid()), Some(old.gid()))
+            .or_else(|_| fchown(&new, None, Some(old.gid())))
             .ok();
-        new.set_permissions(old.permissions())?;
+        copies::set_mode(&new, old.mode() & 0o444 | 0o200)?;
+    } else {
+        copies::share(&new, &Path::new(".").join(path).with_file_name(""));
     }
-    Ok(())
+    Ok((temp_path, new))
 }

@@ -1,9 +1,9 @@
 //! Parses one page of a SQLite b-tree (SQLite: fileformat2.html, section 1.6).
 //!
-//! Three features read b-trees without SQLite: the check of indexes in `check::index_scan`, the
-//! search for changed rows in `compare`, and `salvage`. Each walks the trees in a different way,
-//! and all use this parser. The page may be damaged, so a bad offset results in an error, and never
-//! in a panic.
+//! Four features read b-trees without SQLite: the check of indexes in `check::index_scan`, the
+//! search for changed rows in `compare`, `salvage`, and `write::wiping`. Each walks the trees in a
+//! different way, and all use this parser. The page may be damaged, so a bad offset results in an
+//! error, and never in a panic.
 
 use std::io;
 
@@ -108,6 +108,43 @@ impl BtreePage {
             cells.push(self.cell(u16::from_be_bytes(*pointer).into()).ok_or(Unusual)?);
         }
         Ok(cells)
+    }
+
+    /// Returns the page with zeros in place of all bytes that SQLite does not use.
+    pub(crate) fn wiped(&self) -> Result<Vec<u8>, BtreeError> {
+        let mut wiped = vec![0; self.bytes.len()];
+        let mut keep = |start: usize, end: usize| {
+            let used = self.bytes.get(start..end).ok_or(Unusual)?;
+            wiped[start..end].copy_from_slice(used);
+            Ok(used)
+        };
+        let pointers = self.pointers()?;
+        keep(0, self.start + if self.is_leaf() { 8 } else { 12 } + 2 * pointers.len())?;
+        for pointer in pointers {
+            let at = u16::from_be_bytes(*pointer).into();
+            keep(at, self.cell_end(at).ok_or(Unusual)?)?;
+        }
+        // Each free block begins with the offset of the next one and its own size.
+        let offset = |bytes: &[u8]| usize::from(u16::from_be_bytes([bytes[0], bytes[1]]));
+        let mut block = offset(&self.bytes[self.start + 1..]);
+        while block != 0 {
+            let next = offset(keep(block, block + 4)?);
+            if next != 0 && next <= block {
+                return Err(Unusual);
+            }
+            block = next;
+        }
+        Ok(wiped)
+    }
+
+    fn cell_end(&self, at: usize) -> Option<usize> {
+        if self.kind() == TABLE_INTERIOR {
+            let mut rest = self.bytes.get(at + 4..)?;
+            return take_varint(&mut rest).map(|_| self.bytes.len() - rest.len());
+        }
+        let cell = self.cell(at)?;
+        let local_end = cell.local.as_ptr_range().end.addr() - self.bytes.as_ptr().addr();
+        Some(local_end + if cell.overflow_bytes > 0 { 4 } else { 0 })
     }
 
     fn cell(&self, at: usize) -> Option<BtreeCell<'_>> {

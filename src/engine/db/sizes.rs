@@ -68,6 +68,17 @@ impl StateMachine {
         self.base.with_connection(checkpoint::shrink).map_err(|error| Fault::from_sqlite(&error))
     }
 
+    /// Durably truncates the WAL. Returns false if it is not fully copied, or a read still uses it.
+    pub(crate) fn erase_wal(&mut self) -> Result<bool, Fault> {
+        self.shrink_wal()?;
+        let path = wal::path_of(&self.marked.database());
+        if fs::is_present(&path) {
+            let synced = crate::replication::storage::durable::sync_file(&path);
+            synced.map_err(|error| Fault::unwritable(&error))?;
+        }
+        Ok(self.wal_file_bytes() == 0)
+    }
+
     /// Frees the part of the WAL file after its last commit. A failed transaction can leave so much
     /// there that no disk space remains for the checkpoint. The cache is flushed first, so that it
     /// can use the space reserved for it.

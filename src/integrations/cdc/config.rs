@@ -224,7 +224,9 @@ fn capture(fields: &mut Fields) -> Result<Capture, ConfigError> {
         row_ids_only: fields.flag("row_ids_only")?.unwrap_or(false),
         bytes_max: fields.bytes("max_queue_size")?.unwrap_or(QUEUE_BYTES),
     };
-    Ok(Capture { wanted, announces_loads: fields.flag("announce_restores")?.unwrap_or(false) })
+    // Every restore is announced, but stored configurations may still have this field.
+    fields.flag("announce_restores")?;
+    Ok(Capture { wanted })
 }
 
 fn filter(text: &str) -> Result<Regex, ConfigError> {

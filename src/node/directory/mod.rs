@@ -36,7 +36,7 @@ use super::bodies::BodyRefs;
 use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
-use super::identity::files::SUPERSEDED;
+use super::identity::files::{DISPUTED, SUPERSEDED};
 use super::settings::{Capture, HostSettings, Settings};
 use crate::common::os;
 use crate::common::os::fs;
@@ -95,8 +95,6 @@ pub(super) struct DataDirectory {
     pub(super) committed: EntryId,
     /// The change data capture events that await delivery, if capture is on.
     pub(super) outbox: Option<Arc<Outbox>>,
-    /// Whether the change data capture endpoint is notified when a file replaces the database.
-    pub(super) announces_loads: bool,
     pub(super) host_settings: HostSettings,
     /// Entries that the operator has listed to be skipped.
     pub(super) skipped: BTreeSet<Index>,
@@ -169,7 +167,6 @@ impl DataDirectory {
             committed,
             outbox: None,
             host_settings: HostSettings::default(),
-            announces_loads: false,
             skipped: plan.skipped,
             body_refs: Arc::new(body_refs),
             terms: content.terms,
@@ -208,8 +205,9 @@ impl DataDirectory {
     /// Writes the first log entry of a single-node cluster.
     pub(super) fn bootstrap(&mut self, member: Member) -> Result<(), StartError> {
         let cluster = os::random_name();
-        let membership = Membership::alone(cluster.clone(), member);
         let first = EntryId { term: 1, index: 1 };
+        let membership =
+            Membership { changed: first.index, ..Membership::alone(cluster.clone(), member) };
         self.log.set_hard_state(&HardState { term: first.term, vote: None });
         let body = membership.encode().into_bytes().into();
         self.log.append(&Entry { id: first, kind: EntryKind::Membership, body });
@@ -233,8 +231,10 @@ impl DataDirectory {
             self.log.set_hard_state(&HardState { term: forced.since, vote: None });
             self.log.sync().map_err(start_error)?;
         }
-        if durable::unlink(&directory.join(SUPERSEDED)).map_err(start_error)? {
-            durable::sync_folder(directory).map_err(start_error)?;
+        for name in [SUPERSEDED, DISPUTED] {
+            if durable::unlink(&directory.join(name)).map_err(start_error)? {
+                durable::sync_folder(directory).map_err(start_error)?;
+            }
         }
         stats::add(Stat::Recoveries, 1);
         let ids: Vec<&str> = forced.members.keys().map(String::as_str).collect();
@@ -264,7 +264,6 @@ impl DataDirectory {
             free_bytes_min: settings.outbox_free_bytes_min(),
         };
         self.outbox = Some(Arc::new(Outbox::open(&outbox_dir, opening).map_err(start_error)?));
-        self.announces_loads = capture.announces_loads;
         self.machine.capture(capture.wanted.clone());
         Ok(())
     }

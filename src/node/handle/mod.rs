@@ -13,6 +13,7 @@ pub(super) mod cluster_state;
 pub(super) mod digest;
 mod directory_findings;
 mod entries;
+mod erasing;
 mod killing;
 pub(super) mod liveness;
 mod locks;
@@ -28,7 +29,7 @@ pub(super) mod undo;
 mod write_hold;
 pub(super) mod writes;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -144,6 +145,31 @@ impl Handle {
     /// message that explains what happened and what to do. Cheap.
     pub(crate) fn superseded(&self) -> Option<String> {
         self.inner.shared.successor.get().map(ToString::to_string)
+    }
+
+    /// If an archive has writes that this leader has lost, returns a message that explains what to
+    /// do. The node then refuses SQL, but still leads, so that it can restore or claim.
+    pub(crate) fn rollback(&self) -> Option<String> {
+        let rollbacks = self.inner.shared.rollbacks.edit();
+        rollbacks.iter().find_map(Weak::upgrade).map(|reason| String::clone(&reason))
+    }
+
+    /// Makes [`Self::rollback`] return `reason`, until the caller drops it or a load succeeds.
+    pub(crate) fn report_rollback(&self, reason: &Arc<String>) {
+        let mut rollbacks = self.inner.shared.rollbacks.edit();
+        rollbacks.retain(|known| known.strong_count() > 0);
+        rollbacks.push(Arc::downgrade(reason));
+    }
+
+    /// The term at which the last manual recovery began, or 0.
+    pub(crate) fn recovery_term(&self) -> u64 {
+        self.inner.shared.consensus.with_raft(|view| view.membership.since)
+    }
+
+    /// If a takeover or a fork keeps this node from serving, returns a message that explains what
+    /// happened and what to do. Cheap.
+    pub(crate) fn stop_reason(&self) -> Option<String> {
+        self.superseded().or_else(|| self.inner.shared.fork_stop.get())
     }
 
     /// Returns the prefix of every content tag (the string that identifies the data in a backup).

@@ -29,7 +29,6 @@ impl Writer {
             return self.end_capture();
         };
         let bytes_max = capture.wanted.bytes_max;
-        self.announces_loads = capture.announces_loads;
         self.machine.capture(capture.wanted);
         if let Some(outbox) = &self.outbox {
             return outbox.set_bytes_max(bytes_max);
@@ -103,7 +102,7 @@ impl Writer {
                     push(0, notice).map_err(|error| Fault::unwritable(&error))?;
                     self.lacks_events = true;
                 }
-                Work::Load { .. } if self.announces_loads => {
+                Work::Load { .. } => {
                     push(0, events::notice(origin, LOADED))
                         .map_err(|error| Fault::unwritable(&error))?;
                 }

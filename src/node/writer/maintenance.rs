@@ -130,6 +130,7 @@ impl Writer {
                 self.check_space();
                 reply.send(()).ok();
             }
+            WriterMessage::Erase { archived, reply } => drop(reply.send(self.erase(archived))),
             WriterMessage::GiveUp => self.saver().give_up_waiting(),
             WriterMessage::Discard(file) => {
                 self.shared.snapshot_transfers.end_incoming();

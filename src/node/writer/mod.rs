@@ -21,7 +21,7 @@
 //!
 //! The remaining modules support these steps. `disk_space`, `free_space`, `space_policy` and
 //! `shrinking` manage disk space, `retention` and `compaction` trim the log, and `replacing`
-//! installs a whole new database.
+//! installs a whole new database. `erasing` removes deleted data from the files.
 
 mod applying;
 mod change_events;
@@ -34,6 +34,7 @@ mod differences;
 mod disk_space;
 mod entry;
 mod entry_bodies;
+mod erasing;
 mod free_space;
 mod locks;
 mod maintenance;
@@ -63,6 +64,7 @@ use self::checkpoints::{CheckpointThresholds, Checkpoints};
 use self::detaching::DetachedUpload;
 use self::disk_space::{DiskSpace, IdleTimer};
 use self::entry_bodies::EntryBodies;
+use self::erasing::Erasure;
 use self::maintenance::Maintenance;
 use self::outbox_opener::OutboxOpener;
 use self::saving::LogSaver;
@@ -134,8 +136,7 @@ pub(super) struct Writer {
     outbox: Option<Arc<Outbox>>,
     /// Whether the outbox already has a notice that the latest changes came without events.
     lacks_events: bool,
-    /// Whether the change data capture endpoint is notified when a file replaces the database.
-    announces_loads: bool,
+    erasure: Erasure,
     outbox_opener: OutboxOpener,
     host_settings: HostSettings,
 }
@@ -195,7 +196,7 @@ impl Writer {
             one_by_one: 0,
             outbox,
             lacks_events: false,
-            announces_loads: directory.announces_loads,
+            erasure: Erasure::default(),
             outbox_opener: OutboxOpener::new(settings),
             host_settings: directory.host_settings,
         };

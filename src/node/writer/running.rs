@@ -193,7 +193,9 @@ impl Writer {
         let mut recorded = 0;
         let shares = |(position, request): &(usize, &WriterRequest)| {
             recorded += match &request.job {
-                WriteJob::Batch(_) if request.options.is_lock_request => return false,
+                WriteJob::Batch(_) if request.options.is_lock_request || request.options.wipes => {
+                    return false;
+                }
                 WriteJob::Batch(batch) => {
                     Asked::bytes(request.payload.len(), batch.statements.len())
                 }
@@ -372,6 +374,12 @@ impl Writer {
         let mut all = Vec::with_capacity(requests.len());
         for &WriterRequest { stamp, ref job, ref options, ref work, .. } in requests {
             all.push(match job {
+                WriteJob::Batch(batch) if options.wipes => {
+                    let task = Task { id: EntryId::default(), stamp, batch };
+                    let request = apply::DraftRequest::Batch(task, None, work);
+                    let is_killed = || requests[0].is_killed();
+                    return Ok((vec![self.machine.draft_wipe(request, &is_killed, callback)?], 1));
+                }
                 WriteJob::Batch(batch) => {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
                     // Decided here, because only the writer has applied all earlier entries.

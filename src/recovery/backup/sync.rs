@@ -139,6 +139,13 @@ impl Board {
         (keep_waiting() && outcomes.len() == selected.len()).then_some(outcomes)
     }
 
+    /// Makes the archives upload their entries without waiting for the interval.
+    pub(crate) fn hurry_archives(&self) {
+        for target in self.targets().iter() {
+            target.archive(|log| log.is_awaited = true);
+        }
+    }
+
     /// The backups that are being sent or read back, each with its bytes so far.
     pub(crate) fn transfers(&self) -> SyncProgress {
         let describe = |target: &TargetStatus| {

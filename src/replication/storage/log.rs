@@ -322,6 +322,14 @@ impl Log {
         self.remove_dead_segments()
     }
 
+    /// Syncs and starts a new segment, so that compacting the current entries removes all their
+    /// bytes. Returns false if the disk is full.
+    pub(crate) fn seal(&mut self) -> Result<bool, LogError> {
+        self.sync()?;
+        let sequence = self.segment.sequence;
+        self.roll().map(|()| self.segment.sequence > sequence)
+    }
+
     /// A handle for other threads.
     pub fn reader(&self) -> Reader {
         self.reader.clone()

@@ -39,6 +39,17 @@ impl Previous {
         Ok(Some(Self { file: undo_checksum::check(&path, previous.file), ..previous }))
     }
 
+    /// Durably deletes the previous database in `dir`. The checkpoint record may keep its name.
+    pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+        let mark = Mark::read(dir).map_err(|error| io::Error::other(error.to_string()))?;
+        let Some(path) = mark.undo.map(|name| dir.join(name)) else { return Ok(()) };
+        // The main file goes first, because it must never be read without its WAL.
+        for file in [&path, &wal::path_of(&path), &wal::shared_memory_of(&path)] {
+            durable::remove(file)?;
+        }
+        Ok(())
+    }
+
     fn open_file(path: &Path) -> io::Result<Self> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let wal = wal::path_of(path);

@@ -35,7 +35,6 @@ use crate::common::util::clock_steps::ClockSteps;
 use crate::common::{os, stats};
 use crate::engine::db::files::mark::Standing;
 use crate::engine::db::write::changes::sums;
-use crate::replication::raft::Index;
 
 /// A block ends at this size. Writing a block delays the next write by about 0.1 ms.
 const BLOCK_BYTES: u64 = 128 << 10;
@@ -63,8 +62,10 @@ pub(in crate::engine::db) struct UndoRecorder {
     pub(super) clock_step: Option<Vec<u8>>,
     /// Detects steps of this node's clock, so that a wrong time expires nothing.
     clock: Option<ClockSteps>,
-    /// The time of the node's start or of the last clock step, and the last entry before that time.
-    steady_since: Option<(Instant, Index)>,
+    /// The time of the node's start or of the last clock step, and whether it was a step.
+    steady_since: Option<(Instant, bool)>,
+    /// The time of the last entry before the node's start.
+    witness: Option<i64>,
     /// Whether writing the last block failed, so that a persistent error is logged only once.
     has_failed: bool,
 }
@@ -424,17 +425,17 @@ impl UndoRecorder {
         let mut list = self.log.lock();
         let reading = ClockSteps::new(now, at);
         if self.clock.get_or_insert(reading).observe(reading) {
-            self.steady_since = None;
+            self.steady_since = Some((at, true));
         }
-        let last = self.head.map_or(0, |head| head.id.index);
-        let (since, last) = *self.steady_since.get_or_insert((at, last));
-        let earlier =
-            list.segments.iter().map(|segment| segment.span.end).filter(|end| end.id.index <= last);
-        let times: Vec<i64> = earlier.map(|end| end.time).collect();
-        let certain = limits.surely_expired(&times, os::since(since));
-        let count = limits.expired(&list.segments, now).min(certain);
+        let (since, has_stepped) = *self.steady_since.get_or_insert((at, false));
+        let witness = *self.witness.get_or_insert(self.head.map_or(0, |head| head.time));
+        let is_old = |span: UndoSpan| {
+            limits.is_expired(span.end.time, now)
+                && os::since(since) >= limits.clock_trial(span.end.time, now, witness, has_stepped)
+        };
+        let expired = &list.segments[..limits.expired(&list.segments, now)];
+        let count = expired.iter().rposition(|segment| is_old(segment.span)).map_or(0, |at| at + 1);
         list.remove_oldest(count, OpenReads::Finish);
-        let is_old = |span: UndoSpan| certain > count && limits.is_expired(span.end.time, now);
         if list.segments.is_empty() && self.block.span.is_some_and(is_old) {
             (self.block, list.end) = (OpenBlock::default(), self.head);
         }

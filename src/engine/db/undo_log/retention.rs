@@ -1,9 +1,8 @@
 //! Decides which undo log segments to delete, given the limits on age and size. Segments are always
 //! deleted oldest first, because the undo log must have no gaps.
 //!
-//! A wrong clock must not expire anything, so a segment's age is also estimated from the time for
-//! which the node has run (`surely_expired`). After a start or a clock step, a segment can
-//! therefore stay until the node has run for `past-keep`.
+//! A segment expires by the time of its last entry. A wrong clock should not expire anything, so the
+//! node waits for a correction if its clock has jumped or is implausible (`clock_trial`).
 
 use std::time::Duration;
 
@@ -29,9 +28,15 @@ const LARGE_SHARE: u64 = 4;
 /// their reverts.
 const LARGE_KEPT: usize = 4;
 
-/// A pause between two segments counts as at most `1 / PAUSE_SHARE` of the allowed age, because a
-/// longer pause may be a clock error.
-const PAUSE_SHARE: i64 = 8;
+/// A node that is in regular use finds a record overdue by at most this much.
+const DOWNTIME_MAX: Duration = Duration::from_hours(14 * 24);
+
+/// An entry that is overdue by more than this was probably dated by a clock that was never set, or
+/// is being judged by a broken one.
+const OVERDUE_MAX: Duration = Duration::from_hours(365 * 24);
+
+/// How long a wrong clock usually takes to be corrected.
+const CORRECTION_MAX: Duration = Duration::from_hours(1);
 
 /// A smaller undo log is not blamed for a full disk, and no message suggests a smaller limit.
 pub(super) const OFFERED_BYTES_MIN: u64 = 1 << 20;
@@ -99,19 +104,24 @@ impl UndoLimits {
         count_over_limit(counted.into_iter(), self.bytes_max).max(forgotten.map_or(0, |at| at + 1))
     }
 
-    /// The number of oldest segments that are too old regardless of what the clock shows. The clock
-    /// has run without a step for `steady`, and `times` are the end times of the segments from
-    /// before that period.
-    pub(super) fn surely_expired(&self, times: &[i64], steady: Duration) -> usize {
-        let (keep, mut age) = (os::milliseconds(self.keep), os::milliseconds(steady));
-        if age > keep {
-            return usize::MAX;
+    /// How long the clock must have run without a step before it may expire an entry dated `time`.
+    /// `witness` is the time of the last entry before the node started, and `has_stepped` is whether
+    /// the clock has jumped since.
+    pub(super) fn clock_trial(
+        &self,
+        time: i64,
+        now: i64,
+        witness: i64,
+        has_stepped: bool,
+    ) -> Duration {
+        let overdue = Duration::from_millis(now.abs_diff(time)).saturating_sub(self.keep);
+        if overdue > OVERDUE_MAX {
+            self.keep
+        } else if (overdue > DOWNTIME_MAX || has_stepped) && !self.is_expired(time, witness) {
+            self.keep.min(CORRECTION_MAX)
+        } else {
+            Duration::ZERO
         }
-        let is_young = |pair: &&[i64]| {
-            age = age.saturating_add(pair[1].saturating_sub(pair[0]).clamp(0, keep / PAUSE_SHARE));
-            age <= keep
-        };
-        times.windows(2).rev().skip_while(is_young).count()
     }
 
     /// The number of oldest segments that are too old by the clock. A segment that is dated in the

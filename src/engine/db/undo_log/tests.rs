@@ -250,12 +250,14 @@ fn a_read_survives_expiry_but_not_forget_and_four_large_changes_are_kept() {
 }
 
 #[test]
-fn only_uptime_and_short_pauses_count_towards_certain_expiry() {
-    let limits = UndoLimits { keep: Duration::from_millis(80), ..LIMITS };
-    let count = |times: &[i64], steady| limits.surely_expired(times, Duration::from_millis(steady));
-    let daily: Vec<i64> = (0..10).map(|day| day * 10).collect();
-    assert_eq!([0, 15, 81].map(|steady| count(&daily, steady)), [1, 3, usize::MAX]);
-    assert_eq!(count(&[0, 5, 90_000, 10], 60), 0);
+fn only_a_doubtful_clock_delays_expiry() {
+    let limits = UndoLimits { keep: Duration::from_hours(7 * 24), ..LIMITS };
+    let hours = |days: i64, witness: i64, has_stepped| {
+        limits.clock_trial(0, days * 86_400_000, witness * 86_400_000, has_stepped).as_secs() / 3600
+    };
+    assert_eq!([8, 20, 30, 400].map(|days| hours(days, 0, false)), [0, 0, 1, 168]);
+    assert_eq!([8, 400].map(|days| hours(days, 0, true)), [1, 168]);
+    assert_eq!([60, 400].map(|days| hours(days, 30, true)), [0, 168]);
 }
 
 /// Calls the decoders directly, because checksums would reject nearly all of this input first.

@@ -240,7 +240,7 @@ impl StateMachine {
         Ok((vec![self.drafted(kept, DraftPart::All)?], called))
     }
 
-    fn begin_requests(&mut self) -> Result<(), Fault> {
+    pub(super) fn begin_requests(&mut self) -> Result<(), Fault> {
         let slots = self.slots_for_draft().map(Arc::downgrade).unwrap_or_default();
         os::lock(&self.drafting()?.draft).begin_requests(slots);
         Ok(())
@@ -248,7 +248,7 @@ impl StateMachine {
 
     /// Runs `work` in the draft. A fault discards the draft, because the partial changes of the
     /// failed request cannot be separated from the rest.
-    fn in_draft<T>(
+    pub(super) fn in_draft<T>(
         &mut self,
         pause: PauseHook<'_>,
         work: impl FnOnce(&mut Applier) -> Result<T, Fault>,
@@ -294,7 +294,11 @@ impl StateMachine {
 
     /// Encodes `part` of the draft's changes, followed by their change data capture events, as one
     /// entry. Discards the draft after a change of the page size.
-    fn drafted(&mut self, committed: CommittedGroup, part: DraftPart) -> Result<Drafted, Fault> {
+    pub(super) fn drafted(
+        &mut self,
+        committed: CommittedGroup,
+        part: DraftPart,
+    ) -> Result<Drafted, Fault> {
         let (mut changes, step, has_changes) = self.take_changes(part)?;
         let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).space_needed();
         let recorder = self.drafting()?.applier.destination.recorder();
@@ -406,7 +410,7 @@ impl OpenDraft {
         draft.written_bytes()
     }
 
-    fn is_evicted(&self) -> bool {
+    pub(super) fn is_evicted(&self) -> bool {
         os::lock(&self.draft).is_evicted()
     }
 

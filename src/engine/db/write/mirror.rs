@@ -9,6 +9,9 @@
 //! schema with the same version, which readers would not notice, so the mirror keeps its own
 //! counter.
 //!
+//! The file has no write permission, except while [`Mirror::open`] opens it. Root can write to it
+//! all the same, which `mirror_record` detects.
+//!
 //! The numbers in the server's responses have eight bytes, in little-endian order. A *step* is the
 //! page changes of one entry, and the *chain* is the running checksum over all steps.
 //!
@@ -22,7 +25,7 @@
 //! only the newest term range. Followers of every release relay that header. A leader of release
 //! 0.4.0 does not send it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, BufRead, Read};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -31,13 +34,17 @@ use std::time::Duration;
 use rusqlite::TransactionBehavior::Immediate;
 use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
+use rusqlite::types::Null;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction};
+use rustix::fs::{Mode, chmod};
 
 use super::base::{self, PageFile, PageWriteError, SCHEMA_COOKIE};
 use super::changes::{ChainChecksum, without_counters};
 use super::draft::ChainStep;
+pub(crate) use super::mirror_record::{ContentRecord, LINE_BYTES, ORIGIN_ENDING};
+use super::mirror_record::{main_stamp, page_sum};
 use super::page_writer::PageWriter;
-use crate::common::os::fs::{self, File, OpenOptions};
+use crate::common::os::fs::{self, File};
 use crate::engine::db::export::copy;
 use crate::engine::db::export::delta::{self, Patched};
 use crate::engine::db::files::header::WAL_BYTES;
@@ -152,6 +159,8 @@ pub(crate) struct Mirror {
     first: RefCell<(Vec<u8>, u32)>,
     /// The fingerprint after the last commit, used to detect writes by other programs.
     fingerprint: MirrorFingerprint,
+    /// The checksum of the content and the highest page number, including the open transaction.
+    written: Cell<(u64, u32)>,
 }
 
 /// The properties that change when another program writes to the mirror.
@@ -203,9 +212,33 @@ pub(crate) fn copy_live(mirror: &Path, to: &Path) -> rusqlite::Result<()> {
     copy_all(&Backup::new(&from, &mut to)?)
 }
 
+/// Lets the owner write to the mirror and its side files, or else nobody to the main file. Errors
+/// are ignored, because not every file system has modes.
+fn set_writable(mirror: &Path, is_writable: bool) {
+    let Ok(mirror) = fs::canonicalize(mirror) else { return };
+    let Ok(readable) = fs::metadata(&mirror).map(|file| file.mode() & 0o444) else { return };
+    for ending in ["", "-wal", "-shm"] {
+        let mode = if is_writable || !ending.is_empty() { readable | 0o200 } else { readable };
+        chmod(with_suffix(&mirror, ending), Mode::from_raw_mode(mode)).ok();
+    }
+}
+
 impl Mirror {
     /// Opens a database file with any content. Only [`Self::resync`] makes the file a mirror.
     pub(crate) fn open(path: &Path) -> Result<Self, MirrorError> {
+        set_writable(path, true);
+        let opened = Self::open_writable(path);
+        set_writable(path, false);
+        let mirror = opened?;
+        let snapshot = mirror.connection.unchecked_transaction()?;
+        let sum = mirror.sum_of(1..=mirror.pages)?;
+        drop(snapshot);
+        mirror.written.set((sum, mirror.pages));
+        Ok(mirror)
+    }
+
+    fn open_writable(path: &Path) -> Result<Self, MirrorError> {
+        crate::engine::db::run::mapped_files::register();
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         // SQLite would treat a name that begins with "file:" as a URI.
         let connection = Connection::open_with_flags(Path::new(".").join(path), flags)?;
@@ -225,7 +258,8 @@ impl Mirror {
         let version = u32::from_be_bytes(first[SCHEMA_COOKIE].try_into().expect("it has four"));
         let (path, first, fingerprint) =
             (path.to_owned(), (first, version).into(), MirrorFingerprint::default());
-        let mut mirror = Self { connection, path, page_bytes, pages, first, fingerprint };
+        let written = Cell::default();
+        let mut mirror = Self { connection, path, page_bytes, pages, first, fingerprint, written };
         mirror.fingerprint = mirror.read_fingerprint()?;
         Ok(mirror)
     }
@@ -236,20 +270,31 @@ impl Mirror {
         main == Some(sealed) && wal.is_none_or(|wal| wal.bytes == 0)
     }
 
-    /// Closes the file, and rewrites its header if that was destroyed, so that the file can be
-    /// opened again. Returns false if the path now refers to another file or the header cannot be
-    /// written.
+    /// Closes the file. Returns false if the path now refers to another file.
     pub(crate) fn close(self) -> bool {
-        let inode = self.inode();
-        let Self { connection, path, first, .. } = self;
-        drop(connection);
-        let is_same_file =
-            |file: &File| file.metadata().ok().map(|metadata| metadata.ino()) == inode;
-        let file = OpenOptions::new().read(true).write(true).open(path).ok().filter(is_same_file);
-        let (first, mut start) = (first.into_inner().0, [0; 24]);
-        file.is_some_and(|file| {
-            let is_intact = file.read_exact_at(&mut start, 0).is_ok() && first.starts_with(&start);
-            is_intact || file.write_all_at(&first, 0).is_ok()
+        fs::metadata(&self.path).ok().map(|metadata| metadata.ino()) == self.inode()
+    }
+
+    /// The checksum of the content, as a [`ContentRecord`] holds it.
+    pub(crate) fn content_sum(&self) -> u64 {
+        self.written.get().0
+    }
+
+    /// Records that the content needs no saving, because the client has written or saved it.
+    pub(crate) fn record_content(&self) -> Result<(), MirrorError> {
+        self.record(self.content_sum(), main_stamp(&self.path))
+    }
+
+    fn record(&self, sum_before: u64, main: Option<String>) -> Result<(), MirrorError> {
+        let record = ContentRecord { sums: [sum_before, self.content_sum()], main };
+        record.write(&self.path).map_err(|error| MirrorError::Local(error.to_string()))
+    }
+
+    fn sum_of(&self, mut numbers: impl Iterator<Item = u32>) -> rusqlite::Result<u64> {
+        let mut page = vec![0; self.page_bytes];
+        numbers.try_fold(0, |sum, number| {
+            base::read_page(&self.connection, number, &mut page)?;
+            Ok(sum ^ page_sum(number, &page))
         })
     }
 
@@ -328,7 +373,9 @@ impl Mirror {
     /// may delay the copy.
     pub(crate) fn checkpoint(&mut self, mode: &str) -> Result<(), MirrorError> {
         if self.check_untouched().is_ok() {
+            self.record(self.content_sum(), None)?;
             self.connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")).ok();
+            self.record_content()?;
             let now = self.read_fingerprint()?;
             if now.main.map(|file| file.inode) == self.inode() {
                 self.fingerprint.main = now.main;
@@ -399,22 +446,27 @@ impl Mirror {
         &mut self,
         work: impl FnOnce(&Self, &mut PageWriter<'_>) -> Result<(), MirrorError>,
     ) -> Result<(), MirrorError> {
-        let before = self.first.borrow().clone();
+        let (before, written) = (self.first.borrow().clone(), self.written.get());
         // Loading the schema parses pages, which must not be in the cache when they are written.
         base::read_page(&self.connection, 1, &mut [])?;
         raw::forget_pages(&self.connection);
         let transaction = Transaction::new_unchecked(&self.connection, Immediate)?;
         self.check_untouched()?;
+        let (mirror, main) = (&*self, main_stamp(&self.path));
         let mut writing = PageWriter::new(self, self.page_bytes, self.pages, &[]);
         // After a failure, dropping the closure rolls the transaction back.
         let done = work(self, &mut writing).and_then(move |()| {
             let pages = writing.pages;
             writing.finish()?;
+            mirror.record(written.0, main)?;
             transaction.commit()?;
             Ok(pages)
         });
         self.fingerprint.wal = self.read_fingerprint()?.wal;
-        self.pages = done.inspect_err(|_| *self.first.borrow_mut() = before)?;
+        self.pages = done.inspect_err(|_| {
+            *self.first.borrow_mut() = before;
+            self.written.set(written);
+        })?;
         Ok(())
     }
 }
@@ -442,7 +494,16 @@ impl PageFile for Mirror {
             first.clone_from(&stored);
             stored[SCHEMA_COOKIE].copy_from_slice(&version.to_be_bytes());
         }
+        let (sum, highest) = self.written.get();
+        let change = self.sum_of(number..=number)? ^ page_sum(number, &stored);
+        self.written.set((sum ^ change, highest.max(number)));
         self.connection.prepare_cached(base::INSERT)?.execute((number, stored)).map(drop)
+    }
+
+    fn truncate(&self, pages: u32) -> rusqlite::Result<()> {
+        let (sum, highest) = self.written.get();
+        self.written.set((sum ^ self.sum_of(pages + 1..=highest)?, pages));
+        self.connection.prepare_cached(base::INSERT)?.execute((pages + 1, Null)).map(drop)
     }
 }
 
@@ -457,7 +518,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("mirror.db");
             Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
-            let sealed = seal(&OpenOptions::new().write(true).open(&path).unwrap()).unwrap();
+            let sealed = seal(&File::options().write(true).open(&path).unwrap()).unwrap();
             let other = Connection::open(&path).unwrap();
             if is_written {
                 other.execute_batch("CREATE TABLE u(a)").unwrap();

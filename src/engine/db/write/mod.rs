@@ -17,6 +17,7 @@ mod group_commit;
 pub(crate) mod idempotency;
 mod inserts;
 pub(crate) mod mirror;
+mod mirror_record;
 mod page_entries;
 mod page_writer;
 pub(crate) mod patched_file;
@@ -30,3 +31,4 @@ mod statements;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
+mod wiping;

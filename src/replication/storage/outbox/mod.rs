@@ -252,6 +252,11 @@ impl Outbox {
         }
     }
 
+    /// Whether a segment that ends at or before this entry is still undelivered.
+    pub(crate) fn has_segment_up_to(&self, index: Index) -> bool {
+        lock(&self.state).segments.front().is_some_and(|segment| segment.last.index <= index)
+    }
+
     /// Returns the confirmed position and the amount of undelivered data.
     pub fn backlog(&self) -> Backlog {
         let state = lock(&self.state);

@@ -1,0 +1,74 @@
+//! The `Handle` methods that remove deleted data from the database's pages and from this node's
+//! files, for `quorlite history --forget`.
+
+use std::time::Duration;
+
+use super::Handle;
+use crate::engine::db::outcome::StatementResult;
+use crate::node::messages::{WriterMessage, ask};
+use crate::node::obstacles::{self, Obstacle};
+use crate::node::proposals::WriteOptions;
+use crate::node::requests::{Allowance, ProposeError};
+use crate::replication::command::{Batch, Statement, Value};
+use crate::replication::raft::Index;
+
+/// Returns the statements that remove deleted values from live rows that SQLite maintains: a
+/// full-text index keeps their words until it is merged, and `sqlite_stat4` keeps sampled keys.
+const CLEANUPS: &str = "\
+    SELECT format('INSERT INTO \"%w\"(\"%w\") VALUES(''optimize'')', name, name) \
+    FROM sqlite_schema AS t WHERE sql LIKE 'CREATE VIRTUAL TABLE%fts%' AND EXISTS \
+    (SELECT 1 FROM sqlite_schema WHERE name IN (t.name || '_segdir', t.name || '_idx')) \
+    UNION ALL SELECT 'ANALYZE' FROM sqlite_schema WHERE name = 'sqlite_stat4'";
+
+/// The statement that the history shows for the entry that clears the unused space. It has no
+/// effect of its own.
+const WIPE_LABEL: &str = "PRAGMA secure_delete";
+
+impl Handle {
+    /// Removes deleted values from the pages of the database, on all members. Call this on the leader.
+    pub(crate) fn wipe_database(&self, wait_max: Duration) -> Result<(), String> {
+        let run = |sql: &str, wipes: bool| {
+            let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+            let payload = serde_json::json!([sql]).to_string();
+            let options = WriteOptions { wipes, ..WriteOptions::default() };
+            let answer = self
+                .execute_by(batch, payload.as_bytes(), wait_max, Allowance::Reserve, &options)
+                .map_err(|error| match error {
+                    ProposeError::NotLeader | ProposeError::Stopped => {
+                        "the leader has changed".to_owned()
+                    }
+                    ProposeError::NotReady(text)
+                    | ProposeError::OutcomeUnknown(text)
+                    | ProposeError::Refused(text)
+                    | ProposeError::NoRoom(text) => text,
+                })?;
+            match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
+                Some(StatementResult::Failed(reason)) => Err(format!("{sql}: {reason}")),
+                _ => Ok(()),
+            }
+        };
+        let cleanups = self.inner.query(&[Statement::plain(CLEANUPS)]);
+        for rows in cleanups.map_err(|error| error.to_string())? {
+            for value in &rows.values {
+                if let Value::Text(sql) = value {
+                    run(sql, false)?;
+                }
+            }
+        }
+        run(WIPE_LABEL, true)
+    }
+
+    /// The last entry that all of this node's archives have, or 0.
+    pub(crate) fn archived_entry(&self) -> Index {
+        self.inner.shared.unarchived.archived().unwrap_or(0)
+    }
+
+    /// Makes one attempt to erase this node's files up to the undo log's cutoff, and returns what
+    /// remains. `archived` is the leader's [`Self::archived_entry`].
+    pub(crate) fn erase_files(&self, archived: Index) -> Vec<Obstacle> {
+        let erased = ask(&self.inner.writer, |reply| WriterMessage::Erase { archived, reply });
+        let copies = obstacles::find_copies(self.folder())
+            .unwrap_or_else(|error| vec![Obstacle::Disk(error.to_string())]);
+        erased.unwrap_or(Err(Obstacle::Behind)).err().into_iter().chain(copies).collect()
+    }
+}
