@@ -69,6 +69,7 @@ impl Api {
     /// this node vouches for a user. Requests from the network have any voucher removed first,
     /// because only a node may create one.
     pub(crate) fn answer_local(&self, request: &mut Request<'_>) -> Reply {
+        self.mark_transport(request);
         self.answer_from(request, RequestOrigin::Client)
     }
 
@@ -87,7 +88,7 @@ impl Api {
     fn answer_from(&self, request: &mut Request<'_>, origin: RequestOrigin) -> Reply {
         stats::add(Stat::AllRequests, 1);
         let must_rejoin =
-            self.node.superseded().or_else(|| self.node.monitor().wiped_member_error()).is_some();
+            self.node.stop_reason().or_else(|| self.node.monitor().wiped_member_error()).is_some();
         let mut reply = self.route(request, origin);
         if must_rejoin && reply.status == 503 {
             reply.headers.push((OUT_HEADER, "1".into()));

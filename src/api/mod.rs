@@ -23,7 +23,7 @@
 //! | `running` | `/ps`, `/kill` |
 //! | `console` | `/console/` |
 //! | `encode` | encodes results and errors as responses |
-//! | `remote`, `forward` | forwarding to the leader |
+//! | `remote`, `forward`, `cleartext` | forwarding to the leader, unless that would drop TLS |
 //! | `temp_db` | the temporary database for `/db/inspect` and for historical states |
 //! | `offline` | `/db/query` on a local file, for the client |
 //!
@@ -35,6 +35,7 @@ mod audit;
 mod backups;
 mod body;
 mod call;
+mod cleartext;
 pub(crate) mod cluster;
 mod console;
 mod dispatch;
@@ -211,13 +212,15 @@ pub fn start(
     settings: Settings,
 ) -> io::Result<(Api, QueueThread)> {
     let forwarder = Forwarder::new(settings.secret.clone()).encrypted(settings.caller.clone());
+    let forwarder = forwarder.with_key(node.cluster_settings().key.clone());
     let remote = Arc::new(LeaderClient { node: node.clone(), forwarder });
     let Settings { queue, limits, apply_timeout, .. } = settings;
     let handle = node.clone();
     let all_users = settings.users.clone().unwrap_or_else(|| Arc::new(Users::without_file()));
     all_users.follow(node.cluster_state());
+    let (users, has_tls) = (Arc::clone(&all_users), settings.tls.is_some());
     let (queue, thread) =
-        queue::start(Arc::clone(&remote), Arc::clone(&all_users), queue, limits, apply_timeout)?;
+        queue::start(Arc::clone(&remote), users, queue, limits, apply_timeout, has_tls)?;
     let api = Api {
         all_users,
         local_facts: settings::members::LocalFacts::default(),

@@ -5,6 +5,7 @@
 //! `forward`.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::time::Duration;
 
 use super::call::RouteCall;
@@ -74,9 +75,7 @@ impl RouteCall<'_, '_> {
         kind: ForwardKind,
     ) -> Result<(), Reply> {
         let Self { api, params, .. } = *self;
-        // A node is superseded once another has performed a takeover (a manual failover) without
-        // it.
-        if self.node.superseded().is_some() {
+        if self.node.stop_reason().is_some() {
             return Err(self.not_leader());
         }
         let admission = self.node.admit();
@@ -100,6 +99,7 @@ impl RouteCall<'_, '_> {
         if let Some(Err(reason)) = running::with_current(RunningWork::finish) {
             return Err(reply::killed(&reason));
         }
+        let is_over_tls = self.is_over_tls();
         let Request { method, path, query, headers, body: stream, client, .. } = &mut *self.request;
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER_HEADER));
         headers.push((CLUSTER_HEADER.to_owned(), self.node.cluster_name()));
@@ -121,7 +121,19 @@ impl RouteCall<'_, '_> {
         let began = std::time::Instant::now();
         let query = &with_level(query, params, kind);
         let outgoing = Outgoing { method, path, query, headers };
-        let passed = api.remote.forwarder.pass_on(outgoing, upload, &terms, &|| api.remote.find());
+        // Every lookup is checked, because a retry may go to another leader.
+        let unsafe_leader = OnceCell::new();
+        let find = || match api.remote.find() {
+            Lookup::There(leader)
+                if is_over_tls
+                    && api.node.cluster_settings().would_expose(&leader.raft_address) =>
+            {
+                unsafe_leader.get_or_init(|| leader);
+                Lookup::Nobody
+            }
+            lookup @ (Lookup::Here | Lookup::There(_) | Lookup::Nobody) => lookup,
+        };
+        let passed = api.remote.forwarder.pass_on(outgoing, upload, &terms, &find);
         self.audit.inspect(|audit| audit.record_forwarding(&passed));
         match passed {
             Passed::Here => {
@@ -135,6 +147,9 @@ impl RouteCall<'_, '_> {
                     return Err(unauthorised(self.request, kind));
                 }
                 Err(keys::explain_old_leader(self.request, reply))
+            }
+            Passed::NoLeader if let Some(leader) = unsafe_leader.get() => {
+                Err(self.refer_to(leader))
             }
             Passed::NoLeader if matches!(kind, ForwardKind::Settings) => {
                 Err(reply::text(503, NO_LEADER_FOR_SETTINGS))
@@ -205,7 +220,7 @@ impl RouteCall<'_, '_> {
         if params.origin == RequestOrigin::Node {
             return misdirected();
         }
-        if let Some(reason) = self.node.superseded() {
+        if let Some(reason) = self.node.stop_reason() {
             return reply::text(503, &reason);
         }
         if params.has(QueryFlag::Redirect)
@@ -263,7 +278,7 @@ fn changes_nothing(method: &Method, kind: ForwardKind) -> bool {
 }
 
 /// Builds the redirect URL, keeping the path and query unchanged.
-fn location(scheme: &str, http_address: &str, path: &str, query: &str) -> String {
+pub(super) fn location(scheme: &str, http_address: &str, path: &str, query: &str) -> String {
     let separator = if query.is_empty() { "" } else { "?" };
     format!("{scheme}://{http_address}{path}{separator}{query}")
 }

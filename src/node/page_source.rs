@@ -16,7 +16,7 @@ use serde_json::json;
 use super::cluster::membership::{Member, Membership};
 use super::settings::ClusterSettings;
 use crate::engine::db::{PageId, PageSource};
-use crate::replication::transport::{self, Way};
+use crate::replication::transport;
 
 /// How long to wait for a silent peer. The waiting thread may be the writer, so the timeout is
 /// shorter than the time after which a leader is replaced.
@@ -42,13 +42,12 @@ pub(super) fn peers(
     own_address: &str,
     members: impl Fn() -> Option<Membership> + Send + Sync + 'static,
 ) -> PageSource {
-    let (secret, tls, local_address) =
-        (settings.secret.clone(), settings.tls.clone(), own_address.to_owned());
+    let (settings, local_address) = (settings.clone(), own_address.to_owned());
     // Start with the peer that supplied the previous page, so that a hanging peer delays few reads.
     let first = AtomicUsize::new(0);
     Arc::new(move |PageId { page, sum }, accept| {
         let peers: Vec<Member> = members().unwrap_or_default().members.into_values().collect();
-        let options = Way { secret: secret.as_ref(), tls: tls.as_ref(), user: None };
+        let options = settings.way();
         let request = json!(PageRequest { page: Some(page), sum: Some(sum) });
         let fetch = |peer: &Member| {
             let response =

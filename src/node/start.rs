@@ -139,7 +139,7 @@ impl Node {
             members.configuration().is_only_voter(&directory.identity.node_id())
         });
         let mut node = run(directory, settings)?;
-        if is_alone && node.handle.superseded().is_none() {
+        if is_alone && node.handle.stop_reason().is_none() {
             await_lead(&node.handle);
         }
         node.maintenance = Some(maintenance::start(&node.handle, settings).map_err(start_error)?);
@@ -265,6 +265,7 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
         os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(start_error)?,
     ];
     let neighbours = Arc::new(Neighbours::new(handle.clone()));
+    neighbours.maintain_key();
     let scrub = scrub::start(handle.clone(), scrub_tasks).map_err(start_error)?;
     Ok(Node {
         handle,
@@ -437,7 +438,7 @@ fn peer_identity(
     keeps_voters: bool,
 ) -> Arc<Own> {
     let local = Own::new(identity.node_id(), settings.secret.clone());
-    let local = local.encrypted(settings.tls.clone());
+    let local = local.encrypted(settings.tls.clone()).with_key(settings.key.clone());
     if let Some(cluster) = identity.cluster() {
         local.set_cluster(cluster);
     }

@@ -20,6 +20,7 @@ use crate::integrations::discovery::DiscoveryClient;
 use crate::integrations::otlp::Collector;
 use crate::node::{Capture, JoinAs};
 use crate::recovery::backup::{ReloadingBackups, StartingBackups};
+use crate::replication::transport::ClusterKey;
 
 /// The parts of a server that are built from its configuration files.
 pub(super) struct Components {
@@ -34,6 +35,8 @@ pub(super) struct Components {
     pub(super) users: Option<Arc<Users>>,
     /// The client of the discovery service.
     pub(super) discovery: Option<DiscoveryClient>,
+    /// The key by which the members recognise each other.
+    pub(super) key: ClusterKey,
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
     /// The credentials for calling `/node/cdc`. A node that has them also requires credentials from
@@ -65,7 +68,10 @@ impl Components {
         };
         let users = config.users.file.as_deref().map(Users::load).transpose();
         let users = users.map_err(failed_to("get credential store"))?.map(Arc::new);
-        let join_as = credentials("join", config.users.join_as.clone(), users.as_ref())?;
+        let join_as = match config.users.join_as.clone().zip(config.users.join_password.clone()) {
+            Some((name, file)) => Some(credentials_in_file(name, file)?),
+            None => credentials("join", config.users.join_as.clone(), users.as_ref())?,
+        };
         let cdc = config.cdc.as_deref().map(cdc::CdcConfig::read).transpose();
         let cdc = cdc.map_err(failed_to("create CDC service"))?;
         let collector = collector(config)?;
@@ -78,6 +84,7 @@ impl Components {
             caller,
             users,
             discovery,
+            key: ClusterKey::read(&config.folder),
             join_as,
             cdc_as: None,
             backups,
@@ -140,6 +147,19 @@ fn credentials(
     };
     header().map_err(ServerError)?;
     Ok(Some(JoinAs(Arc::new(header))))
+}
+
+/// Like `credentials`, for a user whose password is the first line of `file`.
+fn credentials_in_file(name: String, file: PathBuf) -> Result<JoinAs, ServerError> {
+    let header = move || {
+        let text = std::fs::read_to_string(&file)
+            .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+        let password = text.lines().next().filter(|line| !line.is_empty());
+        let password = password.ok_or_else(|| format!("{} has no password", file.display()))?;
+        Ok(Credentials::header(&name, password))
+    };
+    header().map_err(ServerError)?;
+    Ok(JoinAs(Arc::new(header)))
 }
 
 /// Loads the files for calling the collector of metrics, if there is one.

@@ -14,7 +14,7 @@
 //! | `program`, `embedded` | the entry points of `quorlited` and of the library |
 //! | `components`, `settings`, `addresses` | from the configuration to each component's inputs |
 //! | `data_disk`, `refill`, `restore` | checks and recovery before the node starts |
-//! | `peers`, `socket` | serving the Raft address and the Unix socket |
+//! | `peers`, `peer_access`, `socket` | serving the Raft address and the Unix socket |
 //! | `services`, `pending`, `risks` | background threads; reports about the configuration |
 //! | `restart`, `supervisor` | restarting in the same process; systemd notifications |
 //! | `setup`, `adopt` | the commands `init`, `join`, `rekey` and `adopt` |
@@ -28,6 +28,7 @@ mod components;
 mod data_disk;
 mod embedded;
 mod error;
+mod peer_access;
 mod peers;
 mod pending;
 mod process_flags;

@@ -2,13 +2,9 @@
 //!
 //! There are three kinds of request. Raft messages go to the transport. Small JSON calls to
 //! `/node/NAME`, called *questions*, are dispatched by `PeerHandler`. Client requests that a
-//! follower has forwarded are passed to the API before they reach that handler.
+//! follower has forwarded go to the API.
 //!
-//! Every request needs the cluster's secret, if one is set. If this node has `-auth`, a membership
-//! change also needs a permission: adding a voter or replica needs the matching join permission,
-//! and removing one needs that permission or `remove`. Users that exist only in the replicated
-//! cluster state do not turn this check on, because nodes without a users file have no password to
-//! send.
+//! `peer_access` decides what a caller may do, before any of them is handled.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -17,31 +13,22 @@ use serde_json::Value;
 
 use super::components::Components;
 use super::error::{ServerError, to_error};
+use super::peer_access::{self, PeerAccess, Standing};
 use super::settings;
 use super::setup::SetupHandler;
 use crate::api;
 use crate::api::forward::Gate;
-use crate::common::auth::{CDC, CLOSED, Credentials, Needed, Permission, Users, Verdict};
 use crate::common::config::Config;
 use crate::common::http::{Content, Handler, Listener, Method, Reply, Request, Server};
 use crate::common::stats::{self, Stat};
 use crate::common::util::streams;
 use crate::integrations::cdc;
-use crate::node::{self, Node, Reach};
+use crate::node::{self, Node};
 use crate::recovery::backup;
-use crate::replication::transport::{self, Inbound, SECRET_HEADER};
+use crate::replication::transport::{self, Inbound, KEY_HEADER};
 
 /// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
-
-/// This and the next three lists hold the permissions of which a caller needs one: to add a voter,
-/// to add a replica, and to remove either.
-const VOTERS: &[Permission] = &[Permission::Join];
-const REPLICAS: &[Permission] =
-    &[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica];
-const LEAVING_VOTER: &[Permission] = &[Permission::Join, Permission::Remove];
-const LEAVING_REPLICA: &[Permission] =
-    &[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica, Permission::Remove];
 
 /// Starts serving the Raft address: other nodes' own requests, and those they forward for clients.
 pub(super) fn serve(
@@ -54,38 +41,33 @@ pub(super) fn serve(
 ) -> Result<Server, ServerError> {
     api.count_nodes(listener.tally());
     config.users.join_as.iter().for_each(|name| api.set_join_user(name));
-    let tls = &config.node_tls;
-    api.set_verifies_nodes(tls.identity.is_some() && tls.verifies_clients);
-    api.set_finding_source(super::risks::source(config, components));
-    let nodes = PeerHandler {
+    let access = Arc::new(PeerAccess::new(config, components, node, api));
+    api.set_verifies_nodes(access.verifies_certificates);
+    api.set_finding_source(super::risks::source(config, components, Arc::clone(&access)));
+    let inner = PeerHandler {
+        access,
+        gate: Gate::new(Arc::clone(api), node.inbound()),
         inbound: node.inbound(),
         neighbours: node.neighbours(),
         api: Arc::clone(api),
-        users: components.users.clone(),
-        guards_cdc: components.cdc_as.is_some(),
         board: components.backups.board.clone(),
         local_catalogue: backup::Keeper::new(&config.folder),
         node: node.handle(),
         setup_api,
     };
-    let neighbours = node.neighbours();
-    let admits = move |request: &Request<'_>| neighbours.admits(request.header(SECRET_HEADER));
-    let inner = Gate::new(Arc::clone(api), Arc::new(admits), Arc::new(nodes));
     let guard = RaftPortGuard { inner, hosts: settings::hosts_of_nodes(config) };
     listener.start_paced("node", Arc::new(guard)).map_err(to_error)
 }
 
-/// The handler for all requests on the Raft address except forwarded ones.
+/// The handler for all requests on the Raft address.
 struct PeerHandler {
-    /// Receives Raft messages for the transport.
+    access: Arc<PeerAccess>,
+    /// Receives forwarded requests, and passes Raft messages on to `inbound`.
+    gate: Gate,
     inbound: Arc<Inbound>,
-    /// Checks the cluster's secret, and handles the questions that `answer_to` has no other handler
-    /// for.
+    /// Handles the questions that `answer_to` has no other handler for.
     neighbours: Arc<node::Neighbours>,
     api: Arc<api::Api>,
-    users: Option<Arc<Users>>,
-    /// Whether `/node/cdc` requires authentication.
-    guards_cdc: bool,
     /// The status of backups, and their catalogue (the list of stored backups).
     board: backup::Board,
     local_catalogue: backup::Keeper,
@@ -117,7 +99,7 @@ const BROWSER_HEADERS: [&str; 2] = ["Origin", "Sec-Fetch-Site"];
 /// Marks each response as coming from the Raft address. It also rejects browsers, because a web
 /// site could make a local browser pose as a node.
 struct RaftPortGuard {
-    inner: Gate,
+    inner: PeerHandler,
     /// Allowed host names. Checked only for GET and HEAD, where browsers may not identify
     /// themselves. Other methods are exempt, because a node may be configured to join under any
     /// name.
@@ -140,30 +122,46 @@ impl Handler for RaftPortGuard {
 
 impl Handler for PeerHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
+        let standing = match self.access.standing(request) {
+            Ok(standing) => standing,
+            Err(refusal) => return refusal.reply(),
+        };
         match request.path.strip_prefix("/node/").map(str::to_owned) {
-            Some(name) => self.answer_question(&name, request),
-            None => self.inbound.answer(request),
+            Some(name) => self.answer_question(&name, standing, request),
+            None if standing == Standing::Stranger => {
+                self.inbound.observe_refused(request);
+                peer_access::Refusal::Stranger.reply()
+            }
+            None => self.gate.answer(request),
         }
     }
 }
 
 impl PeerHandler {
-    fn answer_question(&self, name: &str, request: &mut Request<'_>) -> Reply {
-        if !self.neighbours.admits(request.header(SECRET_HEADER)) {
-            return text(403, "the secret of this cluster (-cluster-secret) does not match");
-        }
+    fn answer_question(&self, name: &str, standing: Standing, request: &mut Request<'_>) -> Reply {
         let Some(question) = read_question(request) else {
             return text(400, "the request body is too large or not JSON");
         };
         count_question(name);
-        if let Some(refusal) = self.refusal(name, &question, request) {
-            return refusal;
+        if standing == Standing::Stranger && name == "info" {
+            let answer = self.neighbours.answer_stranger(&question);
+            return reply(200, "application/json", answer.to_string());
+        }
+        if let Err(refusal) = self.access.authorize(standing, name, &question, request) {
+            return refusal.reply();
         }
         if name == "work" {
             return self.api.answer_work(&question, request);
         }
         match self.answer_to(name, &question) {
-            Ok(answer) => reply(200, "application/json", answer.to_string()),
+            Ok(answer) => {
+                // A node that has accepted a founder's claim uses that founder's key.
+                if let ("claim", Some(key)) = (name, request.header(KEY_HEADER)) {
+                    let own = self.neighbours.own();
+                    own.key().replace(&own.cluster(), key);
+                }
+                reply(200, "application/json", answer.to_string())
+            }
             Err(error) => text(node::Neighbours::error_status(&*error), &error.to_string()),
         }
     }
@@ -200,34 +198,6 @@ impl PeerHandler {
             stats::add(Stat::InfoResponses, 1);
         }
         Ok(answer)
-    }
-
-    /// Returns an error response unless the caller is authorised for this request.
-    fn refusal(&self, name: &str, question: &Value, request: &Request<'_>) -> Option<Reply> {
-        let users = self.users.as_ref()?;
-        let (needed, permission) = match self.neighbours.reach(name, question) {
-            Reach::Nobody if name == "cdc" && self.guards_cdc => (CDC, "cdc-hwm-update"),
-            Reach::Nobody => return None,
-            Reach::Replicas => (Needed::OneOf(REPLICAS), "join-read-only (or join)"),
-            Reach::Voters => (Needed::OneOf(VOTERS), "join"),
-            Reach::LeavingReplica => {
-                (Needed::OneOf(LEAVING_REPLICA), "join-read-only (or join, or remove)")
-            }
-            Reach::LeavingVoter => (Needed::OneOf(LEAVING_VOTER), "join (or remove)"),
-        };
-        let caller = Credentials::read(request.headers_named("Authorization"));
-        let flag = if needed == CDC { "-cdc-as" } else { "-join-as" };
-        let refusal = match users.check(&caller, request.peer.ip(), needed) {
-            Verdict::Allowed => return None,
-            Verdict::Refused => format!(
-                "not authorized: this requires a user with the permission {permission} in this \
-                 node's users file; specify one with {flag}. Users changed by a command override \
-                 that file: see quorlite users"
-            ),
-            Verdict::Busy(reason) => return Some(text(503, reason)),
-            Verdict::Closed(_) => return Some(text(429, CLOSED)),
-        };
-        Some(text(401, &refusal))
     }
 }
 

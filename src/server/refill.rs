@@ -16,7 +16,7 @@ use super::restart::AfterStop;
 use super::supervisor;
 use crate::common::http::{Handler, Listener, Reply, Request};
 use crate::node::{Refill, Settings};
-use crate::replication::transport::{self, Own, SECRET_HEADER};
+use crate::replication::transport::{self, KEY_HEADER, Own, SECRET_HEADER};
 
 /// Runs a refill if one is needed. Returns `None` if startup can continue. A signal interrupts the
 /// refill with `Stop`, and a change of this host's address interrupts it with `Restart`.
@@ -28,6 +28,7 @@ pub(super) fn run(
 ) -> Result<Option<AfterStop>, ServerError> {
     let Some((refill, _lock)) = Refill::if_needed(settings) else { return Ok(None) };
     let own = Own::new(String::new(), settings.cluster.secret.clone());
+    let own = own.with_key(settings.cluster.key.clone());
     let handler = Arc::new(RefillHandler { refill, own });
     let server = bind()?.start("node", handler.clone()).map_err(to_error)?;
     let mut end = None;
@@ -48,14 +49,18 @@ pub(super) fn run(
 
 struct RefillHandler {
     refill: Refill,
-    /// Checks the cluster's secret in each request.
+    /// Checks the cluster's secret and key in each request.
     own: Own,
 }
 
 impl Handler for RefillHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let is_peer = self.own.admits(request.header(SECRET_HEADER)) && !is_browser(request);
+        // `info` makes this node call an address, and so reveal the key to it.
+        let cluster = self.refill.cluster().unwrap_or_default();
         let answer = if is_peer
+            && (self.own.key().admits(&cluster, request.header(KEY_HEADER))
+                || request.path == "/node/ticket")
             && let Some(name) = request.path.strip_prefix("/node/").map(str::to_owned)
             && let Some(question) = read_question(request)
             && let Some(answer) = self.refill.answer(&name, &question)

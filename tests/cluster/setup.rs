@@ -180,7 +180,9 @@ fn start_founder() -> (SetupNode, String) {
 #[test]
 fn join_explains_bad_tokens_and_unreachable_hosts() {
     let (mut first, token) = start_founder();
-    assert_eq!((token.lines().count(), first.init()), (1, token.clone()));
+    let secret = first.read("setup/token.secret");
+    assert_eq!(first.init().lines().count(), 1);
+    assert_eq!(first.read("setup/token.secret"), secret, "earlier tokens stay valid");
     let second = SetupNode::new();
     second.assert_join_fails(&token[..token.len() - 5], "truncated or mistyped");
     second.assert_join_fails(&token[3..], "truncated or mistyped");
@@ -377,6 +379,20 @@ fn hosts_with_clocks_in_1970_and_today_join_each_other() {
     expect_success(run_command(&mut third.set_up("join", &[&second.init()])));
     third.start();
     third.await_voters(3);
+}
+
+#[test]
+fn a_token_expires_and_init_prints_a_new_one() {
+    let faults = Faults::prepare();
+    let mut first = SetupNode::new();
+    first.environment = faults.environment("first").into();
+    let token = first.init();
+    faults.begin("first", Fault::Clock(25 * 3600));
+    first.start();
+    let second = SetupNode::new();
+    second.assert_join_fails(&token, "has expired");
+    second.assert_join_fails(&token, "quorlited init DIR on a running member prints a new token");
+    SetupNode::joined(&first.init()).await_voters(2);
 }
 
 /// Runs `command` and kills it at its `nth` rename. Returns whether it succeeded before that.

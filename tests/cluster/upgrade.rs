@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::client::program::quorlite_alone;
+use crate::cluster::closed::{await_closed, await_working, require_login};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::node::Node;
 use crate::cluster::scenario::{Scenario, seed};
@@ -149,4 +150,74 @@ fn a_read_between_the_two_releases_is_linearizable() {
         make_leader(&cluster, leader);
         assert_reads_are_linearizable(&cluster, follower);
     }
+}
+
+/// Upgrades a cluster that requires a login. Every node forwards writes at every stage, and all
+/// refuse strangers once the last one is upgraded.
+fn upgrade_closed(mut cluster: Cluster) {
+    let image = cluster.temp_dir().join("image");
+    for upgraded in 1..=3 {
+        cluster.node_mut(upgraded).terminate();
+        if upgraded == 3 {
+            let mut copy = std::process::Command::new("cp");
+            assert!(
+                copy.arg("-a")
+                    .args([cluster.node(3).directory(), &image])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+        }
+        cluster.node_mut(upgraded).launch_options.program = None;
+        cluster.spawn(upgraded);
+        cluster.await_all_ready(CONVERGE_MAX);
+        (1..=3).for_each(|number| await_working(&cluster, number));
+        let leader = cluster.leader();
+        cluster.node_mut(leader).terminate();
+        cluster.spawn(leader);
+        (1..=3).for_each(|number| await_working(&cluster, number));
+    }
+    cluster.nodes.iter().for_each(await_closed);
+
+    // A member can return to the last release.
+    cluster.node_mut(2).terminate();
+    cluster.node_mut(2).launch_options.program = old_server();
+    cluster.spawn(2);
+    await_working(&cluster, 2);
+    cluster.node_mut(2).terminate();
+    cluster.node_mut(2).launch_options.program = None;
+    cluster.spawn(2);
+    cluster.nodes.iter().for_each(await_closed);
+
+    // An image from before the upgrade has no cluster key.
+    cluster.node_mut(3).terminate();
+    cluster.node_mut(3).wipe();
+    std::fs::rename(image, cluster.node(3).directory()).unwrap();
+    cluster.spawn(3);
+    await_working(&cluster, 3);
+    await_closed(cluster.node(3));
+}
+
+#[test]
+#[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
+fn a_cluster_with_replicated_users_closes_its_raft_port_after_the_upgrade() {
+    let cluster = start_old_cluster();
+    require_login(&cluster);
+    upgrade_closed(cluster);
+}
+
+#[test]
+#[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
+fn a_cluster_with_users_files_closes_its_raft_port_after_the_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    let users = json!([
+        { "username": "admin", "password": "a long password", "perms": ["all"] },
+        { "username": "node", "password": "another one", "perms": ["join"] },
+        { "username": "*", "perms": ["ready", "status"] },
+    ]);
+    let file = dir.path().join("users.json");
+    std::fs::write(&file, users.to_string()).unwrap();
+    let flags = vec!["-auth", file.to_str().unwrap().to_owned().leak(), "-join-as", "node"];
+    let plan = Plan { program: old_server(), flags, ..Plan::steady() };
+    upgrade_closed(Cluster::start(plan).expect("the plan needs no privileges"));
 }

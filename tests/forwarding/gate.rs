@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorlite::api::forward::{Forwarder, Gate, Lookup, Outgoing, SecretHeader, Terms, Upload};
+use quorlite::api::forward::{Forwarder, Gate, Lookup, Outgoing, Terms, Upload};
 use quorlite::api::{self, QueueSettings, QueueThread};
 use quorlite::db::snapshot;
 use quorlite::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
@@ -92,8 +92,7 @@ impl RealLeader {
         let raft = listener.local_address();
         let (api, queue) =
             api::start(node.handle(), listener.tally(), settings).expect("the test can go on");
-        let admits = |request: &Request<'_>| request.header("x-quorlite-secret") == Some("s3");
-        let gate = Gate::new(Arc::new(api), Arc::new(admits), Arc::new(Messages));
+        let gate = Gate::new(Arc::new(api), Arc::new(Messages));
         let server = listener.start("raft", Arc::new(gate)).expect("the test can go on");
         Self { _server: server, queue, node, raft }
     }
@@ -110,25 +109,21 @@ fn forward(
     method: &Method,
     target: (&str, &str),
     upload: Upload<'_>,
-    secret: &str,
 ) -> (u16, Vec<(String, String)>, String) {
-    let headers = [("X-Quorlite-Secret".to_owned(), secret.to_owned())];
-    let secret = SecretHeader { name: "x-quorlite-secret", value: secret.to_owned() };
-    let outgoing = Outgoing { method, path: target.0, query: target.1, headers: &headers };
+    let outgoing = Outgoing { method, path: target.0, query: target.1, headers: &[] };
     let is_transfer = matches!(upload, Upload::Stream(_));
     let terms = Terms { is_transfer, ..terms(Duration::from_secs(10)) };
     let find = || Lookup::There(leader_at(&leader.raft.to_string()));
-    expect_response(Forwarder::new(Some(secret)).pass_on(outgoing, upload, &terms, &find))
+    expect_response(Forwarder::default().pass_on(outgoing, upload, &terms, &find))
 }
 
 #[test]
 fn a_leader_serves_forwardable_routes_and_rejects_all_others() {
     let directory = tempfile::tempdir().unwrap();
     let leader = RealLeader::start(directory.path());
-    let post = |target, body: &[u8]| {
-        forward(&leader, &Method::Post, target, Upload::Bytes(body, None), "s3")
-    };
-    let get = |target| forward(&leader, &Method::Get, target, Upload::Bytes(&[], None), "s3");
+    let post =
+        |target, body: &[u8]| forward(&leader, &Method::Post, target, Upload::Bytes(body, None));
+    let get = |target| forward(&leader, &Method::Get, target, Upload::Bytes(&[], None));
 
     let (status, headers, body) =
         post(("/db/execute", ""), b"[\"CREATE TABLE t(a)\", \"INSERT INTO t VALUES(1)\"]");
@@ -144,7 +139,7 @@ fn a_leader_serves_forwardable_routes_and_rejects_all_others() {
     // A script is streamed, and a backup comes back with its length.
     let mut script: &[u8] = b"INSERT INTO t VALUES(2); INSERT INTO t VALUES(3);";
     let upload = Upload::Stream(&mut script);
-    let (status, _, body) = forward(&leader, &Method::Post, ("/db/load", ""), upload, "s3");
+    let (status, _, body) = forward(&leader, &Method::Post, ("/db/load", ""), upload);
     assert_eq!(
         (status, body.as_str()),
         (200, "{\"results\":[{\"last_insert_id\":3,\"rows_affected\":1}]}")
@@ -152,28 +147,15 @@ fn a_leader_serves_forwardable_routes_and_rejects_all_others() {
     let (_, _, dump) = get(("/db/backup", "fmt=sql"));
     assert!(dump.contains("INSERT INTO \"t\" VALUES(3);"), "{dump}");
 
-    let remove = forward(
-        &leader,
-        &Method::Delete,
-        ("/remove", ""),
-        Upload::Bytes(b"{\"id\":\"9\"}", None),
-        "s3",
-    );
+    let remove =
+        forward(&leader, &Method::Delete, ("/remove", ""), Upload::Bytes(b"{\"id\":\"9\"}", None));
     assert_eq!(remove.0, 200);
     assert_eq!(post(("/leader", ""), b"").2, "stepdown: cannot find peer\n");
 
-    // Other paths are rejected, and so are requests without the secret.
+    // Other paths are rejected.
     for path in ["/status", "/boot", "/snapshot", "/db/sql", "/nodes", "/forward/db/query", "/x"] {
         assert_eq!(get((path, "")).0, 404, "{path}");
     }
-    let stranger = forward(
-        &leader,
-        &Method::Post,
-        ("/db/execute", ""),
-        Upload::Bytes(b"[\"DROP TABLE t\"]", None),
-        "wrong",
-    );
-    assert_eq!(stranger.0, 403);
     assert!(get(("/db/query", "q=SELECT+count(*)+FROM+t")).2.contains("[[3]]"));
 
     let mut client = crate::support::client::Client::connect(leader.raft).unwrap();
@@ -190,7 +172,7 @@ fn queued_requests_with_different_credentials_form_separate_batches() {
     let leader = RealLeader::start(directory.path());
     let mut client = crate::support::client::Client::connect(leader.raft).unwrap();
     let mut post = |target: &str, login: &str, body: &str| {
-        let headers = [("X-Quorlite-Secret", "s3"), ("Authorization", login)];
+        let headers = [("X-Quorlite-Secret"), ("Authorization", login)];
         let path = format!("/forward/db/execute?{target}");
         let reply = client.request("POST", &path, &headers, body.as_bytes()).unwrap();
         assert_eq!(reply.status(), 200, "{}", reply.text());

@@ -1,6 +1,7 @@
 //! Tests TLS on real servers and clusters, with certificates generated for each test.
 
 pub(crate) mod certificates;
+mod cleartext;
 mod client_certificates;
 mod hostile;
 mod https;

@@ -16,6 +16,7 @@ use super::retry::{AttemptFacts, Fate};
 use super::{Outgoing, SecretHeader, Terms, Upload, headers};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::tls;
+use crate::replication::transport::KEY_HEADER;
 
 /// Connect timeout. A running machine responds within one round trip.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
@@ -38,6 +39,8 @@ pub(super) struct ForwardAttempt<'r> {
     /// The leader's Raft address.
     pub(super) address: &'r str,
     pub(super) secret: Option<&'r SecretHeader>,
+    /// The cluster key.
+    pub(super) key: Option<Arc<str>>,
     pub(super) outgoing: Outgoing<'r>,
     pub(super) terms: &'r Terms,
 }
@@ -128,6 +131,9 @@ impl ForwardAttempt<'_> {
         }
         if let Some(secret) = self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
+        }
+        if let Some(key) = &self.key {
+            builder = builder.header(KEY_HEADER, &**key);
         }
         let remaining = self.terms.timeout;
         let total = (!self.terms.is_transfer).then_some(remaining);

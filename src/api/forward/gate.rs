@@ -1,4 +1,4 @@
-//! Receives forwarded requests on the Raft listener.
+//! Receives forwarded requests on the Raft listener, which has already checked the calling node.
 //!
 //! They reach the normal endpoints with the client's own credentials, and are never forwarded
 //! again. Only endpoints that need the leader are available this way.
@@ -12,26 +12,19 @@ use crate::api::encode::reply;
 use crate::common::http::{Handler, Reply, Request};
 use crate::common::memory;
 
-const BAD_SECRET: &str =
-    "this node cannot authenticate the caller: the cluster secret is missing or wrong";
-
-/// Checks a request's cluster secret.
-pub type Admits = Arc<dyn Fn(&Request<'_>) -> bool + Send + Sync>;
-
 /// Handles forwarded requests and passes all others to the next handler.
 pub struct Gate {
     api: Arc<Api>,
-    admits: Admits,
     next: Arc<dyn Handler>,
 }
 
 impl Gate {
-    /// Creates a gate. `admits` checks each forwarded request, and `next` handles all others.
-    pub fn new(api: Arc<Api>, admits: Admits, next: Arc<dyn Handler>) -> Self {
+    /// Creates a gate. `next` handles the requests that are not forwarded ones.
+    pub fn new(api: Arc<Api>, next: Arc<dyn Handler>) -> Self {
         // Reserve a quarter of the connections for Raft, in case a follower forwards a flood of
         // requests.
         api.forwarded.set_max(memory::shares().node_connections() / 4 * 3);
-        Self { api, admits, next }
+        Self { api, next }
     }
 }
 
@@ -50,9 +43,6 @@ impl Handler for Gate {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let inner = request.path.strip_prefix(PREFIX).filter(|path| path.starts_with('/'));
         let Some(inner) = inner.map(str::to_owned) else { return self.next.answer(request) };
-        if !(self.admits)(request) {
-            return reply::text(403, BAD_SECRET);
-        }
         let Some(slot) = self.api.forwarded.try_acquire() else {
             return reply::busy("the leader has too many requests, try again soon");
         };

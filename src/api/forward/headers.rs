@@ -19,7 +19,7 @@ pub(in crate::api) const NOT_LEADER_STATUS: u16 = 421;
 
 /// Request headers that are not forwarded: hop-by-hop headers, headers that the forwarder sets
 /// itself, and browser headers that this node has already checked.
-const NOT_FORWARDED: [&str; 14] = [
+const NOT_FORWARDED: [&str; 15] = [
     "connection",
     "content-length",
     "expect",
@@ -33,6 +33,7 @@ const NOT_FORWARDED: [&str; 14] = [
     "trailer",
     "transfer-encoding",
     "upgrade",
+    "x-quorlite-key",
     "x-quorlite-secret",
 ];
 

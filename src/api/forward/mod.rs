@@ -39,12 +39,13 @@ use crate::common::os;
 use crate::common::tls::Caller;
 use crate::common::util::streams;
 use crate::node::Handle;
+use crate::replication::transport::{ClusterKey, KEY_HEADER};
 use attempt::{AttemptError, ForwardAttempt};
 use pool::LeaderPool;
 use retry::RetryBudget;
 
 pub use connection::Watch;
-pub use gate::{Admits, Gate};
+pub use gate::Gate;
 pub use retry::Fate;
 
 pub(super) use headers::{NOT_LEADER, NOT_LEADER_STATUS};
@@ -165,6 +166,7 @@ pub(crate) enum NodeCallError {
 pub struct Forwarder {
     pool: Arc<LeaderPool>,
     secret: Option<SecretHeader>,
+    key: ClusterKey,
 }
 
 impl Forwarder {
@@ -177,6 +179,12 @@ impl Forwarder {
     #[must_use]
     pub fn encrypted(self, caller: Option<Arc<Caller>>) -> Self {
         Self { pool: Arc::new(LeaderPool::new(caller)), ..self }
+    }
+
+    /// Adds the cluster key to each request.
+    #[must_use]
+    pub(crate) fn with_key(self, key: ClusterKey) -> Self {
+        Self { key, ..self }
     }
 
     /// Forwards a request to the leader that `find` returns, retrying when that is safe.
@@ -201,6 +209,7 @@ impl Forwarder {
                 pool: &self.pool,
                 address: &leader.raft_address,
                 secret: self.secret.as_ref(),
+                key: self.key.header(),
                 outgoing,
                 terms: &Terms { timeout: remaining, ..terms.clone() },
             };
@@ -237,6 +246,9 @@ impl Forwarder {
             self.pool.new_agent(false).agent.post(format!("http://{address}/node/{name}"));
         if let Some(secret) = &self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
+        }
+        if let Some(key) = self.key.header() {
+            builder = builder.header(KEY_HEADER, &*key);
         }
         if let Some(credentials) = credentials {
             builder = builder.header("Authorization", credentials);

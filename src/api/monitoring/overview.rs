@@ -154,7 +154,7 @@ fn fetch_report(api: &Api, member: &Member, leads: bool, request: ReportRequest)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::settings::members::is_loopback;
+    use crate::common::os::network::is_loopback;
 
     #[test]
     fn only_findings_of_a_starting_leader_are_retried() {

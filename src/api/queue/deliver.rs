@@ -73,6 +73,8 @@ pub(super) struct BatchSender {
     pub(super) is_transaction: bool,
     /// This node's time limit for a statement. A remote leader applies its own limit.
     pub(super) write_time_max: Option<Duration>,
+    /// Whether clients reach this node over TLS.
+    pub(super) has_tls: bool,
 }
 
 impl BatchSender {
@@ -137,9 +139,21 @@ impl BatchSender {
         })))
     }
 
+    /// A write may have been queued before this node lost the leadership, and can no longer be
+    /// redirected. Its statements reach all members in the log anyway, but a login that arrived over
+    /// TLS must not cross an unencrypted link, so this node vouches for the user instead.
+    fn login_to_forward(&self, credentials: &str) -> Option<String> {
+        if self.has_tls && self.remote.node.cleartext_address().is_some() {
+            self.users.voucher(&self.users.name_of(&Credentials::read([credentials].into_iter()))?)
+        } else {
+            Some(credentials.to_owned())
+        }
+    }
+
     /// Forwards the batch to the leader. Returns `None` if this node is the leader.
     fn forward(&self, payload: &[u8], credentials: Option<&str>) -> Option<BatchWriteResult> {
-        let credentials = credentials.map(|text| ("Authorization".to_owned(), text.to_owned()));
+        let credentials = credentials.and_then(|text| self.login_to_forward(text));
+        let credentials = credentials.map(|text| ("Authorization".to_owned(), text));
         let (payload, caller_ids, _) = split_sender(payload);
         let caller_ids = caller_ids.map(|text| (SENDER_HEADER.to_owned(), text.to_owned()));
         let mut headers = vec![(QUEUED_HEADER.to_owned(), "true".to_owned())];

@@ -102,7 +102,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.check_pragmas(&submission.statements, form)?;
     check_legacy(call.node, &submission.statements)?;
     if let Some(reason) =
-        call.node.monitor().wiped_member_error().or_else(|| call.node.superseded())
+        call.node.monitor().wiped_member_error().or_else(|| call.node.stop_reason())
     {
         return Ok(reply::text(503, &reason));
     }
@@ -113,6 +113,13 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !has_leader {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
+    }
+    if call.is_over_tls()
+        && call.node.has_leader()
+        && let Lookup::There(leader) = call.api.remote.find()
+        && call.must_not_send_to(&leader.raft_address)
+    {
+        return Ok(call.refer_to(&leader));
     }
     untyped::choose_types_for_queue(call, &mut submission, form)?;
     stats::add(Stat::QueuedStatementsIn, submission.statements.len() as u64);

@@ -129,6 +129,7 @@ pub(super) fn start(
     settings: QueueSettings,
     limits: Limits,
     apply_timeout: Duration,
+    has_tls: bool,
 ) -> io::Result<(WriteQueue, QueueThread)> {
     let (sender, receiver) = bounded(settings.capacity.max(1));
     let shared = Arc::new(QueueState {
@@ -144,7 +145,8 @@ pub(super) fn start(
     });
     let write_time_max = limits.write_time_max;
     let is_transaction = settings.transaction;
-    let delivery = BatchSender { remote, users, apply_timeout, is_transaction, write_time_max };
+    let delivery =
+        BatchSender { remote, users, apply_timeout, is_transaction, write_time_max, has_tls };
     let writer = QueueWriter {
         delivery,
         settings,

@@ -16,6 +16,7 @@ use super::listing::parse_tag;
 use super::local::{WorkRequest, WorkResponse};
 use super::messages::{KilledWork, WorkList};
 use crate::api::call::{RouteCall, RouteResult};
+use crate::api::cleartext::REMEDY;
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::common::os;
@@ -123,6 +124,12 @@ fn ask_others(
     for (id, member) in cluster.members.into_iter().filter(|(id, _)| *id != cluster.id) {
         let (remote, thread_sender) = (Arc::clone(&call.api.remote), sender.clone());
         let (query, user) = (json!(query), call.request.header("Authorization").map(str::to_owned));
+        if user.is_some() && call.must_not_send_to(&member.raft_address) {
+            let reason =
+                format!("the login is not sent there unencrypted; ask that node, or {REMEDY}");
+            sender.send((id, Err(NodeCallError::Connection(reason)))).ok();
+            continue;
+        }
         let ask = move || {
             let response = remote.forwarder.ask(
                 &member.raft_address,

@@ -100,7 +100,7 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let ValueRequest { name, value, force, .. } =
+    let (ValueRequest { name, value, force, .. }, is_private) =
         call.secret_settings_request(|request: &ValueRequest| {
             let endpoint =
                 request.value.as_ref().and_then(|raw_value| Setting::CDC.parse(raw_value).ok());
@@ -113,6 +113,9 @@ pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let record = ClusterValue { value, is_from_init: false };
     call.change_state(|state| {
+        if is_private {
+            call.protect_secret(state);
+        }
         state.put(setting.name, &record);
         Ok(())
     })?;

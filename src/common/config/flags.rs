@@ -325,7 +325,9 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
                 "File with a second secret to accept during rotation, or the word none to accept \
                  nodes without a secret",
             ),
-            Flag("join-as", Text(""), "User in the -auth file to authenticate as when joining"),
+            Flag("join-as", Text(""), "User to authenticate as when joining"),
+            Flag("join-password-file", File, "File with the password of the -join-as user"),
+            Flag("allow-cleartext", Switch(false), "Send secrets to other nodes without TLS"),
             Flag("node-cert", File, "Certificate for TLS between nodes"),
             Flag("node-key", File, "Private key for TLS between nodes"),
             Flag("node-ca-cert", File, "CA certificate for verifying other nodes"),

@@ -20,7 +20,7 @@ Without a command, quorlited runs a node whose data is in the directory DIR.
 
 Commands:
   init     Set up DIR as the first node of a cluster with TLS and passwords, save the flags for
-           later starts, and print the join token. With -new-token, replace the token.
+           later starts, and print a join token. With -new-token, revoke earlier ones.
   join     Set up DIR as another node of that cluster. TOKEN is the join token, a file that
            contains it, or - to read it from standard input.
   rekey    Replace the certificates, join token and passwords of the members listed in -keep, and

@@ -163,6 +163,8 @@ pub struct ClusterConfig {
     pub connect_timeout: Duration,
     /// The secret shared by all nodes, if any.
     pub secret: Option<Secret>,
+    /// Whether secrets may be sent to other nodes without TLS.
+    pub allows_cleartext: bool,
 }
 
 /// Settings of the write queue.
@@ -277,7 +279,11 @@ impl Config {
                 free_bytes_min: values.count("disk-free-min"),
                 reserve_bytes: values.count("disk-reserve"),
             },
-            users: Users { file: values.optional("auth"), join_as: values.optional("join-as") },
+            users: Users {
+                file: values.optional("auth"),
+                join_as: values.optional("join-as"),
+                join_password: values.optional("join-password-file"),
+            },
             http_tls: Tls::for_listener("http", values),
             node_tls: Tls {
                 trusts_any_server: values.switch("node-no-verify"),
@@ -319,6 +325,7 @@ fn cluster(values: &FlagValues, secret: Option<Secret>) -> ClusterConfig {
         reap_replicas_after: values.span("raft-reap-read-only-node-timeout").if_positive(),
         connect_timeout: nonzero_time(values, "cluster-connect-timeout"),
         secret,
+        allows_cleartext: values.switch("allow-cleartext"),
     }
 }
 

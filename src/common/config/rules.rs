@@ -23,7 +23,7 @@ const PAIRS: &[(&str, &str)] =
 
 /// Each row is a flag, the flag that it requires, and the end of the error message.
 const NEEDS: &[(&str, &str, &str)] = &[
-    ("join-as", "auth", ", where the user's password is"),
+    ("join-password-file", "join-as", ", the user whose password it is"),
     ("cdc-as", "auth", ", where the user's password is"),
     ("cluster-secret-also", "cluster-secret", ", the secret that replaces it"),
     ("http-verify-common-name", "http-verify-client", ""),
@@ -107,7 +107,10 @@ fn check_pairs(values: &FlagValues) -> Checked<()> {
     for (flag, needed, reason) in NEEDS {
         ensure(!is_set(flag) || is_set(needed), format!("-{flag} requires -{needed}{reason}"))?;
     }
-    Ok(())
+    ensure(
+        !is_set("join-as") || is_set("auth") || is_set("join-password-file"),
+        "-join-as requires -auth or -join-password-file, where the user's password is",
+    )
 }
 
 fn check_addresses(values: &FlagValues) -> Checked<Addresses> {

@@ -28,6 +28,8 @@ pub struct Users {
     pub file: Option<PathBuf>,
     /// The user this node joins a cluster as.
     pub join_as: Option<String>,
+    /// The file with that user's password; `None` takes it from the users file.
+    pub join_password: Option<PathBuf>,
 }
 
 /// TLS settings for a listener, and for connections to the same listener on other nodes.
@@ -86,25 +88,13 @@ pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> V
     let Addresses { http, raft, .. } = addresses;
     let authenticates_nodes = values.has("cluster-secret") || values.switch("node-verify-client");
     let authenticates_clients = values.has("auth") || values.switch("http-verify-client");
-    let is_raft_open = !raft.is_loopback() && !authenticates_nodes;
     let mut warnings = Vec::new();
-    if is_raft_open && values.has("auth") {
-        warnings.push(format!(
-            "ANYBODY who reaches the Raft address {raft} can write without a password by posing \
-             as a node: set -cluster-secret, or -node-verify-client with -node-cert"
-        ));
-    }
-    if !raft.is_loopback() && values.has("http-cert") && !values.has("node-cert") {
-        warnings.push(format!(
-            "HTTPS requests, including passwords, are forwarded to other nodes UNENCRYPTED (Raft \
-             address {raft}): set -node-cert and -node-key"
-        ));
-    }
     if !http.is_loopback() && !authenticates_clients {
         warnings.push(unprotected(http, "-auth unless `quorlite users` has closed the cluster"));
     }
-    if is_raft_open && !values.has("auth") {
-        warnings.push(unprotected(raft, "-cluster-secret"));
+    if !raft.is_loopback() && !authenticates_nodes && !values.has("auth") {
+        let flag = "-cluster-secret unless `quorlite users` has closed the cluster";
+        warnings.push(unprotected(raft, flag));
     }
     warnings
 }

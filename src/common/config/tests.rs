@@ -170,17 +170,16 @@ fn unprotected_addresses_cause_a_warning() {
     let (users, https) = ("-auth Cargo.toml", "-http-cert Cargo.toml -http-key Cargo.toml");
     let nodes = "-node-cert Cargo.toml -node-key Cargo.toml";
     for (raft, flags, expected) in [
-        ("10.0.0.1:4002", users, &["ANYBODY who reaches the Raft address 10.0.0.1:4002"][..]),
-        (":4002", users, &["-cluster-secret, or -node-verify-client"]),
+        ("10.0.0.1:4002", users, &[][..]),
         ("127.0.0.1:4002", users, &[]),
         ("10.0.0.1:4002", "-fk", &["ANYBODY who reaches 10.0.0.1:4002"]),
         ("10.0.0.1:4002", &secret, &[]),
         ("localhost:4002", "-http-addr 10.0.0.1:4001", &["ANYBODY who reaches 10.0.0.1:4001"]),
         ("10.0.0.1:4002", &format!("{users} {secret}"), &[]),
-        ("10.0.0.1:4002", &format!("{users} {nodes}"), &["ANYBODY"]),
+        ("10.0.0.1:4002", &format!("{users} {nodes}"), &[]),
         ("10.0.0.1:4002", &format!("{users} {nodes} -node-verify-client"), &[]),
-        ("10.0.0.1:4002", https, &["UNENCRYPTED", "-cluster-secret"]),
-        ("10.0.0.1:4002", &format!("{https} {users}"), &["ANYBODY", "UNENCRYPTED"]),
+        ("10.0.0.1:4002", https, &["-cluster-secret"]),
+        ("10.0.0.1:4002", &format!("{https} {users}"), &[]),
         ("10.0.0.1:4002", &format!("{https} {nodes}"), &["-cluster-secret"]),
         ("localhost:4002", https, &[]),
     ] {
@@ -207,7 +206,10 @@ fn inconsistent_flags_are_rejected() {
         ("-http-cert Cargo.toml", "either both -http-cert and -http-key must be set, or neither"),
         ("-node-key Cargo.toml", "either both -node-cert and -node-key must be set, or neither"),
         ("-auth no/such", "no/such does not exist"),
-        ("-join-as bob", "-join-as requires -auth, where the user's password is"),
+        (
+            "-join-as bob",
+            "-join-as requires -auth or -join-password-file, where the user's password is",
+        ),
         ("-extensions-path src,no/such", "extension path does not exist: no/such"),
         ("-http-verify-common-name x", "-http-verify-common-name requires -http-verify-client"),
         ("-node-verify-common-name x", "-node-verify-common-name requires -node-verify-client"),

@@ -101,3 +101,11 @@ pub(crate) fn is_absent(host: &str) -> bool {
     let bound = host.parse::<IpAddr>().map(|ip| UdpSocket::bind((ip, 0)));
     matches!(bound, Ok(Err(error)) if error.kind() == std::io::ErrorKind::AddrNotAvailable)
 }
+
+/// Whether `host:port` is on this machine's loopback interface.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:")
+        || address
+            .parse::<SocketAddr>()
+            .is_ok_and(|address| address.ip().to_canonical().is_loopback())
+}

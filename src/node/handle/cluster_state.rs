@@ -16,6 +16,7 @@ use crate::common::settings::{
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::{WriteOptions, WriterRequest};
 use crate::node::requests::{ProposeError, TRANSFERRING_LEADERSHIP};
+use crate::node::settings::ClusterSettings;
 
 /// How long a caller waits for a majority's confirmation, or for a writer that a fault has stalled.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -40,6 +41,17 @@ impl Handle {
     /// The state as of the last entry that this node has applied.
     pub(crate) fn cluster_state(&self) -> SharedClusterState {
         self.inner.shared.writer.cluster_state.clone()
+    }
+
+    /// How this node reaches the other members.
+    pub(crate) fn cluster_settings(&self) -> &ClusterSettings {
+        &self.inner.monitor.settings.cluster
+    }
+
+    /// Returns the Raft address of a member to which secrets must not be sent, if there is one.
+    pub(crate) fn cleartext_address(&self) -> Option<String> {
+        let mut addresses = self.cluster().members.into_values().map(|member| member.raft_address);
+        addresses.find(|address| self.cluster_settings().would_expose(address))
     }
 
     /// The named settings that are in effect on this node.

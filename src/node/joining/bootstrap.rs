@@ -125,6 +125,8 @@ struct BootstrapPoll {
     /// The Raft ids of the candidates that support the cluster state (replicated users and
     /// settings).
     upgraded: BTreeSet<String>,
+    /// Whether a candidate runs a release without cluster keys.
+    has_keyless_release: bool,
     /// The cluster that each incarnation is bound to.
     bound: BTreeMap<String, Option<String>>,
     /// The response and the address of each node that is in a cluster, except for unused
@@ -162,6 +164,7 @@ impl BootstrapPoll {
             } else if info.members > 0 {
                 poll.in_cluster.push((info, address));
             } else if info.member.is_voter {
+                poll.has_keyless_release |= info.has_key.is_none();
                 poll.upgraded.extend(info.upgraded.then(|| info.member.node_id()));
                 poll.candidates.insert(info.member.incarnation.clone(), info.member);
             }
@@ -236,7 +239,7 @@ impl BootstrapPoll {
         }
         match join_state.check_no_cluster_seen().map_err(JoinError::from).and(voters) {
             Ok(voters) => {
-                claim(&voters, self.upgraded.clone(), node)?;
+                claim(&voters, self, node)?;
                 Ok(RoundOutcome::Done)
             }
             Err(error) => {
@@ -310,11 +313,15 @@ fn initial_voters(expected: usize, mut candidates: Vec<Member>) -> Result<Vec<Me
 /// Carries out steps 1 to 3 of the module documentation.
 fn claim(
     voters: &[Member],
-    upgraded: BTreeSet<String>,
+    poll: &BootstrapPoll,
     node: BootstrapNode<'_>,
 ) -> Result<(), JoinError> {
     let cluster = node.join_state.own().incarnation.clone();
     node.join_state.bind(&cluster, node.host)?;
+    // Each claim carries the key to its receiver.
+    if !poll.has_keyless_release {
+        node.host.key().create(&cluster);
+    }
     for voter in &voters[1..] {
         let question = MemberRequest {
             cluster: Some(cluster.clone()),
@@ -325,5 +332,6 @@ fn claim(
     }
     let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());
+    let upgraded = poll.upgraded.clone();
     node.host.found(Membership { cluster, members, upgraded, ..Membership::default() })
 }

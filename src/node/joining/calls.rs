@@ -14,7 +14,7 @@
 //! cluster that its identity file specifies.
 //!
 //! From release 0.5.0 on, `join` has `"upgraded":true`, and its response includes the version of
-//! the cluster's `settings`, if there are any.
+//! the cluster's `settings`, if there are any. From 0.8.0 on, it also includes the cluster `key`.
 //!
 //! Other modules handle further calls. `scrub::compare` handles `digest`. `scrub::repair` handles
 //! `state` and `body`, which request the whole database or a detached body (an entry's payload that
@@ -45,6 +45,7 @@ use crate::node::cluster::routes::PeerRoutes;
 use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::replication::raft::{Index, LogSummary, NodeId};
+use crate::replication::transport::ClusterKey;
 
 /// How long an address from a `notify` call is remembered.
 const NOTIFIED_AGE_MAX: Duration = Duration::from_secs(30);
@@ -73,6 +74,10 @@ pub(in crate::node) trait JoinHost {
     /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
     fn set_cluster(&self, cluster: &str);
 
+    fn key(&self) -> ClusterKey {
+        ClusterKey::default()
+    }
+
     /// Calls `info` at `address` with a short timeout. Returns `None` if there is no answer.
     fn info_at(&self, _address: &str) -> Option<NodeInfo> {
         None
@@ -83,8 +88,9 @@ pub(in crate::node) trait JoinHost {
         None
     }
 
-    fn log_summary(&self) -> Option<LogSummary> {
-        None
+    /// Returns the membership and the summary of the log as of one point in time.
+    fn membership_and_log(&self) -> (Membership, Option<LogSummary>) {
+        (self.membership(), None)
     }
 
     /// On the leader, returns the last committed entry that the member `id` has confirmed, or 0.
@@ -348,8 +354,10 @@ fn join(
         if !is_known {
             log::info!("node {id} at {address} belongs to the cluster");
         }
+        let cluster = host.membership().cluster;
         MemberAnswer {
-            cluster: Some(host.membership().cluster),
+            key: host.key().of(&cluster).map(|key| key.to_string()),
+            cluster: Some(cluster),
             settings: Some(host.settings_version()).filter(|version| *version > 0),
             ..MemberAnswer::default()
         }
@@ -416,7 +424,7 @@ fn claim(
 }
 
 fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
-    let membership = host.membership();
+    let (membership, log) = host.membership_and_log();
     let leader = host.leader().and_then(|leader| membership.members.get(&leader));
     let local_data = host.local_data();
     // Also report a removed node that has taken over, because an older release may have removed it
@@ -438,6 +446,8 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
         superseded: host.is_superseded(),
         in_doubt: host.distrusts_log(),
         upgraded: true,
-        log: host.log_summary().as_ref().map(LogInfo::new),
+        has_key: Some(host.key().of(&membership.cluster).is_some()),
+        log: log.as_ref().map(LogInfo::new),
+        membership: Some(membership.clone()),
     })
 }

@@ -149,6 +149,12 @@ pub(in crate::node) enum FatalJoinError {
 /// Why another node's call is refused.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum CallRefusal {
+    #[error(
+        "the cluster has stored a secret that arrived over TLS, such as a bucket's key, and would \
+         send it to {0} unencrypted. Restart all nodes with -node-cert and -node-key, or with \
+         -allow-cleartext"
+    )]
+    Cleartext(String),
     #[error("this version does not support the call {0}")]
     UnknownCall(String),
     #[error("the request has no valid member field")]

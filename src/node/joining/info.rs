@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::node::cluster::membership::{Member, Takeover};
+use crate::node::cluster::membership::{Member, Membership, Takeover};
 use crate::replication::raft::{EntryId, History, Index, LogSummary, NodeId, Point, Term};
 
 /// The term and the index of a log's last entry. The greater one belongs to the newer log.
@@ -36,6 +36,9 @@ pub(in crate::node) struct InfoQuestion {
     /// Whether the called node must answer only after a majority has confirmed its leadership.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) confirm_lead: bool,
+    /// The caller's own state, from which the called node can detect a fork.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) caller: Option<Box<NodeInfo>>,
 }
 
 impl InfoQuestion {
@@ -86,9 +89,16 @@ pub(in crate::node) struct NodeInfo {
     /// versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) upgraded: bool,
+    /// Whether the node has its cluster's key. Releases up to 0.7.0, which have no keys, omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) has_key: Option<bool>,
     /// A summary of the node's log, for detecting forks. Releases up to 0.6.0 omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) log: Option<LogInfo>,
+    /// The node's latest membership, in which `changed` is always set. Releases up to 0.7.0 omit
+    /// it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) membership: Option<Membership>,
 }
 
 /// The wire format of a [`LogSummary`].

@@ -59,6 +59,9 @@ pub(super) struct MemberAnswer {
     /// The version of that cluster's settings, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) settings: Option<u64>,
+    /// That cluster's key, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<String>,
     /// In response to `leave`, whether the caller was already absent from the membership.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) absent: Option<bool>,

@@ -19,6 +19,7 @@
 //! All calls go through [`PeerCaller`]. Joining is idempotent: an existing member gets a success
 //! response.
 
+mod admission;
 mod bootstrap;
 pub(super) mod calls;
 mod clock_check;
@@ -408,7 +409,8 @@ impl Joiner<'_> {
                 return Err(JoinError::OwnAddress);
             }
             let answer = self.caller.call(&address, "join", &json!(question))?;
-            let MemberAnswer { cluster, settings, leader, .. } = MemberAnswer::from_json(&answer)?;
+            let MemberAnswer { cluster, settings, leader, key, .. } =
+                MemberAnswer::from_json(&answer)?;
             if let Some(cluster) = cluster {
                 if !question.known
                     && let Some(version) = settings
@@ -416,6 +418,7 @@ impl Joiner<'_> {
                     self.join_state.identity().record_settings_version(version)?;
                 }
                 self.join_state.bind(&cluster, self.host)?;
+                key.inspect(|key| self.host.key().replace(&cluster, key));
                 return Ok(address);
             }
             address = leader.ok_or(JoinError::InvalidResponse)?;

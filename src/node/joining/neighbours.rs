@@ -40,8 +40,8 @@ use crate::node::refill::watch::FreeSpaceWatch;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{DigestJobs, repair};
 use crate::node::settings::ClusterSettings;
-use crate::replication::raft::Index;
-use crate::replication::transport::{self, Way};
+use crate::replication::raft::{Index, LogSummary};
+use crate::replication::transport::{self, ClusterKey, Way};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -97,6 +97,9 @@ impl Neighbours {
                 self.handle.confirm_lead(POLL_SILENCE_MAX).map_err(|_| CallRefusal::NoLeader)?;
             }
         }
+        if matches!(name, "join" | "notify") {
+            self.check_transit(question)?;
+        }
         Ok(match name {
             "greet" => json!(self.answer_greet(question).unwrap_or_default()),
             "rank" => self.answer_rank(question)?,
@@ -115,11 +118,6 @@ impl Neighbours {
     /// Returns the kind of member that a call affects, for the permission check.
     pub fn reach(&self, name: &str, question: &Value) -> Reach {
         permissions::reach(name, question, &self.membership())
-    }
-
-    /// Checks the header that carries the cluster secret.
-    pub fn admits(&self, header: Option<&str>) -> bool {
-        self.handle.inner.transport.admits(header)
     }
 
     /// Starts the background threads, such as `joining`, `clocks`, `ranking` and `discovery`.
@@ -158,6 +156,7 @@ impl Neighbours {
             let mut poll = || {
                 node.handle.monitor().poll(&mut poll_state);
                 node.poll_upgrades();
+                node.maintain_key();
                 node.deltas.expire();
                 space_watch.poll(&node.handle);
             };
@@ -262,6 +261,10 @@ impl JoinHost for Neighbours {
         self.handle.inner.transport.set_cluster(cluster);
     }
 
+    fn key(&self) -> ClusterKey {
+        self.handle.cluster_settings().key.clone()
+    }
+
     fn info_at(&self, address: &str) -> Option<NodeInfo> {
         let caller = &self.handle.inner.monitor.caller;
         (0..OLD_ADDRESS_TRIES).find_map(|_| caller.ask(address, &Value::Null))
@@ -300,8 +303,9 @@ impl JoinHost for Neighbours {
         os::fs::is_dir(&self.handle.folder().join("setup"))
     }
 
-    fn log_summary(&self) -> Option<crate::replication::raft::LogSummary> {
-        Some(self.handle.inner.shared.consensus.with_raft(|view| view.log.clone()))
+    fn membership_and_log(&self) -> (Membership, Option<LogSummary>) {
+        let consensus = &self.handle.inner.shared.consensus;
+        consensus.with_raft(|view| (view.dated_membership(), Some(view.log.clone())))
     }
 
     fn distrusts_log(&self) -> bool {
@@ -331,8 +335,7 @@ impl PeerCaller for ClusterSettings {
             if permissions::needs_permission(name) { self.join_as.as_ref() } else { None };
         let user =
             join_as.map(|join_as| (join_as.0)()).transpose().map_err(JoinError::Credentials)?;
-        let options =
-            Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: user.as_deref() };
+        let options = Way { user: user.as_deref(), ..self.way() };
         // A join gets its response only after the commit.
         let is_poll = matches!(name, "info" | "notify" | "rank" | "sound" | "offer" | "ticket");
         let limit = if is_poll { POLL_SILENCE_MAX } else { Duration::MAX };
@@ -345,7 +348,6 @@ impl PeerCaller for ClusterSettings {
         if let (Some(_), Ok(address)) = (&self.tls, address.parse()) {
             TcpStream::connect_timeout(&address, ASK_MAX).ok()?;
         }
-        let options = Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: None };
-        NodeInfo::from_json(&transport::call(address, "info", question, options, ASK_MAX).ok()?)
+        NodeInfo::from_json(&transport::call(address, "info", question, self.way(), ASK_MAX).ok()?)
     }
 }

@@ -37,7 +37,7 @@ use crate::replication::raft::EntryId;
 use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::watermark::{StoredWatermark, Watermark};
 use crate::replication::storage::{Log, durable};
-use crate::replication::transport::{CallConnection, Way};
+use crate::replication::transport::CallConnection;
 
 /// The name of an empty file with which a running node requests a refill at its next start.
 pub(super) const REQUEST_FILE: &str = "refill";
@@ -113,6 +113,11 @@ impl Refill {
         settings.cluster.join.iter().for_each(|address| refill.add_address(address));
         refill.members.iter().for_each(|members| refill.add_voter_addresses(members));
         refill
+    }
+
+    /// The id of this node's cluster, if that is not lost.
+    pub(crate) fn cluster(&self) -> Option<String> {
+        self.own.cluster.clone().or_else(|| self.settings.cluster.key.cluster())
     }
 
     /// Answers a call on the Raft address during the refill, or returns `None` for any call but
@@ -224,8 +229,7 @@ impl Refill {
         is_stopped: &mut dyn FnMut() -> bool,
     ) -> io::Result<()> {
         let (flags, directory) = (&self.settings.cluster, &self.settings.directory);
-        let options = Way { secret: flags.secret.as_ref(), tls: flags.tls.as_ref(), user: None };
-        let mut peer = CallConnection::new(&source.raft_address, options, SILENCE_MAX);
+        let mut peer = CallConnection::new(&source.raft_address, flags.way(), SILENCE_MAX);
         let mut question = DeltaQuestion {
             node: own.node_id(),
             ticket: self.ticket.clone(),

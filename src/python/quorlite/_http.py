@@ -33,6 +33,7 @@ _KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 4}
 _STATUS = re.compile(rb"http/1\.[01] (\d{3})")
 _LENGTH = re.compile(rb"\ncontent-length: *(\d+)")
 _CHUNKED = re.compile(rb"\ntransfer-encoding: *chunked")
+_HTTPS_LOCATION = re.compile(rb"\nlocation: *https://\[?([^/\s\]]+)\]?:(\d+)/")
 _CHUNK_SIZE = re.compile(rb"[0-9a-fA-F]+")
 
 
@@ -87,6 +88,12 @@ class Link:
             yield from self._read(int(length[1]))
         else:
             raise ConnectionError("the response has no length")
+
+    def referred_node(self) -> Node | None:
+        """Returns the node in the response's `Location`, if both links use TLS."""
+        is_direct = self._tls and self._prefix == "/"
+        found = _HTTPS_LOCATION.search(self._head) if is_direct else None
+        return Node(found[1].decode(), int(found[2])) if found else None
 
     def abort(self) -> None:
         """Shuts down the socket, which wakes any thread that is blocked reading it."""

@@ -1,6 +1,7 @@
 """Sends a request to one of the nodes, and reports for each failure whether it may have run.
 
-Redirects and proxy settings are ignored, so credentials go only to the nodes in the address.
+Proxy settings are ignored. The only redirect that is followed is a 307 from HTTPS to HTTPS, with
+which a follower names the leader if the link between them is unencrypted.
 """
 
 from __future__ import annotations
@@ -74,7 +75,11 @@ class Nodes:
             self.has_answered = True
             if status == 200:
                 return read(link)
-            failure = _refusal(status, link)
+            if status == 307 and (leader := link.referred_node()):
+                self.order = [leader, *(node for node in self.order if node != leader)]
+                failure = Failure(UNAVAILABLE, f"{link.node} is not the leader")
+            else:
+                failure = _refusal(status, link)
             moves_on = status >= 500
         except (OSError, ValueError, LookupError) as error:
             if is_from_signal(error):

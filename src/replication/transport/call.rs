@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::client::{PeerHttpClient, PostError, PostOptions};
+use super::cluster_key::ClusterKey;
 use super::limits::CALL_BYTES_MAX;
 use super::local_node::Secret;
 use crate::common::http::{Header, Reply};
@@ -83,6 +84,8 @@ pub enum CallError {
 pub struct Way<'w> {
     /// The cluster secret.
     pub secret: Option<&'w Secret>,
+    /// The cluster key.
+    pub key: Option<&'w ClusterKey>,
     /// The TLS client settings; `None` for plaintext.
     pub tls: Option<&'w Arc<Caller>>,
     /// The value of the `Authorization` header.
@@ -122,6 +125,7 @@ impl<'a> CallConnection<'a> {
         let Self { ref mut client, address, credentials, timeout } = *self;
         let options = PostOptions {
             secret: credentials.secret,
+            key: credentials.key,
             recovery: None,
             tag: None,
             authorization: credentials.user,

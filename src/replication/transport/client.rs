@@ -18,6 +18,7 @@ use ureq::unversioned::transport::{ConnectionDetails, Connector, ShutdownHandle}
 use ureq::{Agent, Error, Timeout};
 
 use super::call::MARK;
+use super::cluster_key::{ClusterKey, KEY_HEADER};
 use super::limits::{
     CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
 };
@@ -70,6 +71,7 @@ pub(super) struct PeerHttpClient {
 /// The headers and limits of one request.
 pub(super) struct PostOptions<'a> {
     pub(super) secret: Option<&'a Secret>,
+    pub(super) key: Option<&'a ClusterKey>,
     /// The value of `RECOVERY_HEADER`.
     pub(super) recovery: Option<Term>,
     pub(super) tag: Option<HistoryTag>,
@@ -134,6 +136,9 @@ impl PeerHttpClient {
         };
         if let Some(secret) = options.secret {
             request = request.header(SECRET_HEADER, secret.header());
+        }
+        if let Some(key) = options.key.and_then(ClusterKey::header) {
+            request = request.header(KEY_HEADER, &*key);
         }
         if let Some(since) = options.recovery {
             request = request.header(RECOVERY_HEADER, since.to_string());

@@ -71,6 +71,19 @@ impl Inbound {
         Self { local, log, inbox, receiving, has_large: AtomicBool::new(false) }
     }
 
+    /// Looks only at the envelope of a request that is being refused. A member that has lost its
+    /// disk and founded a cluster of its own learns from it that its old cluster is calling.
+    pub(crate) fn observe_refused(&self, request: &mut Request<'_>) {
+        let mut bytes = Vec::new();
+        if request.path == MESSAGE_PATH
+            && read(request, HEAD_BYTES_MAX as u64, &mut bytes).is_ok()
+            && let Ok((envelope, _)) = frame::peek(&bytes)
+            && *envelope.cluster != *self.local.cluster()
+        {
+            self.local.warn_other_cluster(&envelope.from, &envelope.to);
+        }
+    }
+
     fn serve(&self, request: &mut Request<'_>) -> Result<Reply, InboundError> {
         if !matches!(request.path.as_str(), MESSAGE_PATH | BODY_PATH | SNAPSHOT_PATH) {
             stats::add(Stat::UnknownPaths, 1);

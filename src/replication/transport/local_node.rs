@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
+use super::cluster_key::ClusterKey;
 use super::limits::NAME_BYTES_MAX;
 use super::quiescence::Quiescence;
 use crate::common::os;
@@ -47,6 +48,7 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 pub struct Own {
     id: NodeId,
     secret: Option<Secret>,
+    key: ClusterKey,
     /// The TLS client settings; `None` for plaintext.
     tls: Option<Arc<Caller>>,
     /// The cluster ID; empty until the node belongs to a cluster.
@@ -75,6 +77,7 @@ impl Own {
         Self {
             id,
             secret,
+            key: ClusterKey::default(),
             tls: None,
             cluster: Mutex::new(Arc::from("")),
             secret_warned_at: Mutex::default(),
@@ -90,6 +93,16 @@ impl Own {
     #[must_use]
     pub fn encrypted(self, tls: Option<Arc<Caller>>) -> Self {
         Self { tls, ..self }
+    }
+
+    /// Sets the key that requests to peers carry.
+    #[must_use]
+    pub(crate) fn with_key(self, key: ClusterKey) -> Self {
+        Self { key, ..self }
+    }
+
+    pub(crate) fn key(&self) -> &ClusterKey {
+        &self.key
     }
 
     /// The TLS client settings, if any.

@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `interfaces` | the traits between transport and node (read this first) |
 //! | `local_node` | this node's identity and the cluster secret |
+//! | `cluster_key` | the key by which members recognise each other |
 //! | `frame`, `contents` | the wire format: envelope, kinds, primitive fields |
 //! | `links`, `peer` | the outbound side: all peers; one peer's queues and status; the thread of the urgent connection |
 //! | `bulk`, `sending` | the thread of the bulk connection: appends; bodies; snapshots; adaptive request sizes |
@@ -60,6 +61,7 @@
 mod bulk;
 mod call;
 mod client;
+mod cluster_key;
 mod contents;
 mod exchange;
 mod frame;
@@ -81,6 +83,8 @@ mod tests;
 pub(crate) use bulk::gather;
 pub(crate) use call::CallConnection;
 pub use call::{CallError, MARK, Way, call, marked};
+pub use cluster_key::ClusterKey;
+pub(crate) use cluster_key::KEY_HEADER;
 pub use inbound::Inbound;
 #[cfg(test)]
 pub(crate) use interfaces::ReplyReceiver;

@@ -27,8 +27,8 @@ use super::rekey::{KeptIds, RekeyError, replace_keys};
 use super::requests;
 use super::token::{JoinToken, TOKEN_NAME, TokenSecret, digest};
 use super::{
-    AUTHORITY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS, NODE_NAME,
-    OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupDir, SetupError, USERS,
+    AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS,
+    NODE_NAME, OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupDir, SetupError, USERS,
 };
 use crate::common::config::extras::ExtraConfig;
 use crate::common::config::{self, Config, Parsed, remembered};
@@ -162,8 +162,9 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     let reported = grant.map(|grant| [grant.members, grant.further].concat());
     let addresses = setup.token_addresses(&job.config, reported);
     let secret = TokenSecret::parse(&setup.read(SECRET)?);
-    let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?.bytes;
-    let token = JoinToken { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
+    let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?;
+    let pass = secret.pass(&setup.read(AUTHORITY_KEY)?, os::wall_clock());
+    let token = JoinToken { authority: digest(&setup.read(AUTHORITY)?), pass, addresses };
     writeln!(io::stdout(), "{}", token.text())?;
     if !setup.members().is_empty() && flags.iter().any(|flag| flag == "-fk=true") {
         notes += "-fk takes effect when this node becomes the leader; to enforce foreign keys now, \
@@ -177,7 +178,7 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
     }
     Ok(format!(
         "{notes}{}On each of the other machines, run: quorlited join TOKEN DIR\n\
-         Anyone who has the token can read and change all data.\n",
+         Anyone who has the token can read and change all data. It expires in 24 hours.\n",
         job.report(&setup)
     ))
 }

@@ -27,7 +27,6 @@ use crate::common::os::network::{self, LocalAddress};
 use crate::common::os::{self, Worker};
 use crate::integrations::discovery::{Lan, LanLink};
 use crate::node::{ClusterSettings, Handle, List as _, PeerContact, PeerRoutes};
-use crate::replication::transport::Way;
 use crate::server::services::PollTask;
 
 /// The longest pause between searches while no leader is known, and writes therefore fail.
@@ -248,7 +247,7 @@ impl Search {
     /// in the responses.
     fn probe_peers(&self) -> Vec<Sighting> {
         let Locator { settings, node, .. } = &*self.locator;
-        let way = Way { secret: settings.secret.as_ref(), tls: settings.tls.as_ref(), user: None };
+        let way = settings.way();
         let introduction = self.locator.introduction(self.change);
         let question = json!({ FIELD: introduction });
         let raft = |pair: &AddressPair| pair.0.clone();

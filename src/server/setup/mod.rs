@@ -343,7 +343,7 @@ pub(in crate::server) enum SetupError {
     /// The node has already stored new keys, and has not yet restarted with them.
     #[error("it is restarting with other new keys")]
     KeysWait,
-    #[error("{0} is damaged: remove it, and run quorlited join TOKEN DIR with the current token")]
+    #[error("{0} is damaged: remove it, and run quorlited join TOKEN DIR with a new token")]
     DamagedKeys(PathBuf),
     #[error("it runs an older release: upgrade and restart it")]
     OlderRelease,

@@ -66,7 +66,7 @@ fn request_join_at(
     if digest(authority) != token.authority {
         return Err(SetupError::NotAMember);
     }
-    ask(address, JOIN_PATH, &hex::encode(&token.secret), authority)
+    ask(address, JOIN_PATH, &hex::encode(&token.pass), authority)
 }
 
 /// Fetches the CA certificate that the host at `address` claims to use, without verifying the host.
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn truncated_and_mistyped_tokens_are_rejected() {
         let addresses = vec!["10.0.0.1:4001".to_owned(), "[::1]:1".to_owned()];
-        let text = JoinToken { authority: [1; 32], secret: [2; 16], addresses }.text();
+        let text = JoinToken { authority: [1; 32], pass: [2; 16], addresses }.text();
         let folded = format!(" {}\n{}\r\n", &text[..40], &text[40..]);
         assert_eq!(JoinToken::parse(&folded).unwrap().text(), text);
         for at in 0..text.len() {

@@ -21,15 +21,19 @@ fn failed_start_log(node: &mut SetupNode) -> String {
 
 #[test]
 fn a_node_with_incomplete_flags_does_not_start_until_init_has_repaired_them() {
-    let (mut first, token) = start_founder();
+    let (mut first, _) = start_founder();
     first.client(&["execute", "CREATE TABLE t AS SELECT 'kept' a"]);
     first.kill();
+    let keys =
+        |node: &SetupNode| ["setup/ca.pem", "setup/token.secret"].map(|name| node.read(name));
+    let before = keys(&first);
     let (flags, file) = (first.read("setup/flags"), first.data().join("setup/flags"));
     let cuts = flags.trim_end().match_indices(['\n', '=']).map(|(at, _)| &flags[..=at]);
     for left in cuts.chain(["", "\0\0\0"]) {
         fs::write(&file, left).unwrap();
         assert!(failed_start_log(&mut first).contains("Run quorlited init"), "{left}");
-        assert_eq!(first.init(), token);
+        first.init();
+        assert_eq!(keys(&first), before);
         assert!(flags.lines().all(|line| first.read("setup/flags").contains(line)), "{left}");
     }
     let (dir, aside) = (first.data().join("setup"), first.data().join("aside"));
@@ -38,7 +42,8 @@ fn a_node_with_incomplete_flags_does_not_start_until_init_has_repaired_them() {
     fs::rename(&aside, &dir).unwrap();
     fs::remove_file(&file).unwrap();
     assert!(failed_start_log(&mut first).contains("Run quorlited init"));
-    assert_eq!(first.init(), token);
+    first.init();
+    assert_eq!(keys(&first), before);
     first.start();
     assert!(first.client(&["query", "SELECT a FROM t"]).contains("kept"));
 }

@@ -22,6 +22,8 @@ use crate::support::server::Server;
 struct RotatingClient {
     address: SocketAddr,
     prefix: &'static str,
+    /// The cluster key, which the Raft address requires.
+    key: Option<String>,
     client: Client,
     guesses: usize,
     cases: usize,
@@ -29,7 +31,7 @@ struct RotatingClient {
 
 impl RotatingClient {
     fn new(address: SocketAddr, prefix: &'static str) -> Self {
-        Self { address, prefix, client: from_new_address(address), guesses: 0, cases: 0 }
+        Self { address, prefix, key: None, client: from_new_address(address), guesses: 0, cases: 0 }
     }
 
     fn send(&mut self, method: &str, path: &str, claim: &CredentialsCase) -> Reply {
@@ -38,8 +40,9 @@ impl RotatingClient {
             self.guesses = 0;
         }
         let target = format!("{}{path}?timeout=never", self.prefix);
-        let headers: Vec<(&str, &str)> =
+        let mut headers: Vec<(&str, &str)> =
             claim.headers.iter().map(|header| ("Authorization", header.as_str())).collect();
+        headers.extend(self.key.as_deref().map(|key| ("x-quorlite-key", key)));
         self.cases += 1;
         let reply = self.client.request(method, &target, &headers, b"");
         let reply = reply.unwrap_or_else(|error| panic!("{method} {path} {}: {error}", claim.what));
@@ -88,7 +91,11 @@ fn assert_table_is_complete(server: &Server) {
 fn listener_clients(leader: &Server, follower: &Server) -> impl Iterator<Item = RotatingClient> {
     let listeners = [(leader.http(), ""), (follower.http(), ""), (leader.raft(), "/forward")];
     // Each client connects only when its turn comes, because the server closes a silent connection.
-    listeners.into_iter().map(|(address, prefix)| RotatingClient::new(address, prefix))
+    let key = super::cluster_key(leader);
+    listeners.into_iter().map(move |(address, prefix)| RotatingClient {
+        key: (!prefix.is_empty()).then(|| key.clone()),
+        ..RotatingClient::new(address, prefix)
+    })
 }
 
 fn serves_path(client: &RotatingClient, path: &str) -> bool {

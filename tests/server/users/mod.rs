@@ -76,6 +76,12 @@ fn reload(server: &Server, path: &Path, users: &[Value], round: usize) {
     eventually("the new users are in force", SOON, || (count() > before).then_some(()));
 }
 
+/// Returns the key with which a test acts as a member on the Raft address.
+fn cluster_key(server: &Server) -> String {
+    let text = std::fs::read_to_string(server.directory().join("cluster.key"));
+    text.expect("the node has a key").lines().next().unwrap_or_default().to_owned()
+}
+
 /// Connects from a new loopback address, which has no failed logins yet.
 fn from_new_address(address: SocketAddr) -> Client {
     static NEXT: AtomicU32 = AtomicU32::new(1);

@@ -1,0 +1,182 @@
+//! Tests the Raft port of a cluster that requires a login: strangers get nothing, and members need
+//! no further flags.
+
+use std::net::TcpListener;
+
+use serde_json::{Value, json};
+
+use crate::client::program::{RunOutput, quorlite_alone};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::node::Node;
+use crate::support::client::{Client, Reply};
+use crate::support::eventually;
+use crate::support::server::{basic, run};
+
+const MEMBERSHIP_CALLS: [&str; 5] = ["join", "notify", "claim", "recall", "leave"];
+
+/// The other calls except `info`. The last one stands for calls that are added later.
+const OTHER_CALLS: &str = "greet rank digest page sound body state offer delta ticket work trial \
+    founder backups cdc secret token in-effect settings flush rollback past overview future";
+
+const OTHER_PATHS: &str = "/raft/message /raft/body /raft/snapshot /forward/db/query?q=SELECT+1 \
+    /forward/db/execute /forward/db/backup /forward/v3/pipeline /forward/users /status /";
+
+const ADMIN: &str = "admin:a long password";
+
+/// Runs the client against a node. `login` may be empty.
+fn client(cluster: &Cluster, number: usize, login: &str, words: &[&str]) -> RunOutput {
+    let host = cluster.node(number).http.to_string();
+    let call = quorlite_alone(cluster.temp_dir(), &[&["-H", &host], words].concat());
+    call.environment("QUORLITE_USER", login).input("a long password\n").run()
+}
+
+/// Adds an administrator, and leaves to `*` only what the harness needs.
+pub(super) fn require_login(cluster: &Cluster) {
+    let leader = cluster.leader();
+    let add = ["users", "add", "admin", "--perms", "all", "--new-password-file", "-"];
+    client(cluster, leader, "", &add).expect();
+    client(cluster, leader, ADMIN, &["users", "perms", "*", "ready,status"]).expect();
+}
+
+fn ask(node: &Node, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
+    let mut client = Client::connect(node.raft).expect("it listens");
+    client.request("POST", path, headers, body.to_string().as_bytes()).expect("it answers")
+}
+
+pub(super) fn await_closed(node: &Node) {
+    eventually(&format!("{} refuses strangers", node.id()), CONVERGE_MAX, || {
+        let reply = Client::connect(node.raft).ok()?.request("POST", "/node/offer", &[], b"null");
+        (reply.ok()?.status() == 403).then_some(())
+    });
+}
+
+/// Waits until a write through this node is visible in its own database.
+pub(super) fn await_working(cluster: &Cluster, number: usize) {
+    let (node, (name, password)) = (cluster.node(number), ADMIN.split_once(':').unwrap());
+    let login = basic(name, password);
+    let succeeds = |target: &str, sql: &str| {
+        let headers = [("Authorization", &*login), ("Content-Type", "application/json")];
+        let body = json!([sql]).to_string();
+        let reply =
+            Client::connect(node.http).ok()?.request("POST", target, &headers, body.as_bytes());
+        reply.ok()?.is_success().then_some(())
+    };
+    let table = format!("t{}", quorlite::os::random_name());
+    eventually(&format!("{} works", node.id()), CONVERGE_MAX, || {
+        succeeds("/db/execute", &format!("CREATE TABLE IF NOT EXISTS {table}(v)"))?;
+        succeeds("/db/query?level=none", &format!("SELECT * FROM {table}"))
+    });
+}
+
+fn await_voters(cluster: &Cluster, count: usize) {
+    eventually(&format!("{count} reachable voters"), CONVERGE_MAX, || {
+        let listed = cluster.node(cluster.current_leader()?).get_json("/nodes?ver=2");
+        let is_good = |node: &&Value| node["voter"] == true && node["reachable"] == true;
+        (listed["nodes"].as_array()?.iter().filter(is_good).count() == count).then_some(())
+    });
+}
+
+fn assert_join_is_refused(cluster: &mut Cluster, number: usize) {
+    cluster.node_mut(number).join = vec![cluster.node(cluster.leader()).advertised];
+    cluster.node_mut(number).join_attempts = 2;
+    cluster.spawn(number);
+    assert!(!cluster.node_mut(number).await_exit(CONVERGE_MAX).success());
+    cluster.node(number).await_line("-join-password-file FILE");
+}
+
+#[test]
+fn a_stranger_gets_nothing_from_any_endpoint() {
+    let cluster = Cluster::start(Plan { nodes: 2, ..Plan::steady() }).unwrap();
+    require_login(&cluster);
+    let trap = TcpListener::bind("127.0.0.1:0").unwrap();
+    trap.set_nonblocking(true).unwrap();
+    for (node, other) in [(1, 2), (2, 1)].map(|(a, b)| (cluster.node(a), cluster.node(b))) {
+        await_closed(node);
+        // All that a stranger can learn is enough to claim a member's id and address.
+        let info = ask(other, "/node/info", &[], &Value::Null).json();
+        assert!(info["member"].is_object() && info["extensions"].is_null(), "{info}");
+        let name = info["cluster"].as_str().unwrap();
+        let key = std::fs::read_to_string(node.directory().join("cluster.key")).unwrap();
+        let key = key.lines().next().unwrap();
+        assert!(!info.to_string().contains(&key[name.len() + 1..]));
+        let takeover =
+            json!({ "cluster": name, "history": "x", "raft": trap.local_addr().unwrap() });
+        assert_eq!(ask(node, "/node/info", &[], &takeover).status(), 200);
+
+        let claim =
+            json!({ "member": info["member"], "cluster": name, "known": true, "left": true });
+        let (guess, login) =
+            (format!("{name}:{}", "0".repeat(32)), basic("admin", "a long password"));
+        let guesses = [("x-quorlite-key", &*guess), ("x-quorlite-secret", "x")];
+        let paths = OTHER_CALLS.split(' ').map(|call| format!("/node/{call}"));
+        for path in paths.chain(OTHER_PATHS.split(' ').map(str::to_owned)) {
+            for headers in [&[][..], &guesses, &[("Authorization", &login)]] {
+                let reply = ask(node, &path, headers, &claim);
+                assert!(reply.status() == 403 && reply.text().contains("not a member"), "{path}");
+            }
+        }
+        for call in MEMBERSHIP_CALLS {
+            for headers in [&[][..], &guesses] {
+                assert_eq!(
+                    ask(node, &format!("/node/{call}"), headers, &claim).status(),
+                    401,
+                    "{call}"
+                );
+            }
+        }
+        assert_eq!(ask(node, "/node/offer", &[("x-quorlite-key", key)], &claim).status(), 200);
+    }
+    await_working(&cluster, 2);
+    await_voters(&cluster, 2);
+    assert!(trap.accept().is_err(), "a node has called the stranger, and so revealed the key");
+}
+
+#[test]
+fn members_that_were_offline_have_moved_or_lost_their_disk_need_no_login() {
+    let mut cluster = Cluster::start(Plan::default()).unwrap();
+    cluster.node_mut(3).terminate();
+    require_login(&cluster);
+    cluster.move_node(3);
+    cluster.spawn(3);
+    await_working(&cluster, 3);
+    // Node 1 has no `-join`, so its cluster has to recall it.
+    for number in [2, 1] {
+        await_voters(&cluster, 3);
+        cluster.kill9(number);
+        cluster.node_mut(number).wipe();
+        cluster.spawn(number);
+        await_closed(cluster.node(number));
+        await_working(&cluster, number);
+    }
+    await_voters(&cluster, 3);
+    cluster.kill9(2);
+    std::fs::write(cluster.node(2).directory().join("cluster.key"), "damaged").unwrap();
+    cluster.spawn(2);
+    await_closed(cluster.node(2));
+    await_working(&cluster, 2);
+}
+
+#[test]
+fn a_new_or_removed_node_joins_only_with_a_login() {
+    let mut cluster = Cluster::start(Plan::steady()).unwrap();
+    let leader = cluster.leader();
+    let removed = cluster.others(leader)[1];
+    require_login(&cluster);
+    cluster.node_mut(removed).terminate();
+    client(&cluster, leader, ADMIN, &["remove", &cluster.node(removed).id()]).expect();
+    assert_eq!(run(&["forget", cluster.node(removed).directory().to_str().unwrap()]).0, Some(0));
+    let new = cluster.add_node();
+    assert_join_is_refused(&mut cluster, new);
+    assert_join_is_refused(&mut cluster, removed);
+
+    let file = cluster.temp_dir().join("node.password");
+    let password = client(&cluster, leader, ADMIN, &["users", "add", "node", "--perms", "join"]);
+    std::fs::write(&file, password.expect()).unwrap();
+    let flags = ["-join-as", "node", "-join-password-file", file.to_str().unwrap()];
+    cluster.node_mut(new).launch_options.flags.extend(flags.map(str::to_owned));
+    cluster.node_mut(new).join_attempts = 100;
+    cluster.spawn(new);
+    await_voters(&cluster, 3);
+    await_working(&cluster, new);
+    await_closed(cluster.node(new));
+}
