@@ -13,6 +13,7 @@ mod crash_loop;
 mod damage;
 mod data_version;
 mod digest;
+mod disk_fills;
 mod disk_full;
 mod disk_guards;
 mod disk_space;

@@ -1,4 +1,4 @@
-//! A small private tmpfs that a test can fill. Needs root.
+//! A small private file system that a test can fill. Needs root.
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::skipping::skip;
 
-/// A mounted tmpfs, unmounted on drop.
+/// A mounted file system, unmounted on drop.
 pub(crate) struct Disk {
     dir: tempfile::TempDir,
 }
@@ -28,6 +28,23 @@ impl Disk {
         Some(Self { dir })
     }
 
+    /// Mounts a file system of the ext family with blocks of 1 KiB, as `mkfs` makes on a small
+    /// partition. Prints the reason and returns `None` if that fails.
+    pub(crate) fn mount_with_small_blocks(kind: &str, megabytes: u32) -> Option<Self> {
+        let dir = tempfile::tempdir().expect("a temporary directory can be made");
+        // The image lies below the mount point, and is removed together with it.
+        let script = format!(
+            "truncate -s {megabytes}M \"$0/image\" && mkfs.{kind} -q -m0 -b 1024 \"$0/image\" && \
+             mount -o loop \"$0/image\" \"$0\""
+        );
+        let status = Command::new("sh").args(["-c", &script]).arg(dir.path()).output();
+        if !status.as_ref().is_ok_and(|output| output.status.success()) {
+            skip(&format!("a loop device cannot be mounted here (needs root): {status:?}"));
+            return None;
+        }
+        Some(Self { dir })
+    }
+
     pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
@@ -39,7 +56,7 @@ impl Disk {
     }
 
     /// Returns the path of the filler file with which `fill` uses up space.
-    fn balloon(&self) -> PathBuf {
+    pub(super) fn balloon(&self) -> PathBuf {
         self.path().join("balloon")
     }
 

@@ -11,6 +11,8 @@
  *   clock       the wall clock is shifted by the number of seconds in the file
  *   flip        reads behind the first MiB of a spilled or copied file give one wrong bit
  *   journal     the same, but only for a rollback journal
+ *   fill        the disk of the link `balloon` is filled before the write with this number, counted
+ *               from the start of the fault, and again before each later write; creates `filled`
  *   maps        shared writable maps of files fail with EINVAL, as on JFFS2
  *
  * The monotonic clock is unchanged, as it is when a real clock is set.
@@ -76,12 +78,39 @@ static void hang(int fd)
     errno = saved;
 }
 
+/* Acts like another program that takes all free space, including any that the server frees. */
+static void fill(int fd)
+{
+    static const char zeros[1 << 16];
+    static long writes;
+    char path[4096];
+    struct stat file, disk;
+    int is_there, saved = errno;
+    long first = fault("fill", &is_there);
+    if (!is_there) {
+        writes = 0;
+        return;
+    }
+    snprintf(path, sizeof path, "%s/balloon", getenv("FAULTS_FOLDER"));
+    if (!fstat(fd, &file) && !stat(path, &disk) && file.st_dev == disk.st_dev &&
+        __sync_add_and_fetch(&writes, 1) >= first) {
+        int balloon = open(path, O_WRONLY | O_APPEND | O_CLOEXEC);
+        for (size_t bytes = sizeof zeros; bytes >= 1024; bytes /= 4)
+            while (syscall(SYS_write, balloon, zeros, bytes) > 0) {}
+        close(balloon);
+        snprintf(path, sizeof path, "%s/filled", getenv("FAULTS_FOLDER"));
+        mknod(path, S_IFREG | 0600, 0);
+    }
+    errno = saved;
+}
+
 ssize_t write(int fd, const void *bytes, size_t count)
 {
     static ssize_t (*next)(int, const void *, size_t);
     if (!next)
         next = (ssize_t (*)(int, const void *, size_t))dlsym(RTLD_NEXT, "write");
     hang(fd);
+    fill(fd);
     return next(fd, bytes, count);
 }
 
@@ -91,6 +120,7 @@ ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset)
     if (!next)
         next = (ssize_t (*)(int, const void *, size_t, off64_t))dlsym(RTLD_NEXT, "pwrite64");
     hang(fd);
+    fill(fd);
     return next(fd, bytes, count, offset);
 }
 

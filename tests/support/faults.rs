@@ -7,6 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::disk::Disk;
+
 const SOURCE: &str = include_str!("faults.c");
 
 /// The preloaded library, compiled once for all servers of a test.
@@ -31,6 +33,9 @@ pub(crate) enum Fault {
     BadBlock(u64),
     /// The wall clock is off by this many seconds.
     Clock(i32),
+    /// The disk is filled before the write with this number and each later one; see
+    /// [`Faults::fill`].
+    Fill(u32),
     /// The file system refuses shared writable memory maps.
     Maps,
     /// Each read past the first MiB of a spilled or copied file returns one flipped bit.
@@ -49,6 +54,7 @@ impl Fault {
             Self::Fail => "fail",
             Self::BadBlock(_) => "bad-block",
             Self::Clock(_) => "clock",
+            Self::Fill(_) => "fill",
             Self::Maps => "maps",
             Self::FlipTemporary => "flip",
             Self::FlipJournal => "journal",
@@ -64,7 +70,7 @@ impl Fault {
             | Self::FlipTemporary
             | Self::FlipJournal => String::new(),
             Self::Held(inode) | Self::BadBlock(inode) => inode.to_string(),
-            Self::Slow(milliseconds) => milliseconds.to_string(),
+            Self::Slow(number) | Self::Fill(number) => number.to_string(),
             Self::Clock(seconds) => seconds.to_string(),
         }
     }
@@ -103,6 +109,19 @@ impl Faults {
         let new = path.with_extension("new");
         fs::write(&new, fault.text()).expect("a file can be written");
         fs::rename(&new, &path).expect("a file can be renamed");
+    }
+
+    /// Starts [`Fault::Fill`] for the writes of the server `name` to `disk`.
+    pub(crate) fn fill(&self, name: &str, disk: &Disk, first_write: u32) {
+        disk.fill(u64::MAX);
+        let link = self.fault_dir(name).join("balloon");
+        std::os::unix::fs::symlink(disk.balloon(), link).expect("a link can be made");
+        self.begin(name, Fault::Fill(first_write));
+    }
+
+    /// Whether [`Fault::Fill`] has filled the disk of the server `name`.
+    pub(crate) fn has_filled(&self, name: &str) -> bool {
+        self.fault_dir(name).join("filled").exists()
     }
 
     /// Whether [`Fault::Held`] has blocked a sync of the server `name`.

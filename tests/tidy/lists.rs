@@ -209,6 +209,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "engine/db/run/data_version.rs",
     "engine/db/vfs_adapter.rs",
     "engine/db/run/heap.rs",
+    "engine/db/run/mapped_files.rs",
     "engine/db/run/statement_cache.rs",
     "engine/db/run/raw.rs",
     "engine/db/run/series.rs",

@@ -54,6 +54,9 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 const NOT_EMPTY: &str = "the database is not empty";
 
+const LOAD_STALLED: &str = "the disk became full after the load was committed. This node keeps its \
+    old database until you free some space, and then completes the load by itself";
+
 /// Reads the changes of an entry, from memory or from its detached body.
 pub(super) trait ChangesReader: BufRead + Seek {}
 
@@ -422,9 +425,24 @@ impl Writer {
             // The failed attempt has filled the disk with useless WAL frames.
             self.machine.trim_wal().ok();
             self.handle_full_disk();
+            let undo_bytes = self.machine.undo_log().bytes();
             if !is_first && !self.space.failed_space_check {
                 self.trim_oldest_undo();
             }
+            if !is_first && self.machine.undo_log().bytes() >= undo_bytes {
+                self.report_stalled_load(next);
+            }
+        }
+    }
+
+    /// If entry `next` is a load, tells its caller that no more space can be freed. The entry is
+    /// committed, so it cannot be withdrawn.
+    fn report_stalled_load(&self, next: Index) {
+        let mut saver = self.saver();
+        let Some(new) = saver.pending.entries_after(next - 1).next() else { return };
+        let is_load = |waiting: &PendingReply| matches!(waiting.command.work, Work::Load { .. });
+        if new.entry.id.index == next && new.waiting.as_ref().is_some_and(is_load) {
+            new.stop_waiting(LOAD_STALLED);
         }
     }
 

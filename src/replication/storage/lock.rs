@@ -11,6 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::durable;
+use crate::common::os;
 use crate::common::os::fs::{File, HeldDirectory, OpenOptions};
 
 /// Name of the file that is locked.
@@ -62,7 +63,11 @@ impl DirectoryLock {
             .open(&path)
             .map_err(at)?;
         lock(&mut file, FlockOperation::NonBlockingLockExclusive, dir)?;
-        write_holder(&mut file).map_err(at)?;
+        match write_holder(&mut file) {
+            // The process ID is only for error messages, and a node must start on a full disk.
+            Err(error) if os::is_no_room(&error) => {}
+            written => written.map_err(at)?,
+        }
         Ok(Self { _file: file, _held: Some(held) })
     }
 

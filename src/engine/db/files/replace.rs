@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::checkpoint::{Checkpoint, Marked};
 use super::mark::{Mark, Stamp, Standing, State};
-use super::{recovery, wal};
+use super::{recovery, wal, wal_index};
 use crate::common::os::fs::{self, File, OpenOptions};
 use crate::common::stats::{self, Stat};
 use crate::engine::db::check::load::{self, LoadError};
@@ -100,6 +100,8 @@ fn switch(
         LoadError::Read(error) => ReplaceError::Files(error),
         error => ReplaceError::Unusable(error),
     })?;
+    // Once the record names the new file, a full disk must not keep it from being opened.
+    wal_index::create(&path).map_err(ReplaceError::Files)?;
     let state = State::Whole(Stamp::of(&path).map_err(ReplaceError::Files)?);
     marked.replace(Mark { database, undo, standing, state }).map_err(ReplaceError::Mark)?;
     let names = before.undo.into_iter().chain([before.database]);

@@ -7,12 +7,12 @@
 
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use super::wal;
 use crate::common::os;
-use crate::common::os::fs::File;
+use crate::common::os::fs::{self, File};
 use crate::replication::storage::durable;
 
 /// The index consists of blocks of this size.
@@ -46,15 +46,31 @@ pub(super) fn is_shared(database: &Path) -> bool {
         .is_ok_and(|index| os::is_locked(&index, OPEN_LOCK_AT))
 }
 
-/// Makes the next connection rebuild the index. If another program has the file open, its headers
-/// are zeroed instead of removing it, because that program would not see the locks on a new file.
+/// Creates the index of a database that is not open, so that opening it needs no free space.
+pub(super) fn create(database: &Path) -> io::Result<()> {
+    let path = wal::shared_memory_of(database);
+    let write = || {
+        let mode = fs::metadata(database)?.mode();
+        let index = File::options().write(true).create(true).mode(mode).open(&path)?;
+        index.write_all_at(&vec![0; BLOCK_BYTES], 0)
+    };
+    write().map_err(|error| durable::at(&path, &error))
+}
+
+/// Makes the next connection rebuild the index, by zeroing its headers. The file is removed only if
+/// it cannot be written, because the disk may have no space for a new one, and because another
+/// program that has it open would not see the locks on a new one.
 pub(in crate::engine::db) fn reset(database: &Path) -> io::Result<()> {
     let path = wal::shared_memory_of(database);
-    if !is_shared(database) {
-        return durable::unlink(&path).map(drop);
+    match zero_headers(database, &path) {
+        Err(_) if !is_shared(database) => durable::unlink(&path).map(drop),
+        zeroed => zeroed,
     }
-    let at = |error| durable::at(&path, &error);
-    let index = File::options().write(true).open(&path).map_err(at)?;
+}
+
+fn zero_headers(database: &Path, path: &Path) -> io::Result<()> {
+    let at = |error| durable::at(path, &error);
+    let index = File::options().write(true).open(path).map_err(at)?;
     if os::is_locked(&index, WRITE_LOCK_AT) {
         return Err(io::Error::other(format!(
             "another program is writing to {}: stop that program, and start the node again",

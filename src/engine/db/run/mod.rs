@@ -16,7 +16,7 @@
 //! | added SQL features | `alter_column`, `alter_default`, `extensions`, `regexp`, `series` |
 //! | the schemas and dumps of `sqlite3` | `dumped` |
 //! | sessions | `session_step` |
-//! | files | `vfs`, `checksum_vfs`, `watched_vfs`, `sliced_checkpoint` |
+//! | files | `vfs`, `checksum_vfs`, `watched_vfs`, `mapped_files`, `sliced_checkpoint` |
 //! | calls that `rusqlite` does not offer | `raw` |
 
 mod alter_column;
@@ -42,6 +42,7 @@ pub(crate) mod heap;
 pub mod instruction_limit;
 mod limit_errors;
 pub(super) mod literals;
+pub(super) mod mapped_files;
 pub mod meanwhile;
 pub mod outcome;
 pub(crate) mod query_log;

@@ -8,6 +8,9 @@
 use std::ffi::{CStr, c_int};
 use std::sync::Once;
 
+use rusqlite::ffi;
+
+use super::mapped_files;
 use crate::common::os::fs::{self, Watch};
 use crate::engine::db::vfs_adapter::{
     Address, FileControl, InnerFile, OpenRequest, OpenResult, ResultCode, Vfs, VfsFile, VfsHandle,
@@ -27,6 +30,7 @@ struct WatchedFile(InnerFile);
 pub(super) fn register() {
     static REGISTERED: Once = Once::new();
     REGISTERED.call_once(|| {
+        mapped_files::register();
         VfsHandle::current_default().register_default(NAME, &WatchedVfs);
     });
 }
@@ -98,7 +102,12 @@ impl VfsFile for WatchedFile {
         if block == 0 {
             fs::confirm_all_directories();
         }
-        WATCH.call(|| self.0.map_index(block, bytes, extends))
+        match WATCH.call(|| self.0.map_index(block, bytes, extends)) {
+            (ffi::SQLITE_IOERR_SHMMAP, address) if mapped_files::lacked_space() => {
+                (ffi::SQLITE_IOERR_SHMSIZE, address)
+            }
+            mapped => mapped,
+        }
     }
 
     fn unmap_index(&mut self, deletes: c_int) -> ResultCode {
