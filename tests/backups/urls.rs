@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::backups::bucket::{BUCKET, Bucket, Fault, ID, SECRET, error};
 use crate::backups::gcs::Mock;
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
+use crate::support::eventually;
 use crate::support::memory::least_budget;
 use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
@@ -256,6 +257,37 @@ fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
         client(&node_with(&url, "").start(), &[], "backups sync", 1).contains("database is empty")
     );
     assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
+}
+
+/// The budget leaves as much beyond the program as 64M does for the packaged program.
+#[test]
+fn small_nodes_get_a_bucket_without_a_restart_and_stay_within_their_budget() {
+    let mebibytes = least_budget().trim_end_matches('M').parse::<u64>().unwrap() + 31;
+    let (budget, mock) = (format!("{mebibytes}M"), Mock::start());
+    let sub = mock.sub("");
+    let url = format!("gs://copies/app?endpoint={}", sub["endpoint"].as_str().unwrap());
+    let set = [("GOOGLE_APPLICATION_CREDENTIALS", sub["credentials_path"].as_str().unwrap())];
+    let first = Options::default().flags(&["-memory-max", &budget]).start();
+    client(&first, &set, &format!("backups add {url}"), 0);
+    first.execute(&["CREATE TABLE t AS SELECT randomblob(100000) FROM generate_series(1, 200)"]);
+    client(&first, &[], "backups now", 0);
+
+    let join = first.raft().to_string();
+    let flags = ["-memory-max", &budget, "-node-id", "second", "-join", &join];
+    let second = Options::default().flags(&flags).start();
+    eventually("the second node leads", WAIT_MAX, || {
+        first.post("/leader?wait", &json!({"id": "second"}));
+        (second.get("/status").json()["store"]["raft"]["state"] == "Leader").then_some(())
+    });
+    second.execute(&["INSERT INTO t VALUES(1)"]);
+    client(&second, &[], "backups now", 0);
+    client(&second, &[], "backups sync", 0);
+    for node in [first, second] {
+        assert!(node.resident_peak() <= mebibytes << 20, "{} bytes", node.resident_peak());
+    }
+    let restored = Server::fresh();
+    client(&restored, &set, &format!("restore --from {url}"), 0);
+    assert_eq!(restored.value("SELECT count(*) FROM t"), 201);
 }
 
 #[test]

@@ -9,6 +9,7 @@
 //! | `shares` | divides the budget |
 //! | `queue` | decides which waiter gets memory next; a pure state machine |
 //! | `pool` | a share from which threads reserve memory, waiting if necessary |
+//! | `set_aside` | shrinks the pools for a backup target that is added later |
 //! | `spare` | lends memory that clients are not using to the write-back cache |
 //! | `job` | the account of one thread's work, which SQLite's allocator charges |
 //!
@@ -27,6 +28,7 @@
 mod job;
 mod pool;
 mod queue;
+mod set_aside;
 mod shares;
 mod spare;
 
@@ -37,6 +39,7 @@ pub(crate) use job::{
     uncharged, used,
 };
 pub(crate) use pool::{MemoryPool, MemoryShortage, MemoryTimeout, Reservation};
+pub(crate) use set_aside::SetAside;
 pub(crate) use shares::{BudgetOptions, MemoryShares};
 pub(crate) use spare::{Borrower, Claim, Loan, SpareMemory};
 

@@ -12,6 +12,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use super::queue::{PoolSize, QueueTicket, ResizeRequest, WaitQueue};
+use super::set_aside::remainder;
 use crate::common::os::lock;
 use crate::common::util::error_code::{ErrorCode, MEMORY_BUSY, MEMORY_LIMIT};
 
@@ -123,7 +124,7 @@ impl MemoryPool {
     /// for fixed-size buffers, which must work under any budget.
     pub(super) fn take_up_to(self: &Arc<Self>, bytes: u64) -> Result<Reservation, MemoryShortage> {
         let mut held = self.hold();
-        held.grow_to(bytes.min(self.size.largest), &MemoryTimeout::DEFAULT).map(|()| held)
+        held.grow_to(bytes.min(self.size_for_one()), &MemoryTimeout::DEFAULT).map(|()| held)
     }
 
     /// Reserves memory that is already in use, without waiting, so that other holders take it into
@@ -139,15 +140,22 @@ impl MemoryPool {
     }
 
     /// Returns the most that a single holder can reserve.
-    pub(crate) const fn size_for_one(&self) -> u64 {
-        self.size.largest
+    pub(crate) fn size_for_one(&self) -> u64 {
+        remainder(self.size).largest
+    }
+
+    /// Locks the queue for a decision, which must use the pool's current size.
+    fn current_queue(&self) -> MutexGuard<'_, WaitQueue<Thread>> {
+        let mut queue = lock(&self.queue);
+        queue.resize(remainder(self.size));
+        queue
     }
 
     pub(crate) fn stats(&self) -> PoolStats {
         let (queue, count) = (lock(&self.queue), |count: &AtomicU64| count.load(Ordering::Relaxed));
         PoolStats {
-            size: self.size.bytes(),
-            size_for_one: self.size.largest,
+            size: remainder(self.size).bytes(),
+            size_for_one: self.size_for_one(),
             held: queue.held(),
             waiting: queue.waiters() as u64,
             waits: count(&self.waits),
@@ -218,11 +226,11 @@ impl Reservation {
         if bytes <= self.bytes {
             return Ok(());
         }
-        if bytes > self.pool.size.largest {
+        if bytes > self.pool.size_for_one() {
             return Err(self.pool.refuse());
         }
         let request = ResizeRequest { ticket: self.ticket, from: self.bytes, to: bytes };
-        let mut queue = lock(&self.pool.queue);
+        let mut queue = self.pool.current_queue();
         if queue.grant(request) {
             drop(queue);
         } else {
@@ -252,7 +260,7 @@ impl Reservation {
             crate::common::os::return_memory();
         }
         super::spare().release(self.bytes - bytes);
-        let mut queue = lock(&self.pool.queue);
+        let mut queue = self.pool.current_queue();
         queue.set(ResizeRequest { ticket: self.ticket, from: self.bytes, to: bytes });
         self.bytes = bytes;
         wake_waiters(queue);

@@ -68,6 +68,10 @@ impl<W> WaitQueue<W> {
         Self { size, admitted_max, held: 0, largest: None, waiting: BTreeMap::new() }
     }
 
+    pub(super) const fn resize(&mut self, size: PoolSize) {
+        self.size = size;
+    }
+
     pub(super) const fn held(&self) -> u64 {
         self.held
     }

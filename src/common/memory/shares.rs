@@ -7,6 +7,7 @@
 //! space, the thread stacks also limit the number of connections.
 
 use super::queue::PoolSize;
+use super::set_aside::remainder;
 use crate::common::os::MachineMemory;
 
 const MIB: u64 = 1 << 20;
@@ -241,25 +242,25 @@ impl MemoryShares {
     }
 
     /// How much a load reserves from the pool for requests, to use as additional work memory.
-    pub(crate) const fn borrowed_by_load(&self) -> u64 {
-        if self.is_small() { self.requests.largest } else { 0 }
+    pub(crate) fn borrowed_by_load(&self) -> u64 {
+        if self.is_small() { remainder(self.requests).largest } else { 0 }
     }
 
     /// The size limit for the schema. Every read holds the schema in addition to its values, and
     /// malloc's overhead adds half as much again.
-    pub(crate) const fn schema_bytes_max(&self) -> u64 {
-        self.work.largest / 3
+    pub(crate) fn schema_bytes_max(&self) -> u64 {
+        remainder(self.work).largest / 3
     }
 
     /// The largest schema that a read can hold at all. The schema in a backup of a working node is
     /// within this limit.
-    pub(crate) const fn loaded_schema_bytes_max(&self) -> u64 {
-        self.work.largest / 5 * 3
+    pub(crate) fn loaded_schema_bytes_max(&self) -> u64 {
+        remainder(self.work).largest / 5 * 3
     }
 
     /// The largest value or row that may be written, chosen so that it can also be read and dumped.
-    pub(crate) const fn value_bytes_max(&self) -> u64 {
-        self.work.largest.saturating_sub(VALUE_OVERHEAD_BYTES) / VALUE_COPIES
+    pub(crate) fn value_bytes_max(&self) -> u64 {
+        remainder(self.work).largest.saturating_sub(VALUE_OVERHEAD_BYTES) / VALUE_COPIES
     }
 }
 

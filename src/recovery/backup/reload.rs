@@ -27,7 +27,7 @@ use super::startup::{BackupFile, StartingBackups};
 use super::status::{Board, Reload, ReloadError};
 use super::{Configured, Peers, Thread, config};
 use crate::common::auth::Users;
-use crate::common::memory::{self, Reservation};
+use crate::common::memory::SetAside;
 use crate::common::os::{self, Sleeper, Worker};
 use crate::node::Handle;
 
@@ -68,8 +68,8 @@ struct ReloaderState {
     threads: BackupThreads,
     /// Started together with the first target.
     page_repair: Option<BackupRepairThread>,
-    /// The memory that the archives hold beyond `budgeted`.
-    memory: Option<Reservation>,
+    /// The memory that the targets need beyond `budgeted`.
+    memory: Option<SetAside>,
 }
 
 enum BackupThreads {
@@ -203,7 +203,7 @@ impl Reloader {
 
     fn read(&self, path: &Path) -> Result<BackupFile, ReloadError> {
         let file = BackupFile::read(path, self.node.folder()).map_err(ReloadError::invalid)?;
-        if memory::shares().is_small() && !BackupNeeds::for_plans(&file.plans).fits(self.budgeted) {
+        if !BackupNeeds::for_plans(&file.plans).fits(self.budgeted) {
             return Err(ReloadError::NeedsMemory);
         }
         Ok(file)
@@ -224,7 +224,7 @@ impl Reloader {
     }
 
     fn combine(&self, file: &BackupFile, cluster: &[TargetSpec]) -> CombinedTargets {
-        CombinedTargets::new(&file.plans, cluster, self.node.folder(), self.budgeted.capacity())
+        CombinedTargets::new(&file.plans, cluster, self.node.folder(), Some(self.budgeted))
     }
 
     /// Puts the cluster's current targets into effect, together with the `new` file if there is
@@ -249,7 +249,8 @@ impl Reloader {
             let needs = BackupNeeds::for_plans(&plans);
             let targets = config::open_all(plans, self.node.folder());
             self.replace(state, Configured::new(targets.map_err(ReloadError::invalid)?))?;
-            state.memory = needs.reserve_beyond(self.budgeted);
+            state.memory = None;
+            state.memory = Some(needs.set_aside(self.budgeted));
         }
         if cluster != state.cluster {
             let labels: Vec<_> = cluster.iter().map(TargetSpec::label).collect();

@@ -76,7 +76,6 @@ impl StartingBackups {
 
     fn plans_with(&self, state: &ClusterState) -> Vec<BackupPlan> {
         let cluster = TargetSpec::all_in(state);
-        CombinedTargets::new(&self.file.plans, &cluster, &self.data_dir, BackupNeeds::UNLIMITED)
-            .plans
+        CombinedTargets::new(&self.file.plans, &cluster, &self.data_dir, None).plans
     }
 }

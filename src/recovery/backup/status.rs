@@ -61,8 +61,8 @@ pub(crate) enum ReloadError {
     #[error("{0}. Scheduled backups go on with the earlier settings until you correct the file")]
     Invalid(String),
     #[error(
-        "the changed -auto-backup file needs more memory than was set aside at the start: restart \
-         the node. Until then, scheduled backups go on with the earlier settings"
+        "the changed -auto-backup file needs more memory than this node can spare: raise \
+         -memory-max. Until then, scheduled backups go on with the earlier settings"
     )]
     NeedsMemory,
     #[error("the backups have stopped, because a thread cannot start: {0}; restart the node")]

@@ -26,17 +26,17 @@ pub(in crate::recovery::backup) struct CombinedTargets {
 }
 
 impl CombinedTargets {
-    /// `capacity` is the memory that all targets together may use.
+    /// `budgeted` is the memory that was set aside at startup, or `None` if that is not decided yet.
     pub(in crate::recovery::backup) fn new(
         file: &[BackupPlan],
         cluster: &[TargetSpec],
         data_dir: &Path,
-        capacity: BackupNeeds,
+        budgeted: Option<BackupNeeds>,
     ) -> Self {
         let summaries = file.iter().map(TargetSummary::from_plan).collect();
         let mut combined = Self { plans: file.to_vec(), added: Vec::new(), summaries };
         for target in cluster {
-            if let Err(error) = combined.add(target, data_dir, capacity) {
+            if let Err(error) = combined.add(target, data_dir, budgeted) {
                 // Keep the retention in the summary, because the next `backups add` compares with
                 // it.
                 let known = target
@@ -63,7 +63,7 @@ impl CombinedTargets {
         &mut self,
         target: &TargetSpec,
         data_dir: &Path,
-        capacity: BackupNeeds,
+        budgeted: Option<BackupNeeds>,
     ) -> Result<(), TargetError> {
         let destination = TargetDestination::resolved(&target.location.address);
         let is_same = |plan: &BackupPlan| TargetDestination::resolved(&plan.address) == destination;
@@ -85,7 +85,8 @@ impl CombinedTargets {
             return Ok(());
         }
         let plan = BackupPlan { label: self.free_label(target), ..target.plan(data_dir)? };
-        if !BackupNeeds::for_plans(self.plans.iter().chain([&plan])).fits(capacity) {
+        let needs = BackupNeeds::for_plans(self.plans.iter().chain([&plan]));
+        if budgeted.is_some_and(|budgeted| !needs.fits(budgeted)) {
             return Err(TargetError::NeedsMemory);
         }
         let summary = TargetSummary { cluster_label, ..TargetSummary::from_plan(&plan) };

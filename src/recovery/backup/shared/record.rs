@@ -102,11 +102,7 @@ pub(crate) enum TargetError {
          remove a node's own target, edit its -auto-backup file"
     )]
     Unknown(String),
-    #[error(
-        "it needs more memory than was set aside at the start. Run the command backups add with \
-         --force, unless the cluster has the target already. Then restart this node, and run it \
-         again without --force. Raise the node's -memory-max if that does not help"
-    )]
+    #[error("it needs more memory than this node can spare. Raise the node's -memory-max")]
     NeedsMemory,
 }
 
