@@ -124,6 +124,9 @@ fn compile_sqlite() -> io::Result<()> {
         .include(variable("DEP_SQLITE3_INCLUDE"))
         .flags(SQLITE_OPTIONS.iter().map(|option| format!("-DSQLITE_{option}")))
         .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
+        // Otherwise the hash tables of the schema have at most 64 buckets, and parsing a schema
+        // takes quadratic time.
+        .flag("-DSQLITE_MALLOC_SOFT_LIMIT=0")
         // With a time_t of 32 bits, SQLite cannot open a file that was written after January 2038.
         .flags(["-D_FILE_OFFSET_BITS=64", "-D_TIME_BITS=64"])
         .flags(variable(SQLITE_FLAGS).lines())

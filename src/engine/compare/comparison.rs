@@ -199,10 +199,13 @@ impl Comparison {
             let rank = if object.kind == "table" { ListRank::Table } else { ListRank::Dependent };
             (&object.owner, rank, &object.name)
         });
+        let counters = [self.old.counters()?, self.new.counters()?];
         let mut differences = Vec::new();
         for object in elements {
             let sides = self.sides(&object.kind, &object.name).map(|side| side.filter(is_selected));
-            let difference = self.compare(object, sides);
+            let name = object.name.to_ascii_lowercase();
+            let counters = counters.each_ref().map(|side| side.get(name.as_bytes()).copied());
+            let difference = self.compare(object, sides, counters.map(Option::unwrap_or_default));
             differences.extend(difference.map_err(|error| error.in_table(&object.name))?);
         }
         Ok(differences)
@@ -212,11 +215,11 @@ impl Comparison {
         &self,
         object: &SchemaObject,
         [old, new]: ObjectPair<'_>,
+        counters: [i64; 2],
     ) -> Result<Option<Difference>, DiffError> {
         let mut counter = Number::default();
         if new.is_some_and(|new| new.has_word("autoincrement")) {
-            counter.old = self.old.counter(&object.name)?;
-            counter.new = self.new.counter(&object.name)?;
+            [counter.old, counter.new] = counters;
         }
         if self.purpose != Purpose::Exact {
             counter.new = counter.new.max(counter.old);

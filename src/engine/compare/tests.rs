@@ -207,3 +207,33 @@ fn text_encoding_is_not_a_difference() {
     open(&files.new).execute_batch(sql).unwrap();
     assert!(files.compare().is_empty());
 }
+
+/// `PRAGMA table_list` and a read of SQLite's own tables each visit every table.
+#[test]
+fn the_schema_is_not_scanned_for_each_table() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+    use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
+    let scans_for = |tables| {
+        let table = |n| format!("CREATE TABLE t{n}(k INTEGER PRIMARY KEY AUTOINCREMENT, a)");
+        let sql = (0..tables).map(table).collect::<Vec<_>>().join(";");
+        let files = Files::new(&sql, "INSERT INTO t0 VALUES(1, 1)");
+        let (mut comparison, scans) = (files.compare(), Arc::new(AtomicU32::new(0)));
+        let counted = Arc::clone(&scans);
+        let count = move |context: AuthContext<'_>| {
+            let is_scan = match context.action {
+                AuthAction::Pragma { pragma_name, .. } => pragma_name == "table_list",
+                AuthAction::Read { table_name, .. } => table_name.starts_with("sqlite_"),
+                _ => false,
+            };
+            counted.fetch_add(is_scan.into(), Relaxed);
+            Authorization::Allow
+        };
+        comparison.new.connection.authorizer(Some(count)).unwrap();
+        assert_eq!(comparison.compare_elements(&[]).unwrap().len(), 1);
+        scans.load(Relaxed)
+    };
+    assert_eq!(scans_for(50), scans_for(5));
+}

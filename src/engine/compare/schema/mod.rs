@@ -216,6 +216,25 @@ impl FileSchema {
         Ok(Option::flatten(counter).unwrap_or(0))
     }
 
+    /// Returns all AUTOINCREMENT counters, by the table's name in lower case. `sqlite_sequence` has
+    /// no index, so calling `counter` for every table would take quadratic time.
+    pub(crate) fn counters(&self) -> Result<BTreeMap<Vec<u8>, i64>> {
+        if !self.connection.table_exists(None, "sqlite_sequence")? {
+            return Ok(BTreeMap::new());
+        }
+        // In descending order, so that the first row of a name replaces later ones.
+        let sql = "SELECT name, coalesce(CAST(seq AS INTEGER), 0) FROM sqlite_sequence
+                   WHERE typeof(name) = 'text' ORDER BY rowid DESC";
+        let read = |row: &rusqlite::Row<'_>| {
+            Ok((row.get_ref(0)?.as_bytes()?.to_ascii_lowercase(), row.get(1)?))
+        };
+        let mut counters = BTreeMap::new();
+        for row in self.connection.prepare(sql)?.query_map([], read)? {
+            counters.extend([row?]);
+        }
+        Ok(counters)
+    }
+
     /// Reads the columns and key of a table. Returns `None` if the table does not exist or does not
     /// store its own rows.
     pub(crate) fn table(&self, name: &str) -> Result<Option<TableInfo<'_>>> {

@@ -108,8 +108,10 @@ impl<'s> TableInfo<'s> {
             }
             self.unique.push(column);
         }
-        let sql = "SELECT wr FROM pragma_table_list(?1)";
-        if self.connection.query_row(sql, [&object.name], |row| row.get(0))? {
+        // Given a table name, this pragma returns rows only for a WITHOUT ROWID table.
+        // `table_list` would visit every table of the schema.
+        let sql = "SELECT 1 FROM pragma_index_info(?1)";
+        if self.connection.prepare(sql)?.exists([&object.name])? {
             self.rowid = None;
         }
         Ok(())
