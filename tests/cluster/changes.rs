@@ -124,6 +124,13 @@ fn killed_leaders_lose_no_event() {
     }
 }
 
+/// The row ids, with the notice of a restore after the first `count` of them.
+fn with_restore(ids: impl IntoIterator<Item = i64>, count: usize) -> Vec<Value> {
+    let mut events: Vec<Value> = ids.into_iter().map(Value::from).collect();
+    events.insert(count, json!("the database was restored from a file: read the tables again"));
+    events
+}
+
 #[test]
 fn a_leader_that_installed_a_snapshot_fetches_earlier_events() {
     let endpoint = Endpoint::start(500, json!({}));
@@ -144,7 +151,7 @@ fn a_leader_that_installed_a_snapshot_fetches_earlier_events() {
     cluster.transfer(cluster.leader(), late);
     insert(&cluster, 31);
     endpoint.set_status(200);
-    assert_eq!(endpoint.await_row(31), Vec::from_iter(1..=31));
+    assert_eq!(endpoint.await_row(31), with_restore(1..=31, 30));
 }
 
 #[test]
@@ -163,7 +170,7 @@ fn events_outlast_a_hanging_endpoint_a_load_and_restarts() {
     server.execute(&["INSERT INTO t(id) VALUES(3002)"]);
     server.restart();
     endpoint.set_status(200);
-    assert_eq!(endpoint.await_row(3002), Vec::from_iter(1..=3002));
+    assert_eq!(endpoint.await_row(3002), with_restore(1..=3002, 3000));
     assert_eq!(lock(&endpoint.received).1[0]["service_id"], "shop");
 }
 
@@ -260,7 +267,7 @@ fn only_the_committed_rows_of_a_transaction_are_events() {
     let [one, two, three, four] = [1, 2, 3, 4].map(|id| format!("INSERT INTO t(id) VALUES({id})"));
     stream.all(&[TABLE, "BEGIN", &one, "ROLLBACK"]);
     stream.all(&["BEGIN", &two, "SAVEPOINT a", &three, "ROLLBACK TO a", &four, "COMMIT"]);
-    assert_eq!(endpoint.await_row(4), [2, 4]);
+    assert_eq!(endpoint.await_row(4), with_restore([2, 4], 0));
 }
 
 #[test]
@@ -325,5 +332,5 @@ fn a_node_that_was_down_delivers_all_events_since_cdc_began() {
     });
     insert(&cluster, 6);
     endpoint.set_status(200);
-    assert_eq!(endpoint.await_row(6), Vec::from_iter(2..=6));
+    assert_eq!(endpoint.await_row(6), with_restore(2..=6, 4));
 }
