@@ -397,3 +397,22 @@ fn the_advice_for_a_damaged_file_with_a_changed_mtime_keeps_every_row() {
     assert_eq!(server.value("SELECT v FROM quiet WHERE id = 2001"), NEEDLE);
     assert_eq!(server.value("SELECT v FROM busy"), "later");
 }
+
+/// The scrub reads the schema once for each read transaction, so one for each table would read the
+/// schema a thousand times.
+#[test]
+fn a_scrub_of_many_tables_reads_the_database_only_a_few_times() {
+    let server = Options::default().flags(&FAST).start();
+    let table = |n| format!("CREATE TABLE t{n}(a); CREATE INDEX i{n} ON t{n}(a);");
+    let sql = format!("BEGIN; {} COMMIT", (0..1000).map(table).collect::<Vec<_>>().concat());
+    let file = crate::support::database::create(&server.temp_dir().join("many.db"), &sql);
+    assert_eq!(server.request("POST", "/db/load", &[], &file).status(), 200);
+    let read_bytes = || {
+        let counters = std::fs::read_to_string(format!("/proc/{}/io", server.pid())).unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()
+    };
+    let before = read_bytes();
+    scrub(&server);
+    let read = read_bytes() - before;
+    assert!(read < 5 * file.len(), "{read} bytes were read for a file of {}", file.len());
+}

@@ -42,7 +42,7 @@ use super::settings::ScrubSettings;
 use super::status::{Comparison, ScrubReport, SharedScrub};
 use crate::common::os::{self, lock};
 use crate::engine::db::scrub::{Finding, Slice, Structure};
-use crate::replication::raft::Index;
+use crate::replication::raft::{EntryId, Index};
 
 pub(super) use compare::DigestJobs;
 pub(super) use damage::{clear as clear_damage, read as known_damage};
@@ -81,6 +81,8 @@ struct Scrubber {
     /// When the node next tries to heal or repair its damage.
     heal_at: Option<Instant>,
     mismatch: Option<PageMismatch>,
+    /// The last change of data when the database was last saved for a repair.
+    saved_at: Option<EntryId>,
     rebuilds: RebuildAttempts,
 }
 
@@ -90,9 +92,8 @@ struct PageMismatch {
     index: Index,
     /// Whether the node has asked the voters about the entry. Only the first attempt logs an error.
     was_checked: bool,
-    /// Whether the database may have writes that the other nodes do not have, and has not been
-    /// saved yet.
-    needs_copy: bool,
+    /// Whether the database may have writes that the cluster does not have.
+    is_forked: bool,
 }
 
 /// Running totals of a scrub.
@@ -119,6 +120,7 @@ pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Resu
         has_corrupt_read,
         heal_at,
         mismatch,
+        saved_at: None,
         rebuilds: RebuildAttempts::default(),
     };
     os::spawn("scrub", move || {
@@ -249,7 +251,7 @@ impl Scrubber {
         self.read_pages(totals)?;
         match self.with_slice(Slice::tables)? {
             Err(finding) => totals.findings.push(finding),
-            Ok(tables) => tables.iter().try_for_each(|table| self.check_table(table, totals))?,
+            Ok(tables) => self.check_tables(&tables, totals)?,
         }
         Ok(())
     }
@@ -314,10 +316,27 @@ impl Scrubber {
         Ok(())
     }
 
-    fn check_table(&mut self, table: &str, totals: &mut ScrubTotals) -> Result<(), ScrubError> {
+    fn check_tables(
+        &mut self,
+        mut tables: &[String],
+        totals: &mut ScrubTotals,
+    ) -> Result<(), ScrubError> {
         let shared = Arc::clone(&self.handle.inner.shared);
         let should_continue = move || !shared.is_stopping();
-        match self.with_slice(|slice| slice.check(table, should_continue.clone()))? {
+        while !tables.is_empty() {
+            let results = self.with_slice(|slice| slice.check(tables, should_continue.clone()))?;
+            let checked;
+            (checked, tables) = tables.split_at(results.len());
+            for (table, result) in checked.iter().zip(results) {
+                Self::add_result(table, result, totals);
+            }
+            self.throttle(0, Instant::now())?;
+        }
+        Ok(())
+    }
+
+    fn add_result(table: &str, result: Structure, totals: &mut ScrubTotals) {
+        match result {
             Structure::Skipped(reason) => totals.skipped.push((table.to_owned(), reason)),
             Structure::Checked(table_findings) => {
                 // An unreadable page causes secondary findings here. They are used only to add the
@@ -338,7 +357,6 @@ impl Scrubber {
                 }
             }
         }
-        self.throttle(0, Instant::now())
     }
 
     /// Runs `work` in a short read transaction, and retries if that fails or is cancelled.

@@ -6,13 +6,14 @@
 //! the page if that is possible. The structure is checked table by table with a throttled
 //! `PRAGMA quick_check`.
 
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use rusqlite::{Connection, ErrorCode};
 
 use super::integrity::{self, CheckScope, QUICK_CHECK};
-use crate::common::os::fs;
+use crate::common::os::{self, fs};
 use crate::engine::db::export::dump::lossy;
 use crate::engine::db::export::snapshot::{Snapshot, read_page};
 use crate::engine::db::files::page_sums::PageSums;
@@ -24,6 +25,15 @@ const FAULTS_MAX: usize = 20;
 /// Steps of SQLite's check between pauses. Each step covers about one page, so this is a few
 /// milliseconds of work.
 const STEPS_PER_PAUSE: i32 = 500;
+
+/// Tables between pauses, because the check of a small table has too few steps to cause one.
+const TABLES_PER_PAUSE: usize = 64;
+
+/// A slice begins no further table after this many pauses, which take a few seconds.
+const SLICE_PAUSES_MAX: u32 = 256;
+
+/// A slice begins no further table once the WAL has grown by this many bytes.
+const SLICE_WAL_GROWTH_MAX: u64 = 4 << 20;
 
 /// Ratio of sleep time to work time during a table check.
 const PAUSE_PER_WORK: u32 = 3;
@@ -166,32 +176,74 @@ impl Slice {
         })
     }
 
-    /// Runs a throttled `PRAGMA quick_check` on a table and its indexes. Polls `should_continue`
-    /// after each pause.
+    /// Runs a throttled `PRAGMA quick_check` on the first few `tables` and their indexes, and
+    /// returns a result for each, at least one. Polls `should_continue` after each pause.
+    ///
+    /// Each slice parses the whole schema, so a slice for each table would take quadratic time.
     pub fn check(
         &self,
-        table: &str,
-        should_continue: impl Fn() -> bool + Send + 'static,
-    ) -> io::Result<Structure> {
+        tables: &[String],
+        should_continue: impl Fn() -> bool + Clone + Send + 'static,
+    ) -> io::Result<Vec<Structure>> {
         let wal = wal::path_of(self.sums.database());
         let length = move || fs::metadata(&wal).map_or(0, |metadata| metadata.len());
-        let limit = length().saturating_add(WAL_GROWTH_MAX);
-        let mut since = Instant::now();
-        let pause = move || {
-            std::thread::sleep((since.elapsed() * PAUSE_PER_WORK).min(PAUSE_MAX));
-            since = Instant::now();
-            !should_continue() || length() > limit
-        };
+        let (first_length, throttle) = (length(), Throttle::new());
         self.snapshot.read_mut(|connection| {
-            let set = connection.progress_handler(STEPS_PER_PAUSE, Some(pause));
-            set.map_err(io::Error::other)?;
-            let checked = quick_check(connection, table);
-            connection.progress_handler(0, None::<fn() -> bool>).map_err(io::Error::other)?;
-            Ok(match checked {
-                Ok(findings) => Structure::Checked(findings),
-                Err(error) => classify_error(table, &error),
-            })
+            let mut results = Vec::new();
+            for table in tables {
+                let wal_bytes = length();
+                let is_done = wal_bytes > first_length.saturating_add(SLICE_WAL_GROWTH_MAX)
+                    || throttle.pauses() >= SLICE_PAUSES_MAX
+                    || !should_continue();
+                if is_done && !results.is_empty() {
+                    break;
+                }
+                let limit = wal_bytes.saturating_add(WAL_GROWTH_MAX);
+                let (pauser, length, should_continue) =
+                    (throttle.clone(), length.clone(), should_continue.clone());
+                let pause = move || {
+                    pauser.pause();
+                    !should_continue() || length() > limit
+                };
+                let set = connection.progress_handler(STEPS_PER_PAUSE, Some(pause));
+                set.map_err(io::Error::other)?;
+                let checked = quick_check(connection, table);
+                connection.progress_handler(0, None::<fn() -> bool>).map_err(io::Error::other)?;
+                let has_failed = checked.is_err();
+                results.push(
+                    checked.map_or_else(|error| classify_error(table, &error), Structure::Checked),
+                );
+                // An error may have ended the read transaction.
+                if has_failed && connection.is_autocommit() {
+                    break;
+                }
+                if results.len().is_multiple_of(TABLES_PER_PAUSE) {
+                    throttle.pause();
+                }
+            }
+            Ok(results)
         })
+    }
+}
+
+/// Sleeps in proportion to the work since the last pause. It holds the end of that pause, and the
+/// number of pauses.
+#[derive(Clone)]
+struct Throttle(Arc<Mutex<(Instant, u32)>>);
+
+impl Throttle {
+    fn new() -> Self {
+        Self(Arc::new(Mutex::new((Instant::now(), 0))))
+    }
+
+    fn pause(&self) {
+        let mut state = os::lock(&self.0);
+        std::thread::sleep((state.0.elapsed() * PAUSE_PER_WORK).min(PAUSE_MAX));
+        *state = (Instant::now(), state.1.saturating_add(1));
+    }
+
+    fn pauses(&self) -> u32 {
+        os::lock(&self.0).1
     }
 }
 
