@@ -26,7 +26,7 @@ pub(in crate::recovery::backup) struct CombinedTargets {
 }
 
 impl CombinedTargets {
-    /// `budgeted` is the memory that was set aside at startup, or `None` if that is not decided yet.
+    /// `budgeted` is the memory that was set aside at startup, or `None` before that is decided.
     pub(in crate::recovery::backup) fn new(
         file: &[BackupPlan],
         cluster: &[TargetSpec],
