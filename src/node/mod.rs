@@ -58,6 +58,7 @@
 //! | `unarchived` | the entries that the archive still needs |
 //! | `undo_policy` | whether a request may trim the undo log, and whether the undo log kept its write |
 //! | `queue_losses` | remembering that queued writes may have been dropped |
+//! | `obstacles` | what keeps `history --forget` from erasing deleted data |
 //! | `page_source` | fetching an intact copy of a damaged page from the peers |
 //! | `peer_requests` | turning peers' requests into events |
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
@@ -172,3 +173,5 @@ pub use status::{
     ScrubReport, ScrubStatus, Status,
 };
 pub(crate) use unarchived::body_of;
+
+pub(crate) use crate::replication::transport::{ClusterKey, KEY_HEADER};

@@ -14,6 +14,7 @@ use super::setup::SetupDir;
 use crate::common::auth::{Credentials, Users};
 use crate::common::config::extras::ExtraConfig;
 use crate::common::config::{Config, DiscoveryMode, Tls};
+use crate::common::os::fs;
 use crate::common::tls::{Caller, Demands, Doorkeeper, Trust};
 use crate::integrations::cdc;
 use crate::integrations::discovery::DiscoveryClient;
@@ -152,7 +153,7 @@ fn credentials(
 /// Like `credentials`, for a user whose password is the first line of `file`.
 fn credentials_in_file(name: String, file: PathBuf) -> Result<JoinAs, ServerError> {
     let header = move || {
-        let text = std::fs::read_to_string(&file)
+        let text = fs::read_to_string(&file)
             .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
         let password = text.lines().next().filter(|line| !line.is_empty());
         let password = password.ok_or_else(|| format!("{} has no password", file.display()))?;

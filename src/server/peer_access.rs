@@ -58,9 +58,10 @@ pub(super) enum Refusal {
     )]
     Stranger,
     #[error(
-        "not authorized: this requires a user with the permission {0}. Start the node with -join-as \
-         NAME, and with that user's password in its -auth file or in -join-password-file FILE. To \
-         create such a user: quorlite users add NAME --perms join > FILE"
+        "not authorized: this requires a user with the permission {0}. Start the node with \
+         -join-as NAME, and with that user's password in its -auth file or in \
+         -join-password-file FILE. To create such a user: quorlite users add NAME --perms join \
+         > FILE"
     )]
     Login(&'static str),
     #[error(

@@ -172,7 +172,7 @@ fn queued_requests_with_different_credentials_form_separate_batches() {
     let leader = RealLeader::start(directory.path());
     let mut client = crate::support::client::Client::connect(leader.raft).unwrap();
     let mut post = |target: &str, login: &str, body: &str| {
-        let headers = [("X-Quorlite-Secret"), ("Authorization", login)];
+        let headers = [("Authorization", login)];
         let path = format!("/forward/db/execute?{target}");
         let reply = client.request("POST", &path, &headers, body.as_bytes()).unwrap();
         assert_eq!(reply.status(), 200, "{}", reply.text());

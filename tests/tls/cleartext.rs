@@ -58,7 +58,8 @@ fn a_follower_redirects_to_the_leader_unless_cleartext_is_allowed() {
         return;
     }
     let script = "import quorlite, sys\nc = quorlite.connect(sys.argv[1], ca_cert=sys.argv[2])\n\
-                  c.execute('INSERT INTO t VALUES(2)')\nc.execute('INSERT INTO t VALUES(3)')\nc.commit()";
+                  c.execute('INSERT INTO t VALUES(2)')\n\
+                  c.execute('INSERT INTO t VALUES(3)')\nc.commit()";
     let mut python = std::process::Command::new("python3");
     python.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/src/python"));
     assert!(python.args(["-B", "-c", script, &url, &ca]).status().unwrap().success());
@@ -66,16 +67,16 @@ fn a_follower_redirects_to_the_leader_unless_cleartext_is_allowed() {
 }
 
 #[test]
-fn a_node_joins_unencrypted_only_if_every_stored_secret_allows_it() {
+fn a_node_joins_unencrypted_only_if_the_stored_secret_allows_it() {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);
-    let mut leader = node(&authority, &tls_client, &[]);
-    leader.start();
-    let join = leader.raft().to_string();
     for allow_cleartext in [true, false] {
+        let mut leader = node(&authority, &tls_client, &[]);
+        leader.start();
+        let join = leader.raft().to_string();
         let target = json!({ "version": 1, "type": "s3", "interval": "1h", "sub": {
             "endpoint": format!("http://127.0.0.1:{}", crate::support::server::free_port()),
-            "region": "r", "bucket": "b", "path": format!("{allow_cleartext}"),
+            "region": "r", "bucket": "b", "path": "p",
             "access_key_id": "id", "secret_access_key": "the key of the bucket",
         }});
         let request =

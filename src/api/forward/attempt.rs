@@ -16,7 +16,7 @@ use super::retry::{AttemptFacts, Fate};
 use super::{Outgoing, SecretHeader, Terms, Upload, headers};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::tls;
-use crate::replication::transport::KEY_HEADER;
+use crate::node::KEY_HEADER;
 
 /// Connect timeout. A running machine responds within one round trip.
 const CONNECT_MAX: Duration = Duration::from_secs(3);

@@ -140,8 +140,8 @@ impl BatchSender {
     }
 
     /// A write may have been queued before this node lost the leadership, and can no longer be
-    /// redirected. Its statements reach all members in the log anyway, but a login that arrived over
-    /// TLS must not cross an unencrypted link, so this node vouches for the user instead.
+    /// redirected. Its statements reach all members in the log anyway, but a login that arrived
+    /// over TLS must not cross an unencrypted link, so this node vouches for the user instead.
     fn login_to_forward(&self, credentials: &str) -> Option<String> {
         if self.has_tls && self.remote.node.cleartext_address().is_some() {
             self.users.voucher(&self.users.name_of(&Credentials::read([credentials].into_iter()))?)

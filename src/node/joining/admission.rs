@@ -1,5 +1,6 @@
-//! The node's part in keeping strangers out: creates the cluster key (see `transport::cluster_key`),
-//! and supplies the facts with which the Raft listener decides on a caller.
+//! The node's part in keeping strangers out: creates the cluster key (see
+//! `transport::cluster_key`), and supplies the facts with which the Raft listener decides on a
+//! caller.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! The join token, which `quorlited init` prints and `quorlited join` accepts. It lets a new host
 //! find the cluster, verify it, and be admitted.
 //!
-//! The token is `quorlite1.` followed by the base64 of: the SHA-256 of the CA certificate, a *pass*,
-//! the members' HTTP addresses, and a CRC32C. The checksum distinguishes a mistyped token from a
-//! wrong one.
+//! The token is `quorlite1.` followed by the base64 of: the SHA-256 of the CA certificate, a
+//! *pass*, the members' HTTP addresses, and a CRC32C. The checksum distinguishes a mistyped token
+//! from a wrong one.
 //!
 //! The pass is the time at which the token was printed, and a signature of that time and of the
 //! members' `TokenSecret`. The member that admits a host compares the time with its own clock, so
