@@ -60,7 +60,7 @@ pub(super) fn run(prints_json: bool, session: &mut Session) -> Result<(), Failur
     }
     if !texts("pending").is_empty() {
         return Err(Failure::refused(format!(
-            "deleted data remains in the cluster. Solve these problems, and repeat the command:\n  {}",
+            "deleted data remains in the cluster. Solve these problems, and try again:\n  {}",
             texts("problems").join("\n  ")
         )));
     }

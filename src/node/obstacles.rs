@@ -1,11 +1,12 @@
-//! The reasons why deleted data remains on a node after `quorlite history --forget`, and the search
-//! for files in the data directory that may still hold it.
+//! How far `quorlite history --forget` has come on a node: its progress, the reasons why deleted
+//! data remains, and the search for files in the data directory that may still hold such data.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
+use crate::replication::raft::Index;
 use crate::replication::storage::durable;
 
 /// Name prefixes of copies that a node has set aside. They may hold the last copy of a write, so
@@ -15,6 +16,16 @@ const SAVED: [&str; 4] = ["damaged", "lost-writes-", "before-rejoin-", "forgotte
 /// Name prefixes of the files of running work, which deletes them when it ends.
 const TEMPORARY: [&str; 7] =
     ["scratch", "proof", "healing", "rebuilding", "restore", "adopting", ".quorlite-"];
+
+/// The writer thread's progress of erasing up to one cutoff.
+#[derive(Default)]
+pub(super) struct Erasure {
+    pub(super) cutoff: Index,
+    /// The last entry of the log segments that must be removed.
+    pub(super) sealed: Index,
+    /// The entry at which the WAL was truncated.
+    pub(super) checkpointed: Option<Index>,
+}
 
 /// Each message says what remains, and what to do before the command is repeated.
 #[derive(Debug, thiserror::Error)]

@@ -6,8 +6,8 @@
 //! applies their pages. Any mismatch leads to another full comparison.
 //!
 //! The mirror may hold writes that the cluster has lost. `position_file` detects that case, and a
-//! `ContentRecord` reveals writes by other programs. `preserve` then saves the old content before it
-//! is overwritten. `lock_file` excludes a second process.
+//! `ContentRecord` reveals writes by other programs. `preserve` then saves the old content before
+//! it is overwritten. `lock_file` excludes a second process.
 
 mod lock_file;
 mod position_file;

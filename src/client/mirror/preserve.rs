@@ -39,8 +39,8 @@ pub(super) fn keep(
     Ok(())
 }
 
-/// Copies a file that has replaced or overwritten the mirror, and warns the user. The WAL may belong to either
-/// file, so its copy gets a name that SQLite ignores.
+/// Copies a file that has replaced or overwritten the mirror, and warns the user. The WAL may
+/// belong to either file, so its copy gets a name that SQLite ignores.
 pub(super) fn keep_unopened(
     mirror: &Path,
     reason: PreserveReason,
@@ -109,8 +109,8 @@ fn write(
     Ok(())
 }
 
-/// Creates a temporary file with the owner and the readers of the mirror. Without a mirror, the file
-/// gets the permissions of a new backup.
+/// Creates a temporary file with the owner and the readers of the mirror. Without a mirror, the
+/// file gets the permissions of a new backup.
 pub(super) fn create_like(mirror: &Path, path: &Path) -> io::Result<(TempPath, File)> {
     // A file that a crash has left may be readable by others.
     durable::unlink(path)?;

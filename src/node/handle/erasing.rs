@@ -25,7 +25,7 @@ const CLEANUPS: &str = "\
 const WIPE_LABEL: &str = "PRAGMA secure_delete";
 
 impl Handle {
-    /// Removes deleted values from the pages of the database, on all members. Call this on the leader.
+    /// Removes deleted values from the pages of the database, on all members. Needs the leader.
     pub(crate) fn wipe_database(&self, wait_max: Duration) -> Result<(), String> {
         let run = |sql: &str, wipes: bool| {
             let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };

@@ -11,7 +11,8 @@
 //! 4. Once the archives have their entries, remove the older segments and their detached bodies.
 //! 5. Wait until the change events of those entries are delivered, which deletes them.
 //!
-//! Each step is safe to interrupt. Progress is kept only in memory, so a restarted node begins again.
+//! Each step is safe to interrupt. Progress is kept only in memory, so a restarted node begins
+//! again.
 
 use std::time::Duration;
 
@@ -20,22 +21,12 @@ use crate::common::os;
 use crate::common::settings::UndoLogCutoff;
 use crate::engine::db::fault::Fault;
 use crate::engine::db::previous::Previous;
-use crate::node::obstacles::Obstacle;
+use crate::node::obstacles::{Erasure, Obstacle};
 use crate::replication::raft::Index;
 use crate::replication::storage::LogError;
 
 /// How long an attempt waits for reads of the WAL. Writes are blocked meanwhile.
 const READERS_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// The progress of erasing up to one cutoff.
-#[derive(Default)]
-pub(super) struct Erasure {
-    cutoff: Index,
-    /// The last entry of the segments that must be removed.
-    sealed: Index,
-    /// The entry at which the WAL was truncated.
-    checkpointed: Option<Index>,
-}
 
 impl From<Fault> for Obstacle {
     fn from(fault: Fault) -> Self {

@@ -1,8 +1,8 @@
 //! Decides which undo log segments to delete, given the limits on age and size. Segments are always
 //! deleted oldest first, because the undo log must have no gaps.
 //!
-//! A segment expires by the time of its last entry. A wrong clock should not expire anything, so the
-//! node waits for a correction if its clock has jumped or is implausible (`clock_trial`).
+//! A segment expires by the time of its last entry. A wrong clock should not expire anything, so
+//! the node waits for a correction if its clock has jumped or is implausible (`clock_trial`).
 
 use std::time::Duration;
 
@@ -105,8 +105,8 @@ impl UndoLimits {
     }
 
     /// How long the clock must have run without a step before it may expire an entry dated `time`.
-    /// `witness` is the time of the last entry before the node started, and `has_stepped` is whether
-    /// the clock has jumped since.
+    /// `witness` is the time of the last entry before the node started, and `has_stepped` is
+    /// whether the clock has jumped since.
     pub(super) fn clock_trial(
         &self,
         time: i64,

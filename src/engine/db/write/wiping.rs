@@ -27,7 +27,7 @@ use crate::engine::db::state_machine::StateMachine;
 const FREE_LIST_AT: usize = 32;
 
 impl StateMachine {
-    /// Runs `request`, which only labels the entry in the history, and then clears the unused space.
+    /// Runs `request`, which only labels the entry in the history, and clears the unused space.
     pub(crate) fn draft_wipe(
         &mut self,
         request: DraftRequest<'_>,
