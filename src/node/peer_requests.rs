@@ -88,7 +88,8 @@ impl Inbox for PeerInbox {
             }
             // A sender with a newer membership may have been added by that membership, so only a
             // sender that is behind counts as removed. Body transfers carry no index.
-            let is_behind = (1..view.membership_index).contains(&membership_index);
+            let changed = view.membership.changed_by(view.membership_index);
+            let is_behind = (1..changed).contains(&membership_index);
             let is_committed = view.membership_index <= view.commit;
             if !is_member && is_behind && is_committed {
                 Known::Removed { index: view.membership_index }

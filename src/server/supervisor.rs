@@ -33,7 +33,7 @@ const EXTEND_EVERY: Duration = Duration::from_secs(1);
 pub(super) fn notify_ready(node: &Handle, config: &Config) -> io::Result<Option<Worker>> {
     let status = format!("serving at {}://{}", config.http_tls.scheme(), config.http_advertised);
     notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
-    node.superseded().inspect(|reason| notify_status(reason));
+    node.stop_reason().inspect(|reason| notify_status(reason));
     // A `Pulse` checks whether the consensus and writer threads respond.
     let (mut pulse, mut is_healthy) = (Pulse::of(node), true);
     watchdog(move |every| {

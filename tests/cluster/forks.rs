@@ -13,12 +13,14 @@ use std::time::{Duration, Instant};
 use quorlite::db::mark::Mark;
 
 use crate::client::program::{RunOutput, quorlite_alone};
-use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::links::Rule;
 use crate::support::golden::print_stderr;
 use crate::support::{Random, environment_number, eventually};
 
 const NAMES: &str = "SELECT name FROM t";
+
+const CHOICE: &str = "run one of two commands";
 
 type Names = BTreeSet<String>;
 
@@ -88,7 +90,7 @@ fn restore_image(cluster: &mut Cluster, number: usize, image: &Path) {
 }
 
 fn await_names(cluster: &mut Cluster, expected: &Names) {
-    for number in 1..=3 {
+    for number in 1..=cluster.nodes.len() {
         eventually("the node has the cluster's rows", CONVERGE_MAX, || {
             (names_on(cluster, number) == *expected).then_some(())
         });
@@ -101,9 +103,11 @@ fn readiness_report(cluster: &Cluster, number: usize) -> String {
     reply.map_or_else(|error| error.to_string(), |reply| reply.text())
 }
 
-/// Runs, in order, the `quorlite` commands that a message about a fork recommends.
+/// Runs, in order, the `quorlite` commands that a message recommends. Of the two takeovers that end
+/// a fork, it runs only the first.
 fn follow_advice(cluster: &Cluster, message: &str) {
-    for command in message.split('`').filter_map(|text| text.strip_prefix("quorlite ")) {
+    let commands = message.split('`').filter_map(|text| text.strip_prefix("quorlite "));
+    for command in commands.take(if message.contains(CHOICE) { 1 } else { usize::MAX }) {
         let mut words: Vec<&str> = command.split(' ').collect();
         if words[0] == "takeover" {
             words.push("--yes");
@@ -111,6 +115,29 @@ fn follow_advice(cluster: &Cluster, message: &str) {
         let output = quorlite_alone(cluster.temp_dir(), &words).run();
         assert_eq!(output.status, Some(0), "{command}: {output:?}");
     }
+}
+
+/// Waits until these nodes offer the same choice and refuse writes, and returns their message.
+fn await_choice(cluster: &Cluster, numbers: &[usize]) -> String {
+    let message = eventually("all offer the same choice", CONVERGE_MAX, || {
+        let reports: BTreeSet<String> =
+            numbers.iter().map(|number| readiness_report(cluster, *number)).collect();
+        reports.first().filter(|text| reports.len() == 1 && text.contains(CHOICE)).cloned()
+    });
+    for &number in numbers {
+        assert!(!try_insert(cluster, number, "refused"), "node {number}");
+        let doctor = quorlite(cluster, number, &["doctor", "--json"]).stdout;
+        let mut commands = message.split('`').skip(1).step_by(2);
+        assert!(commands.all(|command| doctor.contains(command)), "{doctor}");
+    }
+    message
+}
+
+/// Runs the command of `message` that keeps the data of this node.
+fn keep(cluster: &Cluster, message: &str, number: usize) {
+    let command = format!("`quorlite takeover -H {}`", cluster.node(number).http);
+    assert!(message.contains(&command), "{message}");
+    follow_advice(cluster, &command);
 }
 
 /// Creates a fork. Nodes 1 and 2 commit `lost_changes` while node 3 is down. Node 2 is then
@@ -172,8 +199,8 @@ fn a_lost_lock_is_reported() {
     assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "locks or members"]);
 }
 
-/// Restores node 1 from an image taken when it was the only voter. Node 2 has the later row `paid`
-/// and ignores node 1. Node 3 also has `paid`, but is stopped.
+/// Restores node 1 from an image taken when it was the only voter. Node 1 writes the row `new` before
+/// node 2, which has the later row `paid`, stops it. Node 3 also has `paid`, but is stopped.
 fn restore_former_sole_voter() -> Cluster {
     let mut cluster = start(Plan::default());
     ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["demote", id]));
@@ -184,19 +211,22 @@ fn restore_former_sole_voter() -> Cluster {
     insert(&cluster, &[1, 2, 3], "paid");
     (2..=3).for_each(|number| _ = cluster.kill9(number));
     restore_image(&mut cluster, 1, &image);
-    (1..=2).for_each(|number| cluster.spawn(number));
-    cluster.node(2).await_line("may still outvote node n1");
+    cluster.spawn(1);
+    insert(&cluster, &[1], "new");
+    cluster.spawn(2);
+    await_choice(&cluster, &[1, 2]);
     cluster
 }
 
 #[test]
 fn a_takeover_against_a_stopped_side_of_a_fork_reports_that_sides_writes() {
     let mut cluster = restore_former_sole_voter();
-    insert(&cluster, &[1], "new");
     cluster.kill9(1);
     run(&cluster, 2, &["takeover", "--yes"]);
     cluster.spawn(1);
-    run(&cluster, 1, &["rejoin"]);
+    eventually("node 1 has rejoined", CONVERGE_MAX, || {
+        (names_on(&cluster, 1).contains("paid") && cluster.node(1).is_ready()).then_some(())
+    });
     assert_doctor_reports(&cluster, &["lost-writes-1.sqlite"]);
     assert_eq!(saved_names(&cluster, 1), names(["early", "new"]));
     assert_eq!(names_on(&cluster, 2), names(["early", "paid"]));
@@ -210,8 +240,97 @@ fn a_majority_does_not_yield_to_an_image_of_its_former_sole_voter() {
     assert!(saved_names(&cluster, 2).is_empty() && saved_names(&cluster, 3).is_empty());
 }
 
+/// Restores node 1 from an image taken before node 2 joined. Only node 2 then has the row `paid`.
+fn restore_image_from_before_the_join(flags: &[&str]) -> Cluster {
+    let mut cluster = start(Plan { nodes: 1, network: NetworkKind::Loopback, ..Plan::default() });
+    let image = take_image(&mut cluster, 1, "alone");
+    cluster.spawn(1);
+    let number = cluster.add_node();
+    cluster.node_mut(number).join = vec![cluster.node(1).advertised];
+    cluster.node_mut(number).launch_options.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
+    cluster.spawn(number);
+    cluster.await_all_ready(CONVERGE_MAX);
+    insert(&cluster, &[1, 2], "paid");
+    restore_image(&mut cluster, 1, &image);
+    cluster.spawn(1);
+    cluster
+}
+
 #[test]
-fn a_forked_member_that_the_leader_does_not_list_says_how_to_rejoin() {
+fn an_image_from_before_the_join_stays_stopped_until_the_user_chooses() {
+    let mut cluster = restore_image_from_before_the_join(&[]);
+    let message = await_choice(&cluster, &[1, 2]);
+    (1..=2).for_each(|number| _ = cluster.kill9(number));
+    cluster.spawn(1);
+    await_choice(&cluster, &[1]);
+    let read = quorlite(&cluster, 1, &["query", "--level", "linearizable", NAMES]);
+    assert!(read.stderr.contains(CHOICE), "{read:?}");
+    cluster.spawn(2);
+    await_choice(&cluster, &[1, 2]);
+    keep(&cluster, &message, 2);
+    await_names(&mut cluster, &names(["paid"]));
+}
+
+#[test]
+fn a_replica_with_the_only_copy_stops_its_restored_voter_and_either_can_be_kept() {
+    for (kept, rows) in [(1, names([])), (2, names(["paid"]))] {
+        let mut cluster = restore_image_from_before_the_join(&["-raft-non-voter"]);
+        keep(&cluster, &await_choice(&cluster, &[1, 2]), kept);
+        await_names(&mut cluster, &rows);
+        assert_eq!(saved_names(&cluster, 3 - kept).contains("paid"), kept == 1);
+    }
+}
+
+#[test]
+fn an_image_of_the_former_voter_yields_to_the_live_voter() {
+    let mut cluster = start(Plan { nodes: 2, ..Plan::default() });
+    run(&cluster, 1, &["demote", "n2"]);
+    insert(&cluster, &[1, 2], "early");
+    let image = take_image(&mut cluster, 1, "voter");
+    cluster.spawn(1);
+    run(&cluster, 1, &["promote", "n2"]);
+    run(&cluster, 1, &["demote", "n1"]);
+    insert(&cluster, &[2, 1], "paid");
+    cluster.node_mut(2).pause();
+    restore_image(&mut cluster, 1, &image);
+    // Each start raises the term of the image, until it is higher than the live voter's.
+    for _ in 0..3 {
+        cluster.spawn(1);
+        insert(&cluster, &[1], "new");
+        cluster.node_mut(1).terminate();
+    }
+    cluster.heal();
+    await_names(&mut cluster, &names(["early", "paid"]));
+    assert_eq!(saved_names(&cluster, 1), names(["early", "new"]));
+    assert!(saved_names(&cluster, 2).is_empty());
+}
+
+#[test]
+fn a_removal_across_a_fork_stops_all_nodes_until_the_user_chooses() {
+    for (kept, row) in [(1, "paid"), (2, "new")] {
+        let mut cluster = start(Plan::default());
+        let image = take_image(&mut cluster, 2, "old");
+        cluster.spawn(2);
+        cluster.converge(CONVERGE_MAX);
+        cluster.kill9(3);
+        run(&cluster, 1, &["remove", "n3"]);
+        insert(&cluster, &[1, 2], "paid");
+        cluster.kill9(1);
+        restore_image(&mut cluster, 2, &image);
+        (2..=3).for_each(|number| cluster.spawn(number));
+        insert(&cluster, &[2, 3], "new");
+        cluster.spawn(1);
+        keep(&cluster, &await_choice(&cluster, &[1, 2, 3]), kept);
+        eventually("nodes 1 and 2 serve the chosen row", CONVERGE_MAX, || {
+            let serves = |n| cluster.node(n).is_ready() && names_on(&cluster, n) == names([row]);
+            (1..=2).all(serves).then_some(())
+        });
+        assert_eq!(saved_names(&cluster, 3 - kept).len(), 1);
+    }
+}
+
+#[test]
+fn a_majority_of_images_stops_for_a_member_that_it_does_not_list() {
     let mut cluster = start(Plan::default());
     cluster.kill9(3);
     let images = [1, 2].map(|number| take_image(&mut cluster, number, "old"));
@@ -223,10 +342,7 @@ fn a_forked_member_that_the_leader_does_not_list_says_how_to_rejoin() {
     (1..=2).for_each(|number| cluster.spawn(number));
     insert(&cluster, &[1, 2], "new");
     cluster.spawn(3);
-    let message = eventually("it explains the fork", CONVERGE_MAX, || {
-        Some(readiness_report(&cluster, 3)).filter(|text| text.contains("leads without committed"))
-    });
-    follow_advice(&cluster, message.split("To keep").next().unwrap());
+    follow_advice(&cluster, &await_choice(&cluster, &[1, 2, 3]));
     await_names(&mut cluster, &names(["new"]));
     assert_doctor_reports(&cluster, &["lost-writes-1.sqlite"]);
     assert_eq!(saved_names(&cluster, 3), names(["paid"]));
@@ -253,54 +369,77 @@ fn a_database_on_another_page_chain_is_saved_before_its_repair() {
 }
 
 #[test]
+fn an_image_that_has_forgotten_a_demotion_leads_to_advice_that_works() {
+    let mut cluster = start(Plan { nodes: 2, ..Plan::default() });
+    let image = take_image(&mut cluster, 1, "two voters");
+    cluster.spawn(1);
+    run(&cluster, 1, &["demote", "n2"]);
+    insert(&cluster, &[1, 2], "paid");
+    restore_image(&mut cluster, 1, &image);
+    cluster.spawn(1);
+    let message = eventually("it explains why there is no leader", CONVERGE_MAX, || {
+        Some(readiness_report(&cluster, 1)).filter(|text| text.contains("cannot elect"))
+    });
+    follow_advice(&cluster, &message);
+    await_names(&mut cluster, &names(["paid"]));
+}
+
+#[test]
+fn an_image_from_before_a_takeover_can_rejoin_a_second_time() {
+    let mut cluster = start(Plan { nodes: 2, ..Plan::default() });
+    let image = take_image(&mut cluster, 2, "old");
+    run(&cluster, 1, &["takeover", "--yes"]);
+    insert(&cluster, &[1], "paid");
+    for _ in 0..2 {
+        restore_image(&mut cluster, 2, &image);
+        cluster.spawn(2);
+        run(&cluster, 2, &["rejoin"]);
+        await_names(&mut cluster, &names(["paid"]));
+        run(&cluster, 1, &["demote", "n2"]);
+    }
+}
+
+#[test]
+fn a_repair_saves_the_database_that_it_replaces() {
+    let cluster = start(Plan::default());
+    insert(&cluster, &[1, 2, 3], "paid");
+    let follower = cluster.others(cluster.leader())[0];
+    run(&cluster, follower, &["repair"]);
+    let file = cluster.node(follower).directory().join("before-repair-1.sqlite");
+    assert_eq!(names_in(&file), names(["paid"]));
+}
+
+#[test]
 fn forked_members_explain_their_stalemate_and_the_advice_works() {
     let mut cluster = start(Plan::default());
     fork(&mut cluster, |cluster| insert(cluster, &[1, 2], "paid"));
     cluster.kill9(2);
     cluster.spawn(1);
-    let message = await_stalemate(&cluster);
-    assert!(quorlite(&cluster, 1, &["doctor"]).stdout.contains("takeover -H"));
-    follow_advice(&cluster, &message);
-    assert_both_sides_are_kept(&mut cluster);
+    keep(&cluster, &await_choice(&cluster, &[1, 3]), 1);
+    assert_both_sides_are_kept(&mut cluster, "paid");
 }
 
 /// With the long election timeout, node 3 usually still leads when node 1 returns, so node 1 tries
-/// to rejoin by itself. After the takeover it must wait for the `rejoin` that was advised.
+/// to rejoin by itself. It must not do so, because that leader has no majority.
 #[test]
-fn a_forked_member_leaves_the_rejoin_after_a_takeover_to_the_operator() {
+fn a_forked_member_waits_for_the_operator_if_the_other_leader_has_lost_its_majority() {
     let mut cluster = start(Plan::steady());
     fork(&mut cluster, |cluster| insert(cluster, &[1, 2], "paid"));
-    // A longer log makes node 3 the one whose data the advice keeps.
-    (0..20).for_each(|_| insert(&cluster, &[2, 3], "new"));
     if cluster.leader() != 3 {
         cluster.transfer(2, 3);
     }
     cluster.kill9(2);
     cluster.spawn(1);
-    let message = await_stalemate(&cluster);
-    let (takeover, rejoin) = message.split_once("Then run").unwrap();
-    follow_advice(&cluster, takeover);
-    eventually("node 1 waits for the operator", CONVERGE_MAX, || {
-        readiness_report(&cluster, 1).contains("has taken over").then_some(())
-    });
-    follow_advice(&cluster, rejoin);
-    assert_both_sides_are_kept(&mut cluster);
+    keep(&cluster, &await_choice(&cluster, &[1, 3]), 3);
+    assert_both_sides_are_kept(&mut cluster, "new");
 }
 
-/// Waits until nodes 1 and 3 explain why there is no leader, and returns their message.
-fn await_stalemate(cluster: &Cluster) -> String {
-    let [message, other] = [1, 3].map(|number| {
-        eventually("it explains why there is no leader", CONVERGE_MAX, || {
-            Some(readiness_report(cluster, number)).filter(|text| text.contains("cannot elect"))
-        })
+/// Asserts that the cluster has the row `kept` of one side of the fork, and a saved file the other.
+fn assert_both_sides_are_kept(cluster: &mut Cluster, kept: &str) {
+    let live = names([kept]);
+    eventually("the other node has rejoined", CONVERGE_MAX, || {
+        [1, 3].iter().all(|number| names_on(cluster, *number) == live).then_some(())
     });
-    assert_eq!(message, other, "both nodes give the same advice");
-    message
-}
-
-/// Asserts that the cluster has the row of one side of the fork, and a saved file the other.
-fn assert_both_sides_are_kept(cluster: &mut Cluster) {
-    let live = names_on(cluster, 1);
     cluster.converge(CONVERGE_MAX);
     assert_doctor_reports(cluster, &["lost-writes-1.sqlite", "does not have entries"]);
     let saved = [1, 3].map(|number| saved_names(cluster, number));
@@ -417,7 +556,9 @@ impl ImageTrial {
         let (mut outcome, name) = ("identical", self.next_name());
         eventually("all nodes take a write", CONVERGE_MAX, || {
             let mut messages = (1..=3).map(|number| readiness_report(&self.cluster, number));
-            let is_final = |text: &String| text.contains("cannot elect") && !text.contains("Start");
+            let is_final = |text: &String| {
+                text.contains(CHOICE) || text.contains("cannot elect") && !text.contains("Start")
+            };
             if let Some(message) = messages.find(is_final) {
                 outcome = "stalemate, advice followed";
                 follow_advice(&self.cluster, &message);

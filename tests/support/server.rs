@@ -256,6 +256,17 @@ impl Server {
         }
     }
 
+    /// Starts the node without its flags, and so without `-auto-backup`, and calls `work`. Then
+    /// restarts it with the flags.
+    pub(crate) fn start_without_flags_first(&mut self, work: impl FnOnce(&Self)) {
+        let flags = std::mem::take(&mut self.options.flags);
+        self.start();
+        work(self);
+        self.terminate(Signal::TERM);
+        self.options.flags = flags;
+        self.start();
+    }
+
     /// Replaces the flags for later starts.
     pub(crate) fn change_flags(&mut self, flags: &[&str]) {
         self.options.flags = flags.iter().map(|&flag| flag.to_owned()).collect();

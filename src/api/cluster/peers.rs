@@ -45,6 +45,8 @@ pub(in crate::api) enum ProbeError {
     NoAnswer(NodeCallError),
     #[error("node {0} answers there")]
     OtherNode(String),
+    #[error("it refuses SQL: {0}")]
+    RolledBack(String),
 }
 
 /// The fields that the API layer adds to a node's response to the call `info`. Older releases send
@@ -55,6 +57,9 @@ pub(super) struct ProbeResponse {
     priority: Option<u64>,
     pages_healed: u64,
     lost_writes: Option<String>,
+    /// Set on a leader whose archive has writes that it has lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rollback: Option<String>,
     /// Whether the node has change data capture enabled.
     pub(super) cdc: Option<bool>,
     /// The reason why the node cannot write at present.
@@ -100,6 +105,8 @@ pub(in crate::api) struct MemberProbe {
     pub(in crate::api) pages_healed: u64,
     /// The member's warning, while it holds writes that the rest of the cluster has lost.
     pub(in crate::api) lost_writes: Option<String>,
+    /// Why the member refuses SQL, if its archive has writes that it has lost.
+    rollback: Option<String>,
     /// Whether the member may have lost log entries, and therefore does not vote normally yet.
     pub(in crate::api) distrusts_log: bool,
 }
@@ -113,6 +120,7 @@ impl Api {
             priority: Some(self.node.priority().into()),
             pages_healed: self.node.pages_healed(),
             lost_writes: self.node.monitor().lost_writes(),
+            rollback: self.node.rollback(),
             cdc: Some(self.node.outbox().is_some()),
             trouble: self.node.fault().or_else(|| self.node.damage()).or_else(no_space),
             commit: Some(commit),
@@ -198,6 +206,7 @@ impl Api {
         let began = Instant::now();
         let (mut progress, mut priority, mut pages_healed) = (None, None, 0);
         let (mut release, mut lost_writes, mut distrusts_log) = (None, None, false);
+        let mut rollback = None;
         let version = if member.id == cluster.id {
             release = Some(VERSION.to_owned());
             stats::add(Stat::InfoRequestsLocal, 1);
@@ -214,7 +223,7 @@ impl Api {
                 progress = info.commit.zip(info.applied);
                 (release, priority) = (info.quorlite_version, info.priority);
                 (pages_healed, lost_writes) = (info.pages_healed, info.lost_writes);
-                distrusts_log = info.in_doubt;
+                (distrusts_log, rollback) = (info.in_doubt, info.rollback);
                 // A release that omits the `https` field has no TLS support.
                 let scheme = if info.https { "https" } else { "http" };
                 let mut cache = os::lock(&self.schemes);
@@ -233,6 +242,7 @@ impl Api {
             priority,
             pages_healed,
             lost_writes,
+            rollback,
             distrusts_log,
         }
     }
@@ -257,7 +267,7 @@ impl Api {
         self.member_scheme(leader, &cluster)
     }
 
-    /// Checks that the leader is reachable. Returns `None` if there is no leader.
+    /// Checks that the leader is reachable and serves. Returns `None` if there is no leader.
     pub(in crate::api) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), ProbeError>> {
         let cluster = self.node.cluster();
         if cluster.leader.as_ref() == Some(&cluster.id) {
@@ -265,7 +275,7 @@ impl Api {
         }
         let leader = cluster.leader()?;
         let health = self.ask_member(leader, &cluster, timeout.min(ASK_MAX));
-        Some(health.version.map(drop))
+        Some(health.rollback.map(ProbeError::RolledBack).map_or(health.version.map(drop), Err))
     }
 }
 

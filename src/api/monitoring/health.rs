@@ -135,9 +135,8 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     if let Some(hang) = api.node.disk_hang() {
         return Some(format!("[+]store not ready: {hang}; check the disk and the system log"));
     }
-    let monitor = api.node.monitor();
-    let fork = || monitor.stalemate().or_else(|| monitor.divergence());
-    if let Some(reason) = api.node.superseded().or_else(fork) {
+    let stopped = api.node.stop_reason().or_else(|| api.node.rollback());
+    if let Some(reason) = stopped.or_else(|| api.node.monitor().stalemate()) {
         return Some(format!("[+]store not ready: {reason}"));
     }
     match api.reach_leader(params.timeout()) {

@@ -49,6 +49,14 @@ pub(crate) enum InjectedBug {
     /// A membership change, such as a takeover, drops the cluster state (users, settings and
     /// locks).
     MembersDropState,
+    /// A node keeps serving although a node with a newer membership has forked from it.
+    ServesDespiteFork,
+    /// A node gives up its data for a forked leader that has an older membership.
+    YieldsToOlderMembership,
+    /// A node that a fork has stopped serves again after a restart.
+    ForgetsDispute,
+    /// A node learns of a fork only from the nodes that it knows, and not from those that call it.
+    CallerStaysUnknown,
 }
 
 /// Always false outside unit tests.

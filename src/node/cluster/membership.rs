@@ -25,7 +25,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 
-use crate::replication::raft::{Configuration, NodeId, Term};
+use crate::replication::raft::{Configuration, Index, NodeId, Term};
 pub(in crate::node) use crate::replication::transport::id_of;
 
 /// Limit on an address's length, because every membership entry holds all addresses.
@@ -47,6 +47,10 @@ pub(in crate::node) struct Membership {
     /// are ignored wherever they are in the log, so they cannot undo the recovery.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(in crate::node) since: Term,
+    /// The index of the entry that last changed the members or their roles, by which the two sides
+    /// of a fork compare their memberships. It is 0 if an older release wrote this membership.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(in crate::node) changed: Index,
     /// The last takeover, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,
@@ -159,6 +163,12 @@ impl Membership {
         self.removed.extend(before.members.values().chain(before.left_out()).map(Member::node_id));
         self.removed.retain(|node| !remaining.contains(node));
         self.removed.drain(..self.removed.len().saturating_sub(REMOVED_MAX));
+    }
+
+    /// Returns [`Self::changed`] or, if that is unknown, `index`, at which this membership is known
+    /// to be in force.
+    pub(in crate::node) fn changed_by(&self, index: Index) -> Index {
+        if self.changed == 0 { index } else { self.changed }
     }
 
     /// Converts the membership for the Raft core.

@@ -5,8 +5,8 @@
 //! each message carries a history tag that identifies its sender's last committed entry.
 //!
 //! When the core finds that a leader does not have this node's committed entries, this module
-//! publishes that fact, so that `/readyz` fails and `node::identity` saves the node's data and
-//! rejoins the cluster. The module also records in the membership which voters send history tags.
+//! publishes that fact, and `node::identity` decides what follows from it. The
+//! module also records in the membership which voters send history tags.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,6 @@ use crate::engine::db::mark::Standing;
 use crate::engine::db::verdict::CopyVerdict;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
-use crate::node::shared::Divergence;
 use crate::replication::raft::{Message, NodeId, Provenance};
 
 /// Interval between log lines about dropped messages, so that a bad peer cannot fill the disk.
@@ -95,11 +94,7 @@ impl Consensus {
         if leader == self.state.ignored_leader.as_ref() {
             return;
         }
-        let divergence = leader.map(|leader| Divergence { leader: id_of(leader).to_owned() });
-        if let Some(divergence) = &divergence {
-            log::error!("{divergence}");
-        }
-        self.shared.divergence.set(divergence);
+        self.shared.ignored_leader.set(leader.cloned());
         self.state.ignored_leader = leader.cloned();
     }
 

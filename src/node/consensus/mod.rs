@@ -198,15 +198,15 @@ impl Consensus {
     }
 
     /// Passes to the core what other threads have published: how much of the log is synced, and
-    /// whether another node has performed a takeover (a manual failover).
+    /// whether a takeover (a manual failover) or a fork has stopped this node.
     ///
     /// This runs before every event, because an idle leader sleeps through its ticks, and a node
     /// that knows of a takeover must not accept another entry.
     fn read_shared_state(&mut self) {
         self.core.saved(self.shared.writer.saved());
-        if self.shared.successor.get().is_some() {
-            self.core.set_removed(true);
-        }
+        let is_stopped =
+            self.shared.successor.get().is_some() || self.shared.fork_stop.edit().is_some();
+        self.core.set_removed(is_stopped || self.changes.removed_by.is_some());
     }
 
     fn on_tick(&mut self) {

@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sole_voter_stops_leading_once_another_leader_lacks_its_entries() {
+    fn a_sole_voter_ignores_a_forked_leader_and_steps_down_only_when_it_is_stopped() {
         let dir = tempfile::tempdir().unwrap();
         let (mut consensus, writer_queue) = leader(dir.path());
         consensus.process_ready();
@@ -418,8 +418,11 @@ mod tests {
             let arrival = IncomingMessage { from, message, tag, entries: Vec::new(), reply: None };
             consensus.step(ConsensusEvent::Message(arrival));
             consensus.on_tick();
-            assert_eq!((consensus.core.is_leader(), consensus.core.term()), (false, 2));
+            assert_eq!((consensus.core.is_leader(), consensus.core.term()), (true, 2));
         }
+        consensus.shared.fork_stop.set(Some("the other side is newer".to_owned()));
+        consensus.on_tick();
+        assert!(!consensus.core.is_leader());
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub(super) struct ChangeQueue {
     addresses: AddressOverrides,
     /// Index of the entry that removed this node, as reported by a peer. That entry is not in the
     /// local log.
-    removed_by: Option<Index>,
+    pub(super) removed_by: Option<Index>,
     stops_when_removed: bool,
     /// The marker file that exists while this node has left the cluster at its own request.
     leave_marker: PathBuf,
@@ -276,6 +276,9 @@ impl Consensus {
     fn accept_members(&mut self, id: EntryId, mut members: Membership, reason: &str) {
         members.set_upgraded(&self.own_member.node_id(), true);
         members.tagging = self.tagging_voters(&members);
+        let before = self.memberships.latest();
+        let is_same = before.configuration() == members.configuration();
+        members.changed = if is_same { before.changed_by(id.index) } else { id.index };
         self.accept(id, describe::encode_with_reason(&members, reason), None);
         self.memberships.push(id, members, reason);
         self.members_changed();

@@ -1,18 +1,17 @@
 //! Recovers the lost end of the log, or the lost database, of a sole voter from its archives.
 //!
 //! A sole voter has no peer from which to fetch lost data. It may have an *archive*: committed log
-//! entries that it has uploaded to a backup target. At each start that follows a crash or finds
-//! damage, the log is compared with the archives.
+//! entries that it has uploaded to a backup target. At each start, the log is compared with the
+//! archives, because a data directory that was restored from an image shows no sign of a loss.
 //!
 //! An archive holds only committed entries. If it continues beyond the local log, the node has lost
-//! acknowledged writes, unless an older copy of the data directory was put back on purpose. That
-//! case is recognisable because each start begins a new term, so the archive then ends in a term
-//! that the local log has never seen.
+//! acknowledged writes.
 //!
 //! | the start finds | result |
 //! |---|---|
 //! | everything that is known to be lost in an archive | appends it and continues |
 //! | lost entries that it cannot read, or a load (a replaced database) | stops |
+//! | that the cluster has had another voter since | stops |
 //! | a loss that no reachable archive covers | stops |
 //! | no sign of a loss, and no response in time | continues with a warning |
 
@@ -23,11 +22,12 @@ use std::time::Duration;
 use crate::common::memory;
 use crate::common::os::fs::File;
 use crate::common::settings::ClusterState;
-use crate::common::util::advice::Advice;
+use crate::common::util::advice::{Advice, advice};
 use crate::engine::db::lineage::{Lineage, TermRange};
 use crate::engine::db::mark::Standing;
+use crate::node::cluster::membership::Membership;
 use crate::replication::command::Command;
-use crate::replication::raft::{EntryId, HardState, Index};
+use crate::replication::raft::{EntryId, EntryKind, HardState, Index};
 use crate::replication::storage::bodies::Bodies;
 use crate::replication::storage::{Entry, Log, durable};
 
@@ -171,14 +171,14 @@ impl ArchiveRecovery<'_> {
             wait_max,
         ) {
             match result {
-                Ok(timeline) if self.is_ahead(&*timeline, log, tail)? => ahead.push(timeline),
+                Ok(timeline) if self.is_ahead(&*timeline, log)? => ahead.push(timeline),
                 Ok(_) => {}
                 Err(error) => comparison.failures.push(error),
             }
         }
         ahead.sort_by_cached_key(|timeline| timeline.last().index);
         for timeline in ahead.iter().rev() {
-            if self.is_ahead(&**timeline, log, tail)? {
+            if self.is_ahead(&**timeline, log)? {
                 comparison.failures.extend(self.append(&**timeline, log).err());
             }
         }
@@ -191,7 +191,8 @@ impl ArchiveRecovery<'_> {
             if state_at_end(self.checkpoint, log).has_begun() {
                 log::warn!(
                     "an archive has no locks, so they are as of entry {}: stop the jobs that took \
-                     one since. Users and settings are not affected",
+                     one since. If the data directory was restored from an image, its users and \
+                     settings are as old, so check `quorlite users`",
                     last.index
                 );
             }
@@ -201,18 +202,39 @@ impl ArchiveRecovery<'_> {
     }
 
     /// Whether `timeline` has entries that `log` has lost.
-    fn is_ahead(
-        &self,
-        timeline: &dyn ArchivedTimeline,
-        log: &Log,
-        tail: LogTail,
-    ) -> io::Result<bool> {
+    fn is_ahead(&self, timeline: &dyn ArchivedTimeline, log: &Log) -> io::Result<bool> {
         let (archived, last) = (timeline.last(), log.last());
-        let is_put_back = tail == LogTail::Intact && archived.term > log.hard_state().term;
-        if archived.index <= last.index || archived.term < last.term || is_put_back {
+        if archived.index <= last.index || archived.term < last.term {
             return Ok(false);
         }
-        Ok(continues(&timeline.lineage().term_ranges, &self.lineage_at_end(log)?.term_ranges, last))
+        let (archived, local) =
+            (&timeline.lineage().term_ranges, self.lineage_at_end(log)?.term_ranges);
+        // If the archive's lineage is missing the term of the last local write, only that entry
+        // itself can show that a restored image has used the term again.
+        let is_unrecorded =
+            |range: &&TermRange| archived.last().is_none_or(|newest| newest.term < range.term);
+        let unrecorded = local.last().filter(is_unrecorded);
+        Ok(continues(archived, &local, last)
+            && unrecorded.is_none_or(|range| !self.has_other_entry(timeline, log, range.last)))
+    }
+
+    /// Whether `timeline` and `log` are known to have different entries at `index`.
+    fn has_other_entry(&self, timeline: &dyn ArchivedTimeline, log: &Log, index: Index) -> bool {
+        if index <= log.start().index {
+            return false;
+        }
+        let (local, mut differs) = (log.entries(index, 1).unwrap_or_default(), false);
+        let temp_dir = self.directory.join("raft").join(DOWNLOAD_DIR);
+        let mut compare = |archived: &[Entry], _: Option<&Path>| {
+            let pair = archived.first().zip(local.first());
+            differs = pair.is_some_and(|(a, b)| a.id.index == b.id.index && a.body != b.body);
+            Err(io::Error::other("one entry is enough"))
+        };
+        // An archive that cannot be read fails the recovery that follows.
+        durable::create_folder(&temp_dir).ok();
+        timeline.read(index - 1, &temp_dir, &mut compare).ok();
+        durable::remove_dir_tree(&temp_dir).ok();
+        differs
     }
 
     /// Returns the lineage of the database after all entries of the log.
@@ -241,6 +263,16 @@ impl ArchiveRecovery<'_> {
         let read = timeline.read(log.last().index, &temp_dir, &mut |entries, body| {
             if entries.first().is_some_and(|first| first.id.term < log.last().term) {
                 return Err(io::Error::other("its entries belong to another timeline"));
+            }
+            // The archive has no users and settings, so this node would differ from the others.
+            let memberships = entries.iter().filter(|entry| entry.kind == EntryKind::Membership);
+            let mut memberships = memberships.filter_map(|entry| Membership::decode(&entry.body));
+            if memberships.any(|membership| membership.voters() > 1) {
+                return Err(io::Error::other(format!(
+                    "the cluster has had more voters since. If they still run, run `{}` and start \
+                     this node with -join",
+                    advice!("quorlited forget {}", self.directory.display())
+                )));
             }
             if let Some(body) = body {
                 let mut staging = bodies.stage()?;

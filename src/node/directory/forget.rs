@@ -18,7 +18,7 @@ use crate::engine::db::mark::Mark;
 use crate::engine::db::undo_log;
 use crate::node::cluster::identity_file;
 use crate::node::identity::facts::LocalData;
-use crate::node::identity::files::{CLAIMED, SUPERSEDED, remove_order};
+use crate::node::identity::files::{CLAIMED, DISPUTED, SUPERSEDED, remove_order};
 use crate::node::settings::Settings;
 use crate::replication::raft::EntryKind;
 use crate::replication::storage::durable;
@@ -30,7 +30,7 @@ const ASIDE_PREFIX: &str = "forgotten-";
 /// The files to move, in order. The log goes first and the identity last. A node with an identity
 /// but no log knows that it has lost data, so a crash midway cannot leave a node that trusts
 /// partial data.
-const CONTENT: [&str; 11] = [
+const CONTENT: [&str; 12] = [
     "raft",
     "db",
     "bodies",
@@ -40,6 +40,7 @@ const CONTENT: [&str; 11] = [
     "left",
     CLAIMED,
     SUPERSEDED,
+    DISPUTED,
     identity_file::COPY,
     "identity",
 ];

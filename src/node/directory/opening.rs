@@ -65,7 +65,6 @@ pub(super) struct LogOpener<'a> {
     pub(super) identity: Option<&'a IdentityFile>,
     /// The applied state of the database.
     pub(super) applied_state: &'a Standing,
-    pub(super) watermark: Watermark,
     pub(super) archives: Option<&'a dyn ArchiveSource>,
 }
 
@@ -91,8 +90,8 @@ impl LogOpener<'_> {
         }
     }
 
-    /// Checks an intact log against the archives. The watermark may lag behind, so it cannot show
-    /// that the end of the log is complete.
+    /// Checks an intact log against the archives. No local file can show that the end of the log is
+    /// complete, because an image of the disk rolls all of them back.
     fn check_end(
         &self,
         mut log: Log,
@@ -110,8 +109,7 @@ impl LogOpener<'_> {
         let (members, applied) =
             (self.members(recovered.memberships.last()), self.applied_state.applied);
         let matches_database = log.term_at(applied.index) == Some(applied.term);
-        let is_complete = self.watermark.has_ended_at(log.last().index);
-        if is_complete || self.has_peers(members.as_ref()) || !matches_database {
+        if self.has_peers(members.as_ref()) || !matches_database {
             return Ok((log, repair));
         }
         let comparison = self.recover_from_archives(&mut log, members.as_ref(), LogTail::Intact)?;

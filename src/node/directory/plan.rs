@@ -95,8 +95,7 @@ impl StartPlan {
         }
         let skipped = skipped::read(&log_dir).map_err(start_error)?;
         let watermark = StoredWatermark::read(&log_dir).map_err(start_error)?.watermark();
-        let stored =
-            StateChooser { settings, identity: identity.as_ref(), watermark, archives }.choose()?;
+        let stored = StateChooser { settings, identity: identity.as_ref(), archives }.choose()?;
         let last = stored.content.memberships.last().map(|(_, membership)| membership);
         let identity = identity.map_or_else(|| new_identity(settings, last), Ok)?;
         let mut plan = Self {
@@ -239,7 +238,6 @@ impl StartPlan {
 struct StateChooser<'a> {
     settings: &'a Settings,
     identity: Option<&'a IdentityFile>,
-    watermark: Watermark,
     archives: Option<&'a dyn ArchiveSource>,
 }
 
@@ -274,11 +272,11 @@ impl StateChooser<'_> {
         &self,
         examined: Result<Marked, RecoveryError>,
     ) -> Result<StoredState, StartError> {
-        let Self { settings, identity, watermark, archives } = *self;
+        let Self { settings, identity, archives } = *self;
         let database = DatabasePlan::new(examined, settings, identity, archives)?;
         let state = database.applied_state();
         let (log, repair) =
-            LogOpener { settings, identity, applied_state: state, watermark, archives }.open()?;
+            LogOpener { settings, identity, applied_state: state, archives }.open()?;
         if !state.begins_log && !scan::holds(&log, state.applied) {
             return Err(StartError(format!(
                 "the database stands at entry {} of term {}, the log holds entries {} to {}: they \

@@ -75,7 +75,7 @@ impl Handle {
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let shared = &self.inner.shared;
         if (query.level != Level::None || query.freshness.is_some())
-            && let Some(reason) = self.superseded()
+            && let Some(reason) = self.stop_reason().or_else(|| self.rollback())
         {
             return Err(ReadError::Unavailable(reason));
         }

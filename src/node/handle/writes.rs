@@ -201,12 +201,17 @@ impl Handle {
             return Err(LoadError::Propose(ProposeError::NotLeader));
         }
         if replaces == Replaces::Anything {
-            self.check_ready().map_err(LoadError::Propose)?;
+            self.check_initialised().map_err(LoadError::Propose)?;
         }
         let Some(staged) = self.inner.loads.stage(upload, accept, undo_policy::undo_use())? else {
             return Ok(Answer { index: 0, outcomes: Vec::new() });
         };
         let work = staged.work(replaces);
+        // A load that replaces the whole database is one of the two ways out of a rollback.
+        let is_replacement = matches!(work, Work::Load { .. });
+        if !is_replacement {
+            self.check_not_rolled_back().map_err(LoadError::Propose)?;
+        }
         let is_run_here = matches!(work, Work::Script { .. }) && !self.is_legacy();
         if !is_run_here {
             // An entry that holds SQL cannot carry this condition.
@@ -219,7 +224,7 @@ impl Handle {
             }
             replicate_body(self, &staged).map_err(LoadError::Propose)?;
         }
-        let mut origin = if matches!(work, Work::Load { .. }) { origin.cloned() } else { None };
+        let mut origin = if is_replacement { origin.cloned() } else { None };
         if let Some(unknown) = origin.as_mut().filter(|lineage| lineage.is_empty()) {
             unknown.ancestors.extend(staged.as_ancestor().ok());
         }
@@ -229,15 +234,29 @@ impl Handle {
             let options = (Allowance::Usual, Some(staged), options);
             self.propose(work.clone(), origin.as_bytes(), wait_max, options)
         };
-        match options.undo_basis {
+        let answer = match options.undo_basis {
             Some(basis) => self.propose_undo(basis, staged, wait_max, &propose),
             None => propose(&Arc::new(staged)).map_err(LoadError::Propose),
+        }?;
+        if is_replacement {
+            self.inner.shared.rollbacks.edit().clear();
         }
+        Ok(answer)
+    }
+
+    /// Refuses writes while this node is known not to have the cluster's data.
+    pub(crate) fn check_ready(&self) -> Result<(), ProposeError> {
+        self.check_not_rolled_back()?;
+        self.check_initialised()
+    }
+
+    fn check_not_rolled_back(&self) -> Result<(), ProposeError> {
+        self.rollback().map_or(Ok(()), |reason| Err(ProposeError::NotReady(reason)))
     }
 
     /// Refuses writes until the initial restore is done, and on a member whose data directory was
     /// wiped.
-    pub(crate) fn check_ready(&self) -> Result<(), ProposeError> {
+    fn check_initialised(&self) -> Result<(), ProposeError> {
         if let Some(reason) = self.monitor().wiped_member_error() {
             return Err(ProposeError::NotReady(reason));
         }

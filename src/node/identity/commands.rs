@@ -6,8 +6,7 @@
 //! are therefore never mixed, even if the old members keep running behind a network partition.
 //!
 //! A rejoin saves a node's data in a file, and joins the node to the surviving cluster as a new
-//! member. A node also rejoins by itself after a *fork*, that is, when the leader does not have
-//! entries that the node has committed.
+//! member. A node also rejoins by itself if its side of a *fork* has lost (see `dispute`).
 //!
 //! Both commands need a closed data directory. The running node therefore only checks the request
 //! and stores it as a `RecoveryOrder`. The process then restarts, and `startup` carries the order
@@ -18,6 +17,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
+use super::facts::{NodeFacts, PeerAnswers};
 use super::files::{self, RecoveryOrder};
 use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::rules::{self, RecoveryRefusal};
@@ -35,14 +35,6 @@ use crate::replication::storage::durable;
 pub(crate) enum RecoveryCommand {
     Takeover,
     Rejoin,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RejoinCause {
-    /// An operator has run `quorlite rejoin`.
-    Command,
-    /// The node has detected a fork, and rejoins automatically.
-    Fork,
 }
 
 /// A recovery command that has passed its checks, and can be submitted.
@@ -86,7 +78,10 @@ impl IdentityMonitor {
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
         let plan = match command {
             RecoveryCommand::Takeover => self.plan_takeover(node, &(process.missing_flags)())?,
-            RecoveryCommand::Rejoin => self.plan_rejoin(RejoinCause::Command)?,
+            RecoveryCommand::Rejoin => {
+                let facts = self.facts();
+                self.plan_rejoin(&facts, &self.ask_others(&facts, []))?
+            }
         };
         if let Some(reason) = (process.restart_error)() {
             return Err(RecoveryRefusal::NoRestart(reason));
@@ -105,7 +100,7 @@ impl IdentityMonitor {
         let has_working_leader = self.has_working_leader(node);
         let consensus = &self.shared.consensus;
         let facts = self.facts();
-        let answers = self.ask_others(&facts);
+        let answers = self.ask_others(&facts, []);
         rules::check_takeover(&facts, &answers)?;
         // A busy leader may fail to answer the `info` call and still send its heartbeats.
         if has_working_leader {
@@ -131,7 +126,7 @@ impl IdentityMonitor {
             lost_settings: None,
             order: RecoveryOrder::Takeover {
                 history: os::random_name(),
-                ends_fork: self.diverged_leader().is_some(),
+                ends_fork: facts.dispute(&answers).is_some() || facts.ignored_leader.is_some(),
             },
         })
     }
@@ -147,32 +142,25 @@ impl IdentityMonitor {
         silence() < timeout
     }
 
-    fn plan_rejoin(&self, cause: RejoinCause) -> Result<RecoveryPlan, RecoveryRefusal> {
-        let Self { settings, caller, .. } = self;
-        let facts = self.facts();
-        let answers = self.ask_others(&facts);
-        let own = &facts.own;
-        let diverged_leader = self.diverged_leader();
-        let successor = diverged_leader.as_ref().and_then(|_| facts.successor_in(&answers));
-        let forked = match (diverged_leader, successor) {
-            // The operator who ran the takeover was told to run `rejoin` here. That command would
-            // fail if this node had rejoined by itself.
-            (Some(_), Some((successor, _))) if cause == RejoinCause::Fork => {
-                return Err(RecoveryRefusal::TakenOver(successor.node));
+    fn plan_rejoin(
+        &self,
+        facts: &NodeFacts,
+        answers: &PeerAnswers,
+    ) -> Result<RecoveryPlan, RecoveryRefusal> {
+        let (Self { settings, caller, .. }, own) = (self, &facts.own);
+        let forked = match facts.dispute(answers) {
+            Some(dispute) if facts.successor_in(answers).is_none() => {
+                let undecided = || RecoveryRefusal::Undecided(dispute.explain());
+                Some(dispute.other_leader().ok_or_else(undecided)?)
             }
-            (Some(_), Some(_)) => None,
-            (Some(leader), None) => Some(rules::find_leader(&facts, &answers, &leader)?),
-            (None, _) => facts.forked_leader(&answers).filter(|_| facts.successor.is_none()),
+            _ => None,
         };
         let (node, address, leader) = if let Some(leader) = forked {
             let (node, address) = (leader.member.id.clone(), leader.member.raft_address.clone());
-            if cause == RejoinCause::Fork && facts.may_outvote(&answers, leader) {
-                return Err(RecoveryRefusal::MayOutvote(node));
-            }
             let confirmed = self.confirm_leader(&node, &address)?;
             (node, address, Some(confirmed))
         } else {
-            let (node, address) = rules::check_rejoin(&facts, &answers)?;
+            let (node, address) = rules::check_rejoin(facts, answers)?;
             // Report lost writes only if the takeover ended a fork. After any other takeover the
             // operator expects the loss, and needs no alarm.
             let ends_fork =
@@ -198,12 +186,19 @@ impl IdentityMonitor {
             Some(loss) => warning += &format!(" {loss}"),
             None => warning.extend(lost_settings.iter().map(|lost| format!(" Note that {lost}."))),
         }
+        // After a restore from an image, this node may replace a later data directory of its own.
+        let mut followers =
+            facts.in_same_cluster(answers).filter(|info| info.leader.as_ref() == Some(&address));
+        let is_listed = forked.is_some()
+            || followers.any(|info| {
+                info.membership.as_ref().is_some_and(|theirs| theirs.members.contains_key(&own.id))
+            });
         let order = RecoveryOrder::Rejoin {
             id: own.id.clone(),
             incarnation: own.incarnation.clone(),
             cluster: facts.membership.cluster.clone(),
             address,
-            is_listed: forked.is_some(),
+            is_listed,
             loss,
             file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         };
@@ -268,16 +263,13 @@ impl IdentityMonitor {
         ))
     }
 
-    /// Returns the id of a leader that does not have all of this node's committed entries. Returns
-    /// `None` if a takeover has superseded this node.
-    fn diverged_leader(&self) -> Option<String> {
-        let divergence = self.shared.divergence.get()?;
-        self.shared.successor.get().is_none().then_some(divergence.leader)
-    }
-
-    /// Starts a rejoin if the cluster has continued without committed entries of this node.
-    pub(super) fn rejoin_if_diverged(&self) -> Result<(), RecoveryRefusal> {
-        if self.diverged_leader().is_none() || *lock(&self.is_recovery_pending) {
+    /// Starts a rejoin if this node's side of a fork has lost.
+    pub(super) fn rejoin_if_outvoted(
+        &self,
+        facts: &NodeFacts,
+        answers: &PeerAnswers,
+    ) -> Result<(), RecoveryRefusal> {
+        if !rules::rejoins_by_itself(facts, answers) || *lock(&self.is_recovery_pending) {
             return Ok(());
         }
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
@@ -285,29 +277,24 @@ impl IdentityMonitor {
         if let Some(Err(error)) = &process.outcome {
             return Err(RecoveryRefusal::Failed(error.to_string()));
         }
-        let plan = self.plan_rejoin(RejoinCause::Fork)?;
+        let plan = self.plan_rejoin(facts, answers)?;
         if let Some(reason) = (process.restart_error)() {
             return Err(RecoveryRefusal::NoRestart(reason));
         }
         self.submit(&plan)
     }
 
-    /// Explains why this node ignores the leader, if the leader does not have all of its committed
-    /// entries.
-    pub(crate) fn divergence(&self) -> Option<String> {
-        self.shared.divergence.get().map(|divergence| divergence.to_string())
-    }
-
-    /// Saves a database that has diverged from the cluster's history, and returns the file's path.
-    /// The file raises the alarm `lost_writes`. `loss` describes what the cluster has lost.
-    pub(in crate::node) fn save_lost_writes(
+    /// Saves the database before a repair, and returns the file's path. If `loss` describes writes
+    /// that the cluster has lost, the file raises the alarm `lost_writes`.
+    pub(in crate::node) fn save_before_repair(
         &self,
         database: &mut dyn io::Read,
-        loss: &str,
+        loss: Option<&str>,
     ) -> io::Result<PathBuf> {
-        let file = files::unused_path(&self.settings.directory, files::LOST_WRITES)?;
+        let prefix = if loss.is_some() { files::LOST_WRITES } else { files::BEFORE_REPAIR };
+        let file = files::unused_path(&self.settings.directory, prefix)?;
         durable::replace_from(&file, database)?;
-        files::record_loss(&file, loss);
+        loss.inspect(|loss| files::record_loss(&file, loss));
         Ok(file)
     }
 

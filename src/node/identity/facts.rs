@@ -14,8 +14,8 @@ use super::files::Successor;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
-use crate::node::joining::info::{InfoQuestion, LastEntry, NodeInfo};
-use crate::replication::raft::LogSummary;
+use crate::node::joining::info::{InfoQuestion, LastEntry, LogInfo, NodeInfo};
+use crate::replication::raft::{LogSummary, NodeId};
 
 /// The answers of other nodes, each with the address that was called.
 pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;
@@ -55,6 +55,10 @@ pub(in crate::node) struct NodeFacts {
     pub(super) successor: Option<Successor>,
     /// The Raft address of a node that has announced a takeover, which is not verified yet.
     pub(super) announced_takeover: Option<String>,
+    /// The nodes on the other side of a fork, as they last described themselves.
+    pub(super) opponents: Vec<NodeInfo>,
+    /// The Raft id of a leader that is missing entries which this node has committed.
+    pub(super) ignored_leader: Option<NodeId>,
     pub(super) phase: NodePhase,
 }
 
@@ -100,12 +104,19 @@ impl NodeFacts {
             raft: Some(self.own.raft_address.clone()),
             history: takeover.as_ref().map(|takeover| takeover.history.clone()),
             superseded: self.successor.is_some(),
+            caller: self.describe().map(Box::new),
             ..InfoQuestion::default()
         };
         let former = self.membership.left_out().map(|member| &member.raft_address);
         let successor = self.successor.iter().map(|successor| &successor.address);
+        // The other side of a fork may have members that this node has never heard of.
+        let other_side = self.opponents.iter().flat_map(|info| {
+            let members = info.membership.iter().flat_map(|theirs| theirs.members.values());
+            members.chain([&info.member])
+        });
         let mut questions: BTreeMap<&str, InfoQuestion> = (former.chain(successor))
             .chain(self.announced_takeover.iter().chain(join))
+            .chain(other_side.map(|member| &member.raft_address))
             .map(|address| (address.as_str(), question.clone()))
             .collect();
         for member in members.values() {
@@ -123,6 +134,24 @@ impl NodeFacts {
             questions.into_iter().map(|(address, question)| (address, json!(question))).collect(),
             caller,
         )
+    }
+
+    /// Returns the part of this node's `info` answer that reveals a fork.
+    fn describe(&self) -> Option<NodeInfo> {
+        let Self { own, membership, .. } = self;
+        NodeInfo::from_json(&json!({
+            "member": own,
+            "cluster": membership.cluster,
+            "members": membership.members.len(),
+            "version": env!("CARGO_PKG_VERSION"),
+            "since": membership.since,
+            "last": self.last,
+            "takeover": membership.takeover,
+            "superseded": self.successor.is_some(),
+            "in_doubt": self.distrusts_log,
+            "log": LogInfo::new(&self.log),
+            "membership": membership,
+        }))
     }
 
     /// The answers of the other nodes of this node's cluster, whatever their timeline.

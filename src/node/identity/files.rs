@@ -5,8 +5,9 @@
 //! * `order` holds a takeover (a manual failover to this node) or a rejoin as JSON, from its
 //!   acceptance until it is carried out.
 //! * `superseded` describes, as JSON, the node that has taken over without this node.
-//! * `before-rejoin-N.sqlite` and `lost-writes-N.sqlite` hold the data that this node had before it
-//!   rejoined a cluster.
+//! * `disputed` holds the `info` answer of a forked node because of which this node has stopped.
+//! * `before-rejoin-N.sqlite`, `before-repair-N.sqlite` and `lost-writes-N.sqlite` hold the data
+//!   that this node had before it was replaced.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -17,15 +18,19 @@ use serde_json::json;
 
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
+use crate::node::joining::info::NodeInfo;
 use crate::replication::raft::Term;
 use crate::replication::storage::durable;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
 /// Name prefix of the file that saves the data of a node which a takeover has left out.
 pub(super) const BEFORE_REJOIN: &str = "before-rejoin-";
+/// Name prefix of the file that saves the database which a repair replaces.
+pub(super) const BEFORE_REPAIR: &str = "before-repair-";
 /// Name prefix of the file that saves the data of a node whose acknowledged writes the cluster has
 /// lost.
 pub(super) const LOST_WRITES: &str = "lost-writes-";
+pub(in crate::node) const DISPUTED: &str = "disputed";
 const ORDER: &str = "order";
 pub(in crate::node) const SUPERSEDED: &str = "superseded";
 
@@ -37,7 +42,7 @@ pub(in crate::node) enum RecoveryOrder {
         /// The random name of the new timeline, the series of database states that the takeover
         /// begins.
         history: String,
-        /// Whether the node was ignoring a leader that did not have its committed entries.
+        /// Whether the node knew of a fork.
         #[serde(default)]
         ends_fork: bool,
     },
@@ -120,6 +125,22 @@ impl fmt::Display for Successor {
 
 pub(in crate::node) fn read_successor(directory: &Path) -> io::Result<Option<Successor>> {
     read_json(&directory.join(SUPERSEDED))
+}
+
+/// Returns the node on the other side of a fork that has stopped this node, if there is one.
+pub(super) fn read_witness(directory: &Path) -> Option<NodeInfo> {
+    let warn = |error: &io::Error| log::warn!("this node must learn of a fork again: {error}");
+    read_json(&directory.join(DISPUTED)).inspect_err(warn).ok()?
+}
+
+/// Writes or removes the `disputed` file, so that a stop outlasts a restart.
+pub(super) fn record_witness(directory: &Path, witness: Option<&NodeInfo>) {
+    let path = directory.join(DISPUTED);
+    let result = match witness {
+        Some(witness) => durable::replace(&path, json!(witness).to_string().as_bytes()),
+        None => durable::unlink(&path).map(drop),
+    };
+    result.unwrap_or_else(|error| log::warn!("cannot record the state of the fork: {error}"));
 }
 
 /// Records that the node `caller` has claimed this node as a member, so that a restart does not

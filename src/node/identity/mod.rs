@@ -11,8 +11,8 @@
 //! * An *incarnation* is the random name of a data directory. A wipe changes it, and a clone shares
 //!   it.
 //! * A node is *bound* if its identity file specifies a cluster.
-//! * A node has *diverged* if the leader does not have entries that the node has committed. The two
-//!   are then on different sides of a *fork*.
+//! * Two nodes are on different sides of a *fork* if each is missing an entry that the other has
+//!   committed.
 //! * A *takeover* lets one survivor continue without a majority. It begins a new *timeline* (a
 //!   named series of database states), and the other members are *superseded*. JSON on disk and on
 //!   the wire calls a timeline `history`.
@@ -26,16 +26,18 @@
 //! | `commands`, `rules` | `takeover` and `rejoin`: accepting them, and the pure checks |
 //! | `removal` | pure: whether a takeover is void, because its node had been removed |
 //! | `stalemate` | pure: why the responding voters cannot elect a leader |
-//! | `forked` | pure: whether a leader is on the other side of a fork, and which side rejoins |
+//! | `dispute` | pure: which side of a fork stops, and whose data may be replaced |
+//! | `fork_watch` | applies that rule to a running node |
 //! | `files` | the state on disk |
 //!
 //! Once it is decided that a node joins a cluster, `joining` does the rest.
 
 mod commands;
 mod decide;
+mod dispute;
 pub(super) mod facts;
 pub(super) mod files;
-mod forked;
+mod fork_watch;
 mod incoming;
 pub(super) mod monitor;
 mod removal;

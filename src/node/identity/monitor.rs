@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::decide::{IdentityAction, decide};
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files;
+use super::fork_watch::ForkWatch;
 use super::incoming::{self, PeerNotice};
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::fs;
@@ -23,7 +24,7 @@ use crate::common::os::{self, lock};
 use crate::engine::db::readers::Readers;
 use crate::node::clocks::is_due;
 use crate::node::cluster::identity_file::IdentityFile;
-use crate::node::cluster::membership::is_address;
+use crate::node::cluster::membership::Member;
 use crate::node::directory::StartError;
 use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::joining::WarnOnce;
@@ -79,9 +80,7 @@ pub(crate) struct IdentityMonitor {
     pub(super) is_recovery_pending: Mutex<bool>,
     /// The Raft address of a node that has announced a takeover.
     announced_takeover: Mutex<Option<String>>,
-    /// The Raft address of the leader that this node ignores because their logs have forked. If
-    /// this node runs from an old disk image, its membership may not list that leader.
-    ignored_leader: Mutex<Option<String>>,
+    pub(super) forks: ForkWatch,
     /// Why the voters cannot elect a leader, as of the last poll.
     stalemate: Mutex<Option<String>>,
     /// The id of the node that claimed this node before the start, and the time of the start.
@@ -96,13 +95,13 @@ impl IdentityMonitor {
         (shared, readers, own): (Arc<SharedState>, Arc<Readers>, Arc<Own>),
     ) -> Self {
         let join_state = JoinState::new(settings.local_member(&identity), identity);
-        let (process, is_recovery_pending, announced_takeover, ignored_leader, stalemate) =
-            Default::default();
+        let (process, is_recovery_pending, announced_takeover, stalemate) = Default::default();
         if let Some(alarm) = files::lost_writes(&settings.directory) {
             log::error!("{alarm}");
         }
         let claimed_before = files::take_claim(&settings.directory).map(|id| (id, os::now()));
-        Self {
+        let forks = ForkWatch::new(files::read_witness(&settings.directory));
+        let monitor = Self {
             shared,
             readers,
             own,
@@ -112,18 +111,19 @@ impl IdentityMonitor {
             process,
             is_recovery_pending,
             announced_takeover,
-            ignored_leader,
+            forks,
             stalemate,
             claimed_before,
+        };
+        if monitor.forks.is_active() {
+            monitor.enforce(monitor.facts().dispute(&PeerAnswers::new()).as_ref());
         }
+        monitor
     }
 
     /// Queries the other nodes if there is a reason to, and acts on the answers. A healthy cluster
     /// makes no calls.
     pub(in crate::node) fn poll(&self, poll_state: &mut PollState) {
-        if let Err(error) = self.rejoin_if_diverged() {
-            poll_state.warnings.log(format!("this node cannot rejoin its cluster: {error}"));
-        }
         let facts = self.facts();
         let flags = &self.settings.cluster;
         if !poll_state.has_recorded_claim
@@ -140,9 +140,9 @@ impl IdentityMonitor {
         // Clearing the announcement is safe, because the node that has taken over repeats it.
         *lock(&self.announced_takeover) = None;
         let has_yielded = std::mem::take(&mut poll_state.has_yielded);
-        let answers = self.ask_others(&facts);
+        let answers = self.ask_others_and_callers(&facts);
         let stalemate = facts.stalemate(&answers);
-        let is_waiting = !self.shared.consensus.has_leader() && !*lock(&self.is_recovery_pending);
+        let is_waiting = !self.has_leader() && !*lock(&self.is_recovery_pending);
         if let Some(reason) = stalemate.as_ref().filter(|_| is_waiting) {
             poll_state.stalemates.log(reason.clone());
         }
@@ -175,11 +175,27 @@ impl IdentityMonitor {
             }
             _ => {}
         }
+        // A takeover ends the fork, so it must have fenced this node before the stop is lifted.
+        self.enforce(facts.dispute(&answers).as_ref());
+        if let Err(error) = self.rejoin_if_outvoted(&facts, &answers) {
+            poll_state.warnings.log(format!("this node cannot rejoin its cluster: {error}"));
+        }
     }
 
     /// Explains why no leader will be elected and what to do, if waiting cannot help.
     pub(crate) fn stalemate(&self) -> Option<String> {
-        if self.shared.consensus.has_leader() { None } else { lock(&self.stalemate).clone() }
+        lock(&self.stalemate).clone().filter(|_| !self.has_leader())
+    }
+
+    /// Whether this node has a leader on its own side of any fork. A replica never campaigns, so it
+    /// remembers a leader that has come back from a disk image.
+    fn has_leader(&self) -> bool {
+        let leader = self.shared.consensus.with_raft(|view| {
+            view.membership.members.get(view.leader.as_ref()?).map(Member::node_id)
+        });
+        let mut opponents = self.forks.opponents().into_iter();
+        self.shared.consensus.has_leader()
+            && opponents.all(|info| Some(info.member.node_id()) != leader)
     }
 
     /// Returns a finding (a problem to report to the operator) if a removed node has taken over and
@@ -198,7 +214,8 @@ impl IdentityMonitor {
     /// interval in `poll_state`.
     fn should_ask(&self, facts: &NodeFacts, poll_state: &mut PollState) -> bool {
         let is_superseded = facts.successor.is_some();
-        if !is_superseded && (facts.announced_takeover.is_some() || self.has_silent_peer()) {
+        let has_news = facts.announced_takeover.is_some() || self.forks.is_active();
+        if !is_superseded && (has_news || self.has_silent_peer()) {
             return true;
         }
         let has_left_out = facts.membership.left_out().count() > 0;
@@ -206,10 +223,15 @@ impl IdentityMonitor {
         may_know_non_members && is_due(&mut poll_state.asked_at, ASK_OTHERS_EVERY)
     }
 
-    pub(super) fn ask_others(&self, facts: &NodeFacts) -> PeerAnswers {
+    /// Calls the nodes that this node knows of, and the addresses in `more`.
+    pub(super) fn ask_others<'a>(
+        &self,
+        facts: &NodeFacts,
+        more: impl IntoIterator<Item = &'a String>,
+    ) -> PeerAnswers {
         let mut addresses = self.join_state.routes().addresses();
         addresses.extend_from_slice(&self.settings.cluster.join);
-        addresses.extend(lock(&self.ignored_leader).clone());
+        addresses.extend(more.into_iter().cloned());
         facts.ask(&addresses, &*self.caller)
     }
 
@@ -270,22 +292,11 @@ impl IdentityMonitor {
         Ok(json!({}))
     }
 
-    /// Records the takeover, the claim or the ignored leader's address that an `info` call reveals.
+    /// Records the takeover, the claim or the fork that an `info` call reveals.
     pub(in crate::node) fn observe_info_call(&self, question: &Value) {
         let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
         let question = InfoQuestion::from_json(question);
-        // A leader keeps sending `info` to a member that does not answer its heartbeats, which
-        // reveals the leader's address.
-        if self
-            .shared
-            .divergence
-            .get()
-            .is_some_and(|divergence| question.from == Some(divergence.leader))
-            && question.cluster.as_ref() == Some(&membership.cluster)
-        {
-            *lock(&self.ignored_leader) =
-                question.raft.clone().filter(|address| is_address(address));
-        }
+        self.forks.observe(&question, || self.facts());
         match incoming::read_notice(&question, &membership, self.local_data()) {
             Some(PeerNotice::Takeover { address }) => {
                 *lock(&self.announced_takeover) = Some(address.to_owned());
@@ -361,7 +372,7 @@ impl IdentityMonitor {
         };
         NodeFacts {
             own: self.join_state.own().clone(),
-            membership: raft.membership,
+            membership: raft.dated_membership(),
             last: (raft.last.term, raft.last.index),
             log: raft.log,
             distrusts_log: raft.distrusts_log,
@@ -371,6 +382,8 @@ impl IdentityMonitor {
             recalled: self.join_state.recalled(),
             successor: shared.successor.get().cloned(),
             announced_takeover: lock(&self.announced_takeover).clone(),
+            opponents: self.forks.opponents(),
+            ignored_leader: shared.ignored_leader.get(),
             phase,
         }
     }

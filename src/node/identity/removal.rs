@@ -37,9 +37,9 @@ impl NodeFacts {
         // Older releases record no removals, so infer the removal if this node's log is later than
         // the branch point and its membership does not list the node. Do not infer it on a lone
         // node, which may run from a disk image taken before that node joined, and still have a
-        // later log.
-        let is_known_absent = (membership.voters() > 1
-            || self.on_same_timeline(answers).next().is_some())
+        // later log. Nor is it inferred across a fork, in which this node may be the restored one.
+        let is_known_absent = !takeover.ends_fork
+            && (membership.voters() > 1 || self.on_same_timeline(answers).next().is_some())
             && membership.timeline() == takeover.fork.history
             && self.last > takeover.fork.last
             && membership.find(&node).is_none();

@@ -66,8 +66,8 @@ pub(crate) enum RecoveryRefusal {
     NoRestart(String),
     #[error("node {0} does not answer as the leader: start the other voters")]
     NoLeader(String),
-    #[error("the voters that share its timeline may still outvote node {0}")]
-    MayOutvote(String),
+    #[error("the other side has no leader to join: {}", .0.as_deref().unwrap_or("try again soon"))]
+    Undecided(Option<String>),
     /// The error from a takeover or rejoin that this start has abandoned.
     #[error("{0}")]
     Failed(String),
@@ -142,15 +142,6 @@ impl NodeFacts {
         })
     }
 
-    /// Returns a member that has committed entries which this node does not have.
-    pub(super) fn member_with_other_commits<'a>(
-        &self,
-        answers: &'a PeerAnswers,
-    ) -> Option<&'a NodeInfo> {
-        let mut members = self.on_same_timeline(answers);
-        members.find(|info| self.log.history.lacks(info.log_summary().committed))
-    }
-
     /// Counts the voters that have not answered on this timeline, and whose logs therefore cannot
     /// be compared with this node's.
     pub(super) fn silent_voters(&self, answers: &PeerAnswers) -> usize {
@@ -165,40 +156,42 @@ impl NodeFacts {
     }
 }
 
+/// Fails if another node has taken over, or has removed this one, and still answers.
+pub(super) fn check_no_successor(
+    facts: &NodeFacts,
+    answers: &PeerAnswers,
+) -> Result<(), RecoveryRefusal> {
+    match facts.successor_in(answers) {
+        Some((Successor { is_rival: true, .. }, _)) | None => Ok(()),
+        Some((Successor { has_removed: true, node, .. }, _)) => Err(RecoveryRefusal::Removed(node)),
+        Some((Successor { node, .. }, _)) => Err(RecoveryRefusal::TakenOver(node)),
+    }
+}
+
 /// Checks that this node may take over.
 pub(super) fn check_takeover(
     facts: &NodeFacts,
     answers: &PeerAnswers,
 ) -> Result<(), RecoveryRefusal> {
     facts.listed().ok_or(RecoveryRefusal::NoMember)?;
-    let reported = facts.successor_in(answers).map(|(successor, _)| successor);
-    if let Some(successor) = reported.as_ref().filter(|successor| !successor.is_rival) {
-        let node = successor.node.clone();
-        return Err(if successor.has_removed {
-            RecoveryRefusal::Removed(node)
-        } else {
-            RecoveryRefusal::TakenOver(node)
-        });
+    check_no_successor(facts, answers)?;
+    if let Some(dispute) = facts.dispute(answers) {
+        return match dispute.better_ally() {
+            _ if !dispute.needs_choice() => Err(RecoveryRefusal::Majority),
+            Some(better) => Err(RecoveryRefusal::Behind(better.id.clone())),
+            None => Ok(()),
+        };
     }
-    let is_superseded = reported.is_some() || facts.successor.is_some();
+    let is_superseded = facts.successor_in(answers).is_some() || facts.successor.is_some();
     if facts.membership.members.len() == 1 && !is_superseded {
         return Err(RecoveryRefusal::Alone);
     }
     // Also look for a leader, because the membership may have changed since this node last saw it.
     let has_leader = facts.on_same_timeline(answers).any(NodeInfo::leads);
-    if has_leader || facts.can_elect(&facts.electors(answers, is_superseded)) {
+    if has_leader || facts.can_elect(answers, is_superseded) {
         return Err(RecoveryRefusal::Majority);
     }
-    // After a fork (members have committed different entries at one index), a newer log is no
-    // better if it is missing committed entries that this node has.
-    let committed = facts.on_same_timeline(answers).map(|info| info.log_summary().committed);
-    let mut held: Vec<_> = committed.chain([facts.log.committed]).collect();
-    held.retain(|point| !facts.log.history.lacks(*point));
-    let has_all = |info: &&NodeInfo| {
-        let history = info.log_summary().history;
-        held.iter().all(|point| !history.lacks(*point))
-    };
-    match facts.on_same_timeline(answers).filter(has_all).max_by_key(|info| info.last) {
+    match facts.on_same_timeline(answers).max_by_key(|info| info.last) {
         Some(best) if best.last > Some(facts.last) => {
             Err(RecoveryRefusal::Behind(best.member.id.clone()))
         }
@@ -215,17 +208,16 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, missing
         .members
         .keys()
         .chain(facts.successor.iter().map(|successor| &successor.node));
+    let others = others.chain(facts.opponents.iter().map(|info| &info.member.id));
     let others: BTreeSet<&str> = others.filter(|other| *other != id).map(String::as_str).collect();
     let others = Vec::from_iter(others).join(", ");
     let may_split = facts.silent_voters(answers) * 2 > facts.membership.voters();
     let loss = if let Some(Successor { node, .. }) = &facts.successor {
         format!("It is missing all writes that node {node} has accepted since its own takeover.")
-    } else if let Some(other) = facts.member_with_other_commits(answers) {
-        let node = &other.member.id;
-        format!(
-            "It is missing writes that node {node} has committed. `quorlite rejoin` saves those \
-             there."
-        )
+    } else if facts.dispute(answers).is_some() {
+        "It is missing the writes of the other side of the fork. The other nodes save their data in \
+         a file and rejoin."
+            .to_owned()
     } else if missing > 0 {
         format!("It is missing at least {missing} committed entries, and their writes are lost.")
     } else if may_split
@@ -255,14 +247,17 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, missing
     format!("Node {id} becomes a cluster of its own, without {others}. {loss}{split}{backup}")
 }
 
-/// Returns the answer of `leader`, if it still leads.
-pub(super) fn find_leader<'a>(
-    facts: &NodeFacts,
-    answers: &'a PeerAnswers,
-    leader: &str,
-) -> Result<&'a NodeInfo, RecoveryRefusal> {
-    let info = facts.in_same_cluster(answers).find(|info| info.member.id == leader && info.leads());
-    info.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))
+/// Whether this node gives up its data without being asked: for a leader that wins a fork, or for a
+/// takeover with which the operator has ended one.
+pub(super) fn rejoins_by_itself(facts: &NodeFacts, answers: &PeerAnswers) -> bool {
+    if let Some((successor, info)) = facts.successor_in(answers) {
+        return !successor.is_rival
+            && !successor.has_removed
+            && !info.removed.contains(&facts.own.node_id())
+            && info.takeover.as_ref().is_some_and(|takeover| takeover.ends_fork);
+    }
+    let Some(dispute) = facts.dispute(answers) else { return false };
+    dispute.other_leader().is_some_and(|leader| dispute.yields_to(leader))
 }
 
 /// Returns the node that has taken over, and the Raft address of its cluster's leader.
@@ -276,7 +271,17 @@ pub(super) fn check_rejoin(
         }
         Some((successor, info)) if info.superseded => (successor, None),
         Some((successor, info)) => (successor, info.leader.clone()),
-        None => (facts.successor.clone().ok_or(RecoveryRefusal::NoSuccessor)?, None),
+        // A node that was restored to before its own takeover has since received the new timeline.
+        None => {
+            let successor = facts.successor.clone().ok_or(RecoveryRefusal::NoSuccessor)?;
+            let continues = |info: &&NodeInfo| {
+                let takeover = info.takeover.as_ref();
+                !info.superseded && takeover.is_some_and(|known| known.since == successor.since)
+            };
+            let mut nodes = facts.in_same_cluster(answers).filter(continues);
+            let leader = nodes.find_map(|info| info.leader.clone()).filter(|_| !successor.is_rival);
+            (successor, leader)
+        }
     };
     let Successor { node, address, .. } = successor;
     let Some(leader) = leader else { return Err(RecoveryRefusal::SuccessorAway { node, address }) };

@@ -1,7 +1,9 @@
 //! Explains why a majority of the voters responds and still elects no leader. It does no I/O.
 //!
 //! This usually happens after a data directory was restored from a disk image, so that the voters'
-//! logs have forked or are missing committed entries. The election is evaluated on the log
+//! logs are missing committed entries. If they have forked, `dispute` explains it instead.
+//!
+//! The election is evaluated on the log
 //! summaries in the peers' `info` answers. If no candidate can win, the message recommends a
 //! takeover (a manual failover) on one node, and a rejoin on the others.
 
@@ -9,41 +11,67 @@ use std::cmp::Reverse;
 
 use super::facts::{NodeFacts, PeerAnswers};
 use crate::common::util::advice::advice;
-use crate::node::cluster::membership::Member;
+use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::info::NodeInfo;
 use crate::replication::raft::{Elector, LogSummary};
 
+/// A member that responds, and could vote if a candidate counted it as a voter.
+struct Participant<'a> {
+    member: &'a Member,
+    /// Its own membership, which differs from this node's if either was restored from an image.
+    membership: &'a Membership,
+    elector: Elector,
+}
+
+impl Participant<'_> {
+    fn is_voter_in(&self, membership: &Membership) -> bool {
+        membership.find(&self.member.node_id()).is_some_and(|listed| listed.is_voter)
+    }
+
+    /// Whether it campaigns, and gets a majority of the voters that it knows.
+    fn can_win(&self, all: &[Self]) -> bool {
+        let voters = all.iter().filter(|other| other.is_voter_in(self.membership));
+        let electors: Vec<Elector> = voters.map(|voter| voter.elector.clone()).collect();
+        // A demoted voter campaigns until its demotion is committed.
+        let may_lead = self.is_voter_in(self.membership)
+            || self.membership.changed > self.elector.log.committed.entry.index;
+        may_lead && self.elector.can_win(&electors, self.membership.voters())
+    }
+}
+
 impl NodeFacts {
-    /// Returns the voters that respond and take part in elections, sorted by id. This node is
-    /// included unless it `is_superseded`, which means that another node has taken over without it.
-    pub(super) fn electors<'a>(
+    /// Returns the members that respond, sorted by id. This node is included unless it
+    /// `is_superseded`, which means that another node has taken over without it.
+    fn participants<'a>(
         &'a self,
         answers: &'a PeerAnswers,
         is_superseded: bool,
-    ) -> Vec<(&'a Member, Elector)> {
-        let others = self
-            .on_same_timeline(answers)
-            .filter(|info| !info.superseded && !self.is_outdated(info))
-            .map(|info| (&info.member, info.log_summary(), info.in_doubt));
-        let own = (!is_superseded).then(|| (&self.own, self.log.clone(), self.distrusts_log));
-        // A node that distrusts its log (`in_doubt` in its answer) may have lost log entries or its
-        // vote. It does not vote while any voter is unresponsive.
+    ) -> Vec<Participant<'a>> {
+        let others = self.on_same_timeline(answers);
+        let others = others.filter(|info| !info.superseded && !self.is_outdated(info));
+        let others = others.map(|info| Participant {
+            member: &info.member,
+            membership: info.membership.as_ref().unwrap_or(&self.membership),
+            elector: Elector { log: info.log_summary(), distrusts_log: info.in_doubt },
+        });
+        let own = (!is_superseded).then(|| Participant {
+            member: &self.own,
+            membership: &self.membership,
+            elector: Elector { log: self.log.clone(), distrusts_log: self.distrusts_log },
+        });
+        // A node that distrusts its log may have lost log entries or its vote. It does not vote
+        // while any voter is unresponsive.
         let all_answer = self.silent_voters(answers) == 0;
-        let mut electors: Vec<(&Member, Elector)> = Vec::new();
-        for (member, log, distrusts_log) in others.chain(own) {
-            let is_voter = self.member_record(member).is_some_and(|listed| listed.is_voter);
-            let is_new = electors.iter().all(|(known, _)| known.id != member.id);
-            if is_voter && is_new && (all_answer || !distrusts_log) {
-                electors.push((member, Elector { log, distrusts_log }));
-            }
-        }
-        electors.sort_by_key(|(member, _)| &member.id);
-        electors
+        let mut all: Vec<_> = others.chain(own).collect();
+        all.retain(|node| all_answer || !node.elector.distrusts_log);
+        all.sort_by_key(|node| &node.member.id);
+        all.dedup_by_key(|node| &node.member.id);
+        all
     }
 
-    pub(super) fn can_elect(&self, electors: &[(&Member, Elector)]) -> bool {
-        let electors: Vec<Elector> = electors.iter().map(|(_, elector)| elector.clone()).collect();
-        electors.iter().any(|candidate| candidate.can_win(&electors, self.membership.voters()))
+    pub(super) fn can_elect(&self, answers: &PeerAnswers, is_superseded: bool) -> bool {
+        let all = self.participants(answers, is_superseded);
+        all.iter().any(|candidate| candidate.can_win(&all))
     }
 
     /// Whether a member is ignored because it has been downgraded, as after a restore from a disk
@@ -55,16 +83,15 @@ impl NodeFacts {
 
     /// Explains why this node will get no leader and what to do, if waiting cannot help.
     pub(super) fn stalemate(&self, answers: &PeerAnswers) -> Option<String> {
-        let electors = self.electors(answers, false);
         let mut members = self.on_same_timeline(answers);
         // Another node has taken over, so this node needs a rejoin and not an election.
         if self.successor.is_some() {
             return None;
         }
-        if let Some(leader) = self.forked_leader(answers) {
-            return Some(self.explain_forked_leader(leader));
+        if let Some(dispute) = self.dispute(answers) {
+            return dispute.explain();
         }
-        if self.can_elect(&electors) {
+        if self.can_elect(answers, false) {
             return None;
         }
         if let Some(NodeInfo { member, .. }) = members.find(|info| self.is_outdated(info)) {
@@ -75,9 +102,12 @@ impl NodeFacts {
             ));
         }
         let has_leader = self.on_same_timeline(answers).any(|info| info.leader.is_some());
-        if has_leader || electors.len() * 2 <= self.membership.voters() {
+        let all = self.participants(answers, false);
+        let voters = all.iter().filter(|node| node.is_voter_in(&self.membership));
+        if has_leader || voters.count() * 2 <= self.membership.voters() {
             return None;
         }
+        let electors: Vec<_> = all.iter().map(|node| (node.member, &node.elector)).collect();
         let logs: Vec<&LogSummary> = electors.iter().map(|(_, elector)| &elector.log).collect();
         let furthest =
             logs.iter().map(|log| log.committed).max_by_key(|point| point.entry.index)?;
@@ -102,7 +132,7 @@ impl NodeFacts {
             "Keep"
         };
         Some(format!(
-            "nodes {} cannot elect a leader, because their timelines differ or are missing \
+            "nodes {} cannot elect a leader, because they are missing \
              committed writes. A data directory was probably restored from a disk image. \
              {first_step} the data of node {}, which has the most committed entries, with `{}`. \
              Then run {}, which saves the other data in a file",

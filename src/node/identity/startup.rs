@@ -142,9 +142,10 @@ fn log_ignored_flags(facts: &NodeFacts, settings: &Settings) {
 impl NodeFacts {
     fn from_plan(plan: &StartPlan, settings: &Settings) -> Result<Self, StartError> {
         let (identity, last) = (&plan.identity, plan.last());
+        let membership = plan.membership().cloned().unwrap_or_default();
         Ok(Self {
             own: settings.local_member(identity),
-            membership: plan.membership().cloned().unwrap_or_default(),
+            membership: Membership { changed: membership.changed_by(last.index), ..membership },
             last: (last.term, last.index),
             log: plan.log_summary(),
             distrusts_log: plan.distrusts_log(),
@@ -154,6 +155,8 @@ impl NodeFacts {
             recalled: identity.recalled().map(str::to_owned),
             successor: files::read_successor(&settings.directory).map_err(start_error)?,
             announced_takeover: None,
+            opponents: Vec::from_iter(files::read_witness(&settings.directory)),
+            ignored_leader: None,
             phase: NodePhase::Start { was_always_alone: plan.was_always_alone() },
         })
     }
@@ -232,11 +235,12 @@ fn takeover_membership(
     }
     let facts = NodeFacts::from_plan(plan, settings)?;
     let answers = facts.ask(&settings.cluster.join, caller);
-    if let Err(error) = rules::check_takeover(&facts, &answers) {
+    // After a restart, this node may not know the nodes and commits that showed the fork.
+    let check = if ends_fork { rules::check_no_successor } else { rules::check_takeover };
+    if let Err(error) = check(&facts, &answers) {
         return Ok(Err(error));
     }
     let diverged = facts.successor_in(&answers).map(|(diverged, _)| diverged);
-    let ends_fork = ends_fork || facts.member_with_other_commits(&answers).is_some();
     let NodeFacts { own, membership: known, successor, last, .. } = facts;
     // A takeover starts in a later term than any other takeover that it knows of, and so outranks
     // it.

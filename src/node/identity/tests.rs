@@ -6,10 +6,10 @@ use serde_json::json;
 use super::decide::{IdentityAction, StartRefusal, decide};
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::incoming::{PeerNotice, accepts_recall, read_notice};
-use super::rules::{RecoveryRefusal, check_takeover, takeover_warning};
+use super::rules::{RecoveryRefusal, check_takeover, rejoins_by_itself, takeover_warning};
 use crate::node::cluster::membership::{Member, Membership, Takeover};
 use crate::node::joining::info::InfoQuestion;
-use crate::node::joining::info::NodeInfo;
+use crate::node::joining::info::{LogInfo, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
 use crate::replication::raft::{EntryId, History, Index, LogSummary, Term};
@@ -43,6 +43,8 @@ fn facts_for(ids: &[&str]) -> NodeFacts {
         recalled,
         successor,
         announced_takeover,
+        opponents: Vec::new(),
+        ignored_leader: None,
         phase,
     }
 }
@@ -299,5 +301,47 @@ fn a_takeover_is_void_only_if_its_node_was_removed() {
         cluster.leader = Some("a".to_owned());
         let stops = survivor.successor_in(&peer_answers(&[cluster])).is_some();
         assert_eq!(stops, is_void && !removed.is_empty(), "{case}");
+    }
+}
+
+/// Returns node `ids[0]` with the leaderships `runs`, whose members last changed at entry `changed`.
+fn side(ids: &[&str], runs: &str, changed: Index) -> NodeFacts {
+    let mut facts = facts_for(ids);
+    facts.log = LogSummary::new(History::parse(runs, EntryId { term: 2, index: 10 }).unwrap(), 10);
+    facts.membership.changed = changed;
+    facts
+}
+
+fn leading(facts: &NodeFacts) -> PeerAnswers {
+    peer_answers(&[NodeInfo {
+        leader: Some(facts.own.raft_address.clone()),
+        since: Some(facts.membership.since),
+        log: Some(LogInfo::new(&facts.log)),
+        membership: Some(facts.membership.clone()),
+        ..answer(&facts.own.id, facts.last)
+    }])
+}
+
+#[test]
+fn only_a_leader_with_the_newest_membership_wins_a_fork() {
+    let a = |ids, changed| side(ids, "1:1:1,2:a:6", changed);
+    let b = |ids, changed| side(ids, "1:1:1,2:b:6", changed);
+    let mut has_removed = a(&["a", "c"], 7);
+    has_removed.membership.removed.push("b/i".to_owned());
+    let mut recovered = b(&["b"], 7);
+    recovered.membership.since = 20;
+    for (own, leader, stops, yields, case) in [
+        (a(&["a"], 1), a(&["b", "a"], 7), false, false, "the logs agree"),
+        (a(&["a", "b"], 1), b(&["b", "a"], 1), false, true, "the members are the same"),
+        (a(&["a"], 1), b(&["b", "a"], 7), true, true, "this node is the image"),
+        (a(&["a", "b"], 7), b(&["b"], 1), false, false, "the leader is the image"),
+        (a(&["a", "c"], 7), b(&["b", "a"], 7), true, false, "both have changed the members"),
+        (a(&["a"], 1), b(&["b", "c"], 7), true, false, "the leader does not list this node"),
+        (has_removed, b(&["b"], 7), false, false, "the leader was removed"),
+        (a(&["a", "b"], 1), recovered, false, false, "peers.json has left this node out"),
+    ] {
+        let answers = leading(&leader);
+        let is_stopped = own.dispute(&answers).is_some_and(|dispute| dispute.witness().is_some());
+        assert_eq!((is_stopped, rejoins_by_itself(&own, &answers)), (stops, yields), "{case}");
     }
 }

@@ -87,7 +87,7 @@ impl DeltaSource {
             applied.configuration().voters() != raft.membership.configuration().voters();
         Ok(json!(Offer {
             node: handle.monitor().join_state.own().node_id(),
-            is_sound: is_intact && !raft.distrusts_log && handle.superseded().is_none(),
+            is_sound: is_intact && !raft.distrusts_log && handle.stop_reason().is_none(),
             is_leader: shared.consensus.is_leading(),
             applied: disk.applied.index,
             last: raft.last.index,

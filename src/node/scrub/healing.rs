@@ -10,6 +10,7 @@
 //! a leader without damage that can send a database.
 
 use std::io;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -60,31 +61,55 @@ impl Scrubber {
     /// database may have writes that the cluster does not have. The writer thread repeats its
     /// report until the repair.
     pub(super) fn record_mismatch(&mut self, index: Index, is_forked: bool) {
-        let known = self.mismatch.filter(|known| known.index == index);
-        let needs_copy = known.map_or(is_forked, |known| known.needs_copy);
-        self.mismatch = Some(PageMismatch { index, was_checked: false, needs_copy });
+        self.mismatch = Some(PageMismatch { index, was_checked: false, is_forked });
     }
 
-    /// Saves the database before a repair, if it may be the only copy of acknowledged writes.
-    pub(super) fn save_forked_database(&mut self) -> io::Result<()> {
-        let Some(mismatch) = self.mismatch.as_mut().filter(|known| known.needs_copy) else {
+    /// Saves the database before a repair replaces it. Fails if that is impossible, unless the
+    /// reason is the damage that the repair is to fix.
+    pub(super) fn save_database(&mut self) -> io::Result<()> {
+        let changed = self.handle.inner.shared.writer.disk().changed;
+        // A repair that keeps failing must not fill the disk with copies.
+        if self.saved_at == Some(changed) {
             return Ok(());
-        };
+        }
+        let loss = self.mismatch.filter(|mismatch| mismatch.is_forked).map(|mismatch| {
+            format!(
+                "This node's data had diverged from the cluster's before entry {}.",
+                mismatch.index
+            )
+        });
+        match self.copy_database(loss.as_deref()) {
+            Ok(file) => log::warn!("this node's database is kept as {}", file.display()),
+            Err(error) if loss.is_none() && self.is_unreadable() => {
+                log::warn!("the damaged database cannot be copied before its repair: {error}");
+            }
+            Err(error) => return Err(error),
+        }
+        self.saved_at = Some(changed);
+        Ok(())
+    }
+
+    fn copy_database(&self, loss: Option<&str>) -> io::Result<PathBuf> {
         let snapshot = backups::pin(&self.handle.inner).map_err(io::Error::other)?;
         // The copy must not take the space that the log needs.
         let directory = self.handle.folder();
         if os::free_bytes(directory)? < snapshot.bytes() + os::margin(directory, FREE_BYTES_MIN) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let loss = format!(
-            "This node's data had diverged from the cluster's before entry {}.",
-            mismatch.index
-        );
         let mut pages = Pages::uniform(snapshot, Journal::Delete, 0)?;
-        let file = self.handle.monitor().save_lost_writes(&mut pages, &loss)?;
-        log::error!("{loss} It is kept as {}", file.display());
-        mismatch.needs_copy = false;
-        Ok(())
+        self.handle.monitor().save_before_repair(&mut pages, loss)
+    }
+
+    /// Whether the database is damaged in another way than by differing from the other nodes.
+    fn is_unreadable(&self) -> bool {
+        let readers = &self.handle.inner.readers;
+        let is_corrupt = |description: String| {
+            !damage::failed_checks(self.handle.folder(), &self.database_name(), &description)
+                .differs
+        };
+        !readers.unhealed().is_empty()
+            || readers.has_unlocated_damage()
+            || self.mismatch.is_none() && self.handle.inner.shared.damage().is_some_and(is_corrupt)
     }
 
     /// Schedules the next healing attempt if the node is damaged, and otherwise resets the healing

@@ -151,7 +151,7 @@ impl Scrubber {
     /// Replaces the database and compares the result with the peers.
     fn repair(&mut self) -> Result<(), RepairError> {
         self.transfer_leadership()?;
-        self.save_forked_database().map_err(|error| RepairError::NotSaved(error.to_string()))?;
+        self.save_database().map_err(|error| RepairError::NotSaved(error.to_string()))?;
         let inner = &self.handle.inner;
         let (done, result) = bounded(1);
         let hold =

@@ -25,6 +25,14 @@ pub(in crate::node) struct RaftView {
     pub(in crate::node) membership_index: Index,
 }
 
+impl RaftView {
+    /// Returns the membership with `changed` set, even if an older release wrote it.
+    pub(in crate::node) fn dated_membership(&self) -> Membership {
+        let changed = self.membership.changed_by(self.membership_index);
+        Membership { changed, ..self.membership.clone() }
+    }
+}
+
 /// Replication progress that limits log compaction. Members that are receiving the whole database
 /// are tracked in `snapshot_transfers` instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

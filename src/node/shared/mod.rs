@@ -14,7 +14,7 @@ mod request_gate;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -63,19 +63,6 @@ impl Default for RankQueue {
         let (sender, receiver) = bounded(RANK_QUERIES_MAX);
         Self(sender, receiver)
     }
-}
-
-/// The leader is missing entries that this node knows to be committed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error(
-    "node {leader} was elected without committed entries that this node has, probably because a \
-     data directory was restored from a disk image. Once that leader is known to have a majority, \
-     this node saves its data in a file and rejoins. If it keeps waiting, start the other voters, \
-     or run `quorlite rejoin` here. To keep the data here instead, stop the other side and run \
-     `quorlite takeover` here"
-)]
-pub(super) struct Divergence {
-    pub(super) leader: String,
 }
 
 /// The number of repaired pages at which a disk counts as failing. One bad spot damages only a few.
@@ -147,7 +134,13 @@ pub(super) struct SharedState {
     pub(super) read_faults: SharedValue<ReadFaults>,
     /// The node that has performed a takeover (a manual failover) without this node.
     pub(super) successor: OnceLock<Successor>,
-    pub(super) divergence: SharedValue<Option<Divergence>>,
+    /// The Raft id of a leader that is missing entries which this node has committed.
+    pub(super) ignored_leader: SharedValue<Option<NodeId>>,
+    /// Why a fork keeps this node from voting, leading and serving; see `identity::dispute`.
+    pub(super) fork_stop: SharedValue<Option<String>>,
+    /// The reports of archives that have writes which this leader has lost. Each counts for as long
+    /// as its backup target keeps it alive.
+    pub(super) rollbacks: SharedValue<Vec<Weak<String>>>,
     /// This node has learned of its removal, although its own log may not contain that entry.
     pub(super) is_removed: SharedValue<bool>,
 }

@@ -1,6 +1,7 @@
 //! The node operations that an automatic backup needs: leadership checks and snapshots of the
 //! database. They form a trait so that simulations can replace the node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::BackupError;
@@ -42,6 +43,10 @@ pub(super) trait BackupHost: Send {
     fn taken_over_at(&self) -> u64 {
         0
     }
+
+    /// Stops the node from serving, for as long as `reason` lives, because its archive has a write
+    /// of `term` that it has lost.
+    fn stop_for_lost_write(&self, _term: u64, _reason: &Arc<String>) {}
 
     /// The tag that a backup taken now would have: equal tags mean equal content.
     fn content_tag(&self) -> String;
@@ -99,6 +104,13 @@ impl BackupHost for Handle {
 
     fn taken_over_at(&self) -> u64 {
         self.monitor().fork().map_or(0, |fork| fork.unix_ms.unsigned_abs())
+    }
+
+    fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) {
+        // With `peers.json`, the operator has given up the writes that no survivor had.
+        if term >= self.recovery_term() {
+            self.report_rollback(reason);
+        }
     }
 
     fn content_tag(&self) -> String {

@@ -8,6 +8,7 @@
 //! A *claim* is a note in a backup's record that its cluster supersedes another timeline. A *sign
 //! of life* is a later note by the superseded cluster that it still runs, which cancels the claim.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::error::BackupError;
@@ -59,8 +60,12 @@ impl TargetStatus {
     }
 
     /// Sets the finding about a diverged timeline, or clears it with `None`. Logs it when it first
-    /// appears.
-    pub(super) fn record_diverged(&self, diverged: Option<&TimelineDivergence>) {
+    /// appears. If the cluster has lost writes that its own archive has, `host` stops serving.
+    pub(super) fn record_diverged(
+        &self,
+        host: &dyn BackupHost,
+        diverged: Option<&TimelineDivergence>,
+    ) {
         let problem =
             diverged.map(|diverged| describe(diverged, self.plan.keys.recipients.is_some()));
         if let Some((text, fix)) = &problem
@@ -68,6 +73,14 @@ impl TargetStatus {
         {
             log::error!("{}: {text}; {fix}", self.destination);
         }
+        let own_archive = diverged.filter(|diverged| diverged.is_rolled_back && diverged.has_log);
+        let lost_term = own_archive.and_then(|diverged| diverged.lost_term);
+        let rollback = lost_term.zip(problem.as_ref()).map(|(term, (text, fix))| {
+            let reason = Arc::new(format!("{}: {text}; {fix}", self.destination));
+            host.stop_for_lost_write(term, &reason);
+            reason
+        });
+        self.with(|state| state.rollback = rollback);
         self.set_finding(FindingKind::NotRestorable, problem);
     }
 }
@@ -190,7 +203,7 @@ impl RestoreWatch {
             match status.find_diverged(&*runner.host, &runner.stop) {
                 Ok(diverged) => {
                     self.harmless = diverged.is_none().then(|| fingerprint(&catalogue));
-                    status.record_diverged(diverged.as_ref());
+                    status.record_diverged(&*runner.host, diverged.as_ref());
                 }
                 Err(error) => log::warn!(
                     "cannot tell what a restore from {} would give: {error}",

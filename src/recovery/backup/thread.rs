@@ -333,7 +333,7 @@ impl BackupScheduler {
         self.status.with(|state| (state.lookup_failure, state.check_failure) = (None, None));
         if !self.is_leading {
             self.status.with(|state| state.next_due = None);
-            self.status.record_diverged(None);
+            self.status.record_diverged(&*self.runner.host, None);
             self.status.set_finding(FindingKind::DamagedBackup, None);
             return;
         }

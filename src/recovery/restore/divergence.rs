@@ -44,6 +44,8 @@ pub(crate) struct TimelineDivergence {
     pub(crate) has_log: bool,
     /// Whether the other timeline is the cluster's own, from before its data was rolled back.
     pub(crate) is_rolled_back: bool,
+    /// The term of the other timeline's last write, if the live cluster is certain not to have it.
+    pub(crate) lost_term: Option<u64>,
     /// A description of the other timeline's last write and size.
     pub(crate) end: String,
     /// A backup with these `claims` and this `alive_at` would rank as the newest.
@@ -194,6 +196,10 @@ fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDiver
         name: other.name(),
         has_log: other.logs().next().is_some(),
         is_rolled_back: other.head().data_version.cluster == live.version.cluster,
+        lost_term: (other.0.iter())
+            .filter(|state| !(live.holds(state) || state.is_log && state.may_be_later))
+            .map(|state| state.data_version.changed.term)
+            .max(),
         end: describe_end(other, &Vec::from_iter(contents.archives.iter().flatten())),
         claims,
         alive_at: own

@@ -13,8 +13,8 @@
 //!    committed entry. This costs a healthy cluster nothing, because a legitimate leader has all
 //!    committed entries.
 //! 2. A node ignores a leader that is missing one of the node's committed entries, and records a
-//!    [`Fork`]. The driver (the core's caller) then saves the node's data and rejoins the cluster.
-//!    Until then the node can still win an election among the members that share its history.
+//!    [`Fork`]. It can still win an election among the members that share its history, unless
+//!    the driver (the core's caller) stops it because the other side has a newer membership.
 //! 3. A node that sees two leadership ids in one term moves to the next term, which deposes both
 //!    leaders.
 //!
@@ -213,11 +213,6 @@ impl Core {
         }
         if self.leader() == Some(leader) {
             self.role = Role::Follower { leader: None };
-        }
-        // A sole voter needs no acknowledgements, so it would otherwise continue as a second
-        // leader.
-        if provenance.tag.is_some() && self.configuration().is_only_voter(&self.id) {
-            self.set_removed(true);
         }
     }
 

@@ -17,7 +17,7 @@
 //! | offset | size | field |
 //! |-------:|-----:|-------|
 //! |  0 |  8 | `QLWMRK01` |
-//! |  8 | 56 | the fields of [`Watermark`] except `committed`, in order, 8 bytes for each number |
+//! |  8 | 56 | the fields of [`Watermark`] except `committed`, in order, then a 0; 8 bytes each |
 //! | 64 |  4 | CRC32C of those fields |
 //! | 68 | 16 | term and index of `committed`; zeros if an older release wrote the file |
 //! | 84 |  4 | CRC32C of that term and index |
@@ -71,8 +71,6 @@ pub(crate) struct Watermark {
     pub(crate) changed: EntryId,
     /// The last applied entry of any kind.
     pub(crate) committed: EntryId,
-    /// Whether the node shut down cleanly, so that the log never extended further.
-    pub(super) is_final: bool,
 }
 
 /// The result of reading the watermark file.
@@ -119,12 +117,6 @@ impl StoredWatermark {
 }
 
 impl Watermark {
-    /// Whether a log that ends at `last` is known to be complete. The index is compared because a
-    /// release without watermarks may have appended to the log since the clean shutdown.
-    pub(crate) const fn has_ended_at(&self, last: Index) -> bool {
-        self.is_final && self.last == last
-    }
-
     /// Records that the log in `dir` once reached `last`. From then on, the log counts as damaged.
     pub(crate) fn record_loss(dir: &Path, last: EntryId) -> io::Result<()> {
         // No log can reach this position.
@@ -137,9 +129,9 @@ impl Watermark {
     }
 
     fn encode(&self) -> [u8; SECTOR_BYTES] {
-        let Self { synced, term, last, changed, committed, is_final } = *self;
+        let Self { synced, term, last, changed, committed } = *self;
         let SegmentOffset { sequence, offset } = synced;
-        let fields = [sequence, offset, term, last, changed.term, changed.index, is_final.into()];
+        let fields = [sequence, offset, term, last, changed.term, changed.index, 0];
         let mut sector = [0; SECTOR_BYTES];
         let (magic, rest) = sector.split_at_mut(MAGIC.len());
         magic.copy_from_slice(&MAGIC);
@@ -163,7 +155,6 @@ impl Watermark {
             last: field(3),
             changed,
             committed,
-            is_final: field(6) != 0,
         })
     }
 }
@@ -281,7 +272,6 @@ impl WatermarkFile {
 
 impl Drop for WatermarkFile {
     fn drop(&mut self) {
-        self.latest.is_final = true;
         self.write();
     }
 }
@@ -298,7 +288,6 @@ mod tests {
             last: 9,
             changed: EntryId { term: 1, index: 7 },
             committed: EntryId { term: 3, index: 8 },
-            is_final: true,
         };
         let mut bytes = [at(800).encode(), at(400).encode()].concat();
         assert_eq!(StoredWatermark::parse(&bytes), StoredWatermark::Valid(at(800)));

@@ -34,6 +34,19 @@ pub(super) fn write_and_back_up(server: &Server, test_target: &TestTarget) -> Ve
     contents(server)
 }
 
+/// Like [`write_and_back_up`], on a node that was restored from an image. It restarts without its
+/// target for the write, because its archive would otherwise stop it.
+fn write_unaware_and_back_up(server: &mut Server, test_target: &TestTarget) -> Vec<String> {
+    let mut rows = Vec::new();
+    server.kill9();
+    server.start_without_flags_first(|server| {
+        server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+        rows = contents(server);
+    });
+    run_client_on(server, test_target, &["backups", "now"]);
+    rows
+}
+
 fn listed(test_target: &TestTarget) -> Value {
     serde_json::from_str(&client(test_target, &["backups", "--json"]).1).unwrap()
 }
@@ -208,8 +221,10 @@ fn a_restored_disk_image_neither_overwrites_nor_outranks_later_backups() {
         run_client_on(&server, &test_target, &["backups", "now"]);
         assert_eq!(restored(&test_target, moment), Ok(last_night.clone()), "{more}");
         // Write until the entry numbers exceed those of the abandoned timeline.
-        (0..4).for_each(|_| drop(write_and_back_up(&server, &test_target)));
-        let now = write_and_back_up(&server, &test_target);
+        server.kill9();
+        copy_dir(&test_target.sibling("image"), server.directory());
+        (0..4).for_each(|_| drop(write_unaware_and_back_up(&mut server, &test_target)));
+        let now = write_unaware_and_back_up(&mut server, &test_target);
         let (_, question) = restored(&test_target, moment).unwrap_err();
         let by_name =
             |name| restored(&test_target, &[moment, &["--timeline", name]].concat()).unwrap();
@@ -287,8 +302,7 @@ fn keep_retains_the_base_backup_of_a_diverged_timeline() {
     let lost = contents(&server);
     server.kill9();
     copy_dir(&test_target.sibling("image"), server.directory());
-    server.start();
-    (0..4).for_each(|_| drop(write_and_back_up(&server, &test_target)));
+    (0..4).for_each(|_| drop(write_unaware_and_back_up(&mut server, &test_target)));
     let (_, question) = restored(&test_target, &LATEST).unwrap_err();
     assert_eq!(
         restored(&test_target, &["--at", "latest", "--timeline", offered_timelines(&question)[1]]),
@@ -321,8 +335,7 @@ fn a_leader_that_died_before_it_recorded_its_term_has_diverged_only_from_an_imag
         if is_set_back {
             copy_dir(&test_target.sibling("image"), server.directory());
         }
-        server.start();
-        (0..4).for_each(|_| drop(write_and_back_up(&server, &test_target)));
+        (0..4).for_each(|_| drop(write_unaware_and_back_up(&mut server, &test_target)));
         if is_set_back {
             let (_, question) = restored(&test_target, &LATEST).unwrap_err();
             let args = ["--at", "latest", "--timeline", offered_timelines(&question)[1]];

@@ -9,7 +9,7 @@ use crate::client::program::RunOutput;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::promises::images;
 use crate::promises::terminal::{output, shell};
-use crate::support::database;
+use crate::support::{database, eventually};
 
 const ROWS: &str = "SELECT v FROM t ORDER BY v";
 
@@ -55,12 +55,22 @@ fn check_rollback(writes_after_rollback: u32) {
     run(&cluster, &sync);
     let all = cluster.node(cluster.leader()).rows(ROWS);
 
+    // A cluster that reaches its archive would refuse these writes.
+    let away = nas.with_extension("away");
+    fs::rename(&nas, &away).unwrap();
+    fs::write(&nas, "").unwrap();
     while_all_are_off(&mut cluster, images::put_back);
     write(&cluster, 100..100 + writes_after_rollback);
     let rolled_back_rows = cluster.node(cluster.leader()).rows(ROWS);
     let mail = run(&cluster, &cron).stderr;
     assert_eq!(run(&cluster, &cron).stderr, "");
-    run(&cluster, &format!("{client} backups now"));
+    fs::remove_file(&nas).unwrap();
+    fs::rename(&away, &nas).unwrap();
+    eventually("the archive stops the cluster", CONVERGE_MAX, || {
+        output(&mut shell(cluster.temp_dir(), &format!("{client} backups now")));
+        cluster.nodes.iter().all(|node| !node.is_ready()).then_some(())
+    });
+    assert!(!cluster.try_write(1, "DELETE FROM t"));
 
     let list = advised(&mail, "quorlite backups");
     run(&cluster, &advised(&run(&cluster, &list).stdout, "quorlite restore"));

@@ -116,7 +116,8 @@ fn client_restore_with_a_time_that_a_rollback_has_lost() {
     let restore = format!("quorlite restore --yes --at {time}");
     enter(&server, &restore).fails(2, &format!("--timeline {lost}"));
     assert_eq!(server.get(&format!("/db/query?at={time}&q=SELECT+1")).status(), 400);
-    assert_eq!(server.value(ROWS), "new");
+    let rows = server.get("/db/query?level=none&format=lines&q=SELECT+v+FROM+t").text();
+    assert_eq!(rows.trim(), "new");
     enter(&server, &format!("{restore} --timeline {lost} --from '{}'", site.source)).expect();
     assert_eq!(server.value(ROWS), "early lost");
 }

@@ -131,8 +131,36 @@ fn after_image(site: &Site, writes: usize) -> Server {
 
 #[test]
 fn client_backups_with_old_image() {
-    claim_after(|site| after_image(site, 0), "early lost");
     claim_after(|site| after_image(site, 3), "early lost");
+}
+
+#[test]
+fn server_start_with_old_image_fetches_the_later_writes_from_the_archive() {
+    let site = Site::new("");
+    let mut server = images::ahead_of_its_image(site.node().start());
+    enter(&server, SYNC).expect();
+    server.kill9();
+    images::put_back(server.directory(), &server.temp_dir().join("image"));
+    server.start();
+    assert_eq!(server.value(ROWS), "early lost");
+    site.assert_restorable(&server);
+}
+
+#[test]
+fn client_backups_with_old_image_that_serves_nothing_until_the_user_chooses() {
+    for (choice, rows) in [("quorlite restore", "early lost"), ("quorlite backups claim", "new")] {
+        let site = Site::new("");
+        let server = after_image(&site, 1);
+        let report = eventually("it is not ready", WAIT_MAX, || {
+            Some(server.get("/readyz").text()).filter(|text| text.contains("was rolled back"))
+        });
+        enter(&server, "quorlite execute 'DELETE FROM t'").fails(4, "was rolled back");
+        enter(&server, "quorlite query 'SELECT * FROM t'").fails(4, "was rolled back");
+        enter(&server, &format!("{} --yes", advised(&report, choice))).expect();
+        assert_eq!(server.value(ROWS), rows);
+        site.assert_restorable(&server);
+        assert_eq!(server.get("/readyz").status(), 200);
+    }
 }
 
 #[test]
