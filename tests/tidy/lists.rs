@@ -41,16 +41,16 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "restore",
         &[
-            "command", "db", "encrypt", "fields", "node", "os", "backends", "raft", "stats",
-            "storage", "text",
+            "auth", "command", "db", "encrypt", "fields", "node", "os", "backends", "raft",
+            "stats", "storage", "text",
         ],
     ),
     (
         "backup",
         &[
-            "archive", "auth", "db", "duration", "encrypt", "fields", "memory", "node", "os",
-            "outbound", "restore", "backends", "proxy", "released", "tls", "stats", "storage",
-            "text",
+            "archive", "auth", "config", "db", "duration", "encrypt", "fields", "memory", "node",
+            "os", "outbound", "restore", "backends", "proxy", "released", "tls", "stats",
+            "storage", "text",
         ],
     ),
     (
@@ -128,7 +128,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("size", &[]),
     ("stats", &[]),
     ("text", &[]),
-    ("tls", &[]),
+    ("tls", &["os"]),
     ("util", &[]),
 ];
 
