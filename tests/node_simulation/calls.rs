@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::common::os::lock;
+use crate::common::util::injected_bug::{InjectedBug, plant};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::identity::facts::LocalData;
@@ -28,6 +29,25 @@ pub(super) struct CallNetwork {
     pub(super) cut: Mutex<BTreeSet<(usize, usize)>>,
     /// Every refusal that a node has sent.
     pub(super) refusals: Mutex<Vec<String>>,
+    /// The bug that is planted, because a node makes its `info` calls on other threads.
+    pub(super) bug: Mutex<Option<InjectedBug>>,
+}
+
+impl CallNetwork {
+    /// Whether a majority follows `leader` and can reach it. This stands in for a round of
+    /// heartbeats, which cannot happen while the only thread waits for a call.
+    fn has_majority(&self, leader: &Handle) -> bool {
+        let (id, raft) = (leader.inner.transport.id(), leader.inner.shared.consensus.raft());
+        let (nodes, cut) = (lock(&self.nodes), lock(&self.cut));
+        let own = nodes.values().find(|(_, node)| node.inner.transport.id() == id);
+        let followers = nodes.values().filter(|(at, node)| {
+            let view = node.inner.shared.consensus.raft();
+            raft.membership.configuration().is_voter(node.inner.transport.id())
+                && (view.term, &view.leader) == (raft.term, &raft.leader)
+                && own.is_some_and(|(own, _)| own == at || !cut.contains(&(*at, *own)))
+        });
+        leader.is_leader() && 2 * followers.count() > raft.membership.voters()
+    }
 }
 
 /// Makes the calls of the node with this index.
@@ -42,6 +62,15 @@ impl PeerCaller for SimulatedCaller {
         let peer = lock(&self.0.nodes).get(address).cloned().filter(is_reachable);
         let (_, handle) =
             peer.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
+        if let Some(bug) = *lock(&self.0.bug) {
+            plant(Some(bug));
+        }
+        if request["confirm_lead"] == true {
+            return match self.0.has_majority(&handle) {
+                true => self.call(address, name, &json!({})),
+                false => Err(CallError::Refused { status: 503, text: "no leader".into() }.into()),
+            };
+        }
         let host = NonBlockingHost::new(&handle);
         let answer = if name == "join" {
             let join_state = &handle.inner.monitor.join_state;

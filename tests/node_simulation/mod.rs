@@ -10,7 +10,7 @@
 //! must then converge, and every client must get its response.
 //!
 //! The runs of `incidents` have other faults and invariants, because they test which cluster a node
-//! belongs to.
+//! belongs to. So do those of `images`, which restore old disk images.
 //!
 //! Start reading at `runs`, which has the tests, and `world`, which has the main loop. Times are
 //! simulated milliseconds. A parameter called `at` is the index of a node in `World::nodes`.
@@ -23,6 +23,7 @@ mod cluster_state;
 mod corruption;
 mod delivery;
 mod faults;
+mod images;
 mod incidents;
 mod invariants;
 mod network;

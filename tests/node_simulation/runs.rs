@@ -7,8 +7,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use super::cluster_state::StateClients;
+use super::images::ImageRun;
 use super::world::World;
-use crate::common::util::injected_bug::{InjectedBug, plant};
+use crate::common::os::lock;
+use crate::common::util::injected_bug::{InjectedBug, plant, planted};
 
 /// Number of seeds that the tests run.
 const SEEDS: u64 = 6;
@@ -29,6 +31,9 @@ const INCIDENTS_FROM: u64 = 100_000;
 /// Seeds form blocks of this size, and the runs of every second block change the cluster state.
 const STATE_FROM: u64 = 50_000;
 
+/// Runs with this seed or a higher one restore disk images.
+const IMAGES_FROM: u64 = 1_000_000_000_000_000;
+
 /// The number of incidents in a run of `incidents`.
 const INCIDENTS_PER_RUN: usize = 5;
 
@@ -45,7 +50,12 @@ fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
         if seed >= CORRUPTION_FROM && seed.is_multiple_of(2) {
             (world.plan.corruption, world.plan.removals) = (CORRUPTION_RATE, 0);
         }
-        if (INCIDENTS_FROM..2 * INCIDENTS_FROM).contains(&seed)
+        if seed >= IMAGES_FROM {
+            let bug = InjectedBug::CallerStaysUnknown;
+            *lock(&world.call_network.bug) = planted(bug).then_some(bug);
+            world.state_clients = None;
+            ImageRun::new(&mut world).run();
+        } else if (INCIDENTS_FROM..2 * INCIDENTS_FROM).contains(&seed)
             || seed % 4 == 3 && seed >= INCIDENTS_FROM
         {
             world.run_incidents(INCIDENTS_PER_RUN);
@@ -133,6 +143,25 @@ fn every_injected_settings_bug_is_found() {
     ] {
         assert_bug_is_found(bug, STATE_FROM + first, message);
     }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn every_injected_image_bug_is_found() {
+    for (bug, first, message) in [
+        (InjectedBug::ServesDespiteFork, 2, "serves old data"),
+        (InjectedBug::CallerStaysUnknown, 17, "serves old data"),
+        (InjectedBug::ForgetsDispute, 2, "a restart ends a stop"),
+        (InjectedBug::YieldsToOlderMembership, 2, "a minority wins"),
+    ] {
+        assert_bug_is_found(bug, IMAGES_FROM + first, message);
+    }
+}
+
+/// `SIMULATE_OLD_IMAGES` sets the number of seeds.
+#[test]
+fn whole_nodes_never_yield_to_an_image_of_an_older_membership() {
+    run_many(IMAGES_FROM, env_number("SIMULATE_OLD_IMAGES").unwrap_or(SEEDS), Duration::ZERO);
 }
 
 /// `SIMULATE_SETTINGS` sets the number of seeds.

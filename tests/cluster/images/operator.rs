@@ -152,7 +152,8 @@ impl Trial {
             })
             .collect();
         let choice = Vec::from_iter(choices.first().unwrap());
-        if choices.len() > 1 || choice.len() != 2 {
+        // Two images can lead on their own, and two commands cannot express three histories.
+        if (choices.len() > 1 && self.restored.len() < 2) || choice.len() != 2 {
             return self.steps.push(format!("doctor offers no common choice: {choices:?}"));
         }
         let command = choice[self.random.index(2)];

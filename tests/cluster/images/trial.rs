@@ -29,6 +29,7 @@ pub(super) struct Trial {
     pub(super) members: BTreeMap<usize, bool>,
     pub(super) removed: BTreeSet<usize>,
     images: BTreeMap<usize, Vec<PathBuf>>,
+    pub(super) restored: Vec<usize>,
     pub(super) has_archive: bool,
     /// The members that hold `LATEST` after the restore.
     pub(super) holders: BTreeSet<usize>,
@@ -70,6 +71,7 @@ impl Trial {
             members: [(1, true)].into(),
             removed: BTreeSet::new(),
             images: BTreeMap::new(),
+            restored: Vec::new(),
             holders: BTreeSet::new(),
             must_survive: Rows::new(),
             steps: Vec::new(),
@@ -221,6 +223,7 @@ impl Trial {
         }
         self.write_latest();
         let restored = self.choose_restored();
+        self.restored.clone_from(&restored);
         self.holders.retain(|number| !restored.contains(number));
         for &number in &self.holders {
             self.must_survive.extend(self.rows(number).expect("a member answers"));
