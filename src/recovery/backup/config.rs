@@ -262,23 +262,6 @@ pub(super) fn plan(
     Ok((plan, target))
 }
 
-/// Removes the field `keep` from `fields`, and parses it as a retention policy.
-pub(super) fn keep(
-    fields: &mut Fields,
-    has_log: bool,
-) -> Result<Option<RetentionPolicy>, ConfigError> {
-    let keep = fields.take("keep").map(RetentionPolicy::parse).transpose()?;
-    // With only one backup, the state before a mistake would be lost as soon as the next backup is
-    // taken.
-    Ok(keep.map(|keep| {
-        if has_log && keep.within.is_none() {
-            RetentionPolicy { count: keep.count.max(2), ..keep }
-        } else {
-            keep
-        }
-    }))
-}
-
 fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
     let mut fields = match fields.take("encrypt") {
         None => return Ok(EncryptionKeys::default()),

@@ -3,9 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
-use super::config;
 use super::spec::TargetSpec;
 use crate::common::text::FileDigest;
 
@@ -21,8 +18,9 @@ pub(super) struct ConfigFingerprint {
 impl ConfigFingerprint {
     pub(super) fn read(path: &Path) -> Self {
         let file = FileDigest::read(path);
-        let keys = if file.is_some() { key_files(path) } else { Vec::new() };
-        let keys = keys.iter().map(|name| FileDigest::read(name)).collect();
+        let specs = file.as_ref().and_then(|_| TargetSpec::read(path).ok()).unwrap_or_default();
+        let names = specs.iter().flat_map(TargetSpec::key_names);
+        let keys = names.map(|name| FileDigest::read(name.as_ref())).collect();
         Self { path: path.to_owned(), file, keys }
     }
 
@@ -30,18 +28,4 @@ impl ConfigFingerprint {
     pub(super) fn reread(&self) -> Self {
         if self.file.is_some() { Self::read(&self.path) } else { self.clone() }
     }
-}
-
-/// Returns the values under `encrypt` that may be paths of key files.
-fn key_files(path: &Path) -> Vec<PathBuf> {
-    let sections = config::read_file("auto-backup", path, |text, lookup| {
-        TargetSpec::parse_each(text, lookup, |spec| {
-            Ok(spec.fields.peek("encrypt").unwrap_or_default())
-        })
-    });
-    let values = sections.iter().flatten().flat_map(|encrypt: &Value| {
-        let listed = encrypt["recipients"].as_array().into_iter().flatten();
-        listed.chain([&encrypt["recipients"], &encrypt["identity_file"]])
-    });
-    values.filter_map(Value::as_str).map(|name| name.trim().into()).collect()
 }

@@ -11,9 +11,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::config;
 use super::policy::{RemovalKind, RetentionPolicy};
 use super::replaced::{self, is_stored};
+use super::safeguards::Safeguards;
 use crate::common::encrypt::EncryptionKeys;
 use crate::common::fields::Fields;
 use crate::common::os;
@@ -51,9 +51,9 @@ pub(crate) fn prune(
 ) -> Result<PruneReport, ArchiveError> {
     // The machine that prunes need not have the secret key.
     let location = &location.without_identity_files();
-    let is_append_only = fields.flag("append_only").map_err(unusable)? == Some(true);
+    let stated = Safeguards::parse(&fields, false).map_err(unusable)?;
+    let (keep, is_append_only) = (stated.keep, stated.append_only == Some(true));
     let has_log = fields.take("log").is_some();
-    let keep = config::keep(&mut fields, has_log).map_err(unusable)?;
     // Only an append-only target keeps the old versions of the catalogue that a delay needs.
     let has_work = keep.is_some() && options.delay.is_none() || options.timeline.is_some();
     if !is_append_only && !has_work {

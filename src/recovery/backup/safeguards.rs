@@ -8,7 +8,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::config;
 use super::policy::RetentionPolicy;
 use super::shared::summary::TargetSummary;
 use crate::common::duration;
@@ -61,8 +60,14 @@ impl Safeguards {
         let rules = Fields::new("in keep", given.clone());
         let span = rules.ok().and_then(|rules| rules.peek("within")).unwrap_or(given);
         let minutes = span.as_str().and_then(bare_minutes).map(Lapse::Minutes);
+        let mut keep = fields.take("keep").map(RetentionPolicy::parse).transpose()?;
+        // With only one backup, the state before a mistake would be lost as soon as the next backup
+        // is taken.
+        if let Some(keep) = keep.as_mut().filter(|keep| has_log && keep.within.is_none()) {
+            keep.count = keep.count.max(2);
+        }
         Ok(Self {
-            keep: config::keep(&mut fields, has_log)?,
+            keep,
             append_only: fields.flag("append_only")?,
             encrypts: fields.take("encrypt").map(|keys| keys != false),
             doubt: minutes.or(has_default_keep.then_some(Lapse::DefaultRetention)),

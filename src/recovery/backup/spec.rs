@@ -21,7 +21,7 @@ use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::target_url::{TargetUrl, url_in};
 use crate::recovery::backends::source;
-use crate::recovery::restore::{ArchiveError, TargetLocation, parse_targets};
+use crate::recovery::restore::{ArchiveError, TARGETS_MAX, TargetLocation};
 
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
@@ -47,7 +47,7 @@ impl TryFrom<Value> for TargetSpec {
     type Error = ConfigError;
 
     fn try_from(value: Value) -> Result<Self, ConfigError> {
-        Self::parse(1, Fields::new("for the target", with_plain_names(value))?)
+        Self::parse(1, with_plain_names(value))
     }
 }
 
@@ -100,12 +100,23 @@ impl TargetSpec {
         mut validate: impl FnMut(Self) -> Result<T, ConfigError>,
     ) -> Result<Vec<T>, ConfigError> {
         let has_default_keep = TargetUrl::parse(text).is_ok_and(|url| url.value("keep").is_none());
-        parse_targets(source::parse(text, lookup)?, |number, fields| {
-            validate(Self { has_default_keep, ..Self::parse(number, fields)? })
-        })
+        let mut parse =
+            |number, value| validate(Self { has_default_keep, ..Self::parse(number, value)? });
+        let list = match source::parse(text, lookup)? {
+            Value::Array(list) => list,
+            only => return Ok(vec![parse(1, only)?]),
+        };
+        let rule = format!("the list must have 1 to {TARGETS_MAX} targets");
+        forbid(!(1..=TARGETS_MAX).contains(&list.len()), &rule)?;
+        let numbered = |(number, value)| {
+            parse(number, value)
+                .map_err(|error| ConfigError::Rule(format!("target {number}: {error}")))
+        };
+        (1..).zip(list).map(numbered).collect()
     }
 
-    fn parse(number: usize, mut fields: Fields) -> Result<Self, ConfigError> {
+    fn parse(number: usize, value: Value) -> Result<Self, ConfigError> {
+        let mut fields = Fields::new("for the target", value)?;
         forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
         let has_label = fields.peek("label").is_some_and(|label| label != "");
         let mut location = TargetLocation::take(number, &mut fields)?;
@@ -127,6 +138,14 @@ impl TargetSpec {
 
     pub(super) fn set_label(&mut self, label: &str) {
         (self.location.label, self.has_label) = (label.to_owned(), true);
+    }
+
+    /// The public keys and key files that the field `encrypt` lists.
+    pub(super) fn key_names(&self) -> Vec<String> {
+        let encrypt = self.fields.peek("encrypt").unwrap_or_default();
+        let listed = encrypt["recipients"].as_array().into_iter().flatten();
+        let all = listed.chain([&encrypt["recipients"], &encrypt["identity_file"]]);
+        all.filter_map(Value::as_str).map(|name| name.trim().to_owned()).collect()
     }
 
     pub(crate) fn is_directory(&self) -> bool {

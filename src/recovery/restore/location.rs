@@ -5,8 +5,6 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use serde_json::Value;
-
 use super::downloads::Downloads;
 use super::store::{ArchiveError, ArchiveStore};
 use crate::common::encrypt::{EncryptionKeys, Identities, KeyError};
@@ -34,26 +32,6 @@ pub(crate) struct TargetLocation {
     pub(super) downloads: Downloads,
     /// The timelines that are not opened, because they cannot be the newest; see `closed`.
     pub(crate) skipped: BTreeSet<String>,
-}
-
-/// Parses a configuration, which is one target or a list of them. `parse` also receives the
-/// target's position, starting at 1.
-pub(crate) fn parse_targets<T>(
-    value: Value,
-    mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
-) -> Result<Vec<T>, ConfigError> {
-    let Value::Array(list) = value else {
-        return Ok(vec![parse(1, Fields::new("for the target", value)?)?]);
-    };
-    if !(1..=TARGETS_MAX).contains(&list.len()) {
-        return Err(ConfigError::Rule(format!("the list must have 1 to {TARGETS_MAX} targets")));
-    }
-    let parse = |(number, value)| {
-        Fields::new("for the target", value)
-            .and_then(|fields| parse(number, fields))
-            .map_err(|error| ConfigError::Rule(format!("target {number}: {error}")))
-    };
-    (1..).zip(list).map(parse).collect()
 }
 
 impl TargetLocation {

@@ -96,7 +96,7 @@ pub(crate) mod loss;
 mod lost_index;
 mod moment;
 mod named;
-mod old_sidecars;
+pub(crate) mod old_sidecars;
 mod pins;
 mod planner;
 mod presence;
@@ -132,7 +132,7 @@ pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,
 };
 pub(crate) use listing::BackupListing;
-pub(crate) use location::{TARGETS_MAX, TargetLocation, parse_targets};
+pub(crate) use location::{TARGETS_MAX, TargetLocation};
 pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of_day};
 pub use moment::{Moment, Point, local_time, parse_time};
 pub(crate) use pins::{PinName, PinRecord, fetch_pin, verify_pins};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::{Restore, USED};
 use crate::common::fields::expand::EnvLookup;
-use crate::common::fields::{ConfigError, Fields, forbid};
+use crate::common::fields::{ConfigError, forbid};
 use crate::common::os::fs;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::{BackendPurpose, command};
@@ -42,6 +42,8 @@ const BACKUP_ONLY_FIELDS: [&str; 14] = [
     "append_only",
     "heartbeat",
 ];
+
+const SEVERAL_MOMENTS: &str = "the targets specify different points in time: keep one";
 
 /// The restore settings.
 pub(in crate::recovery::backup) struct AutoRestoreConfig {
@@ -74,119 +76,71 @@ pub(in crate::recovery::backup) fn parse(
     lookup: EnvLookup<'_>,
     stop: &Stop,
 ) -> Result<AutoRestoreConfig, ConfigError> {
-    let targets =
-        TargetSpec::parse_each(text, lookup, |spec| RestoreTargetConfig::from_spec(spec, stop))?;
-    let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
-    // Wait indefinitely for a single unreachable target. In all other cases, the configuration
-    // specifies what to do instead.
-    if let [only] = &targets[..]
-        && only.timeout.is_none()
-        && !continues_on_failure
-    {
-        only.location.address.link.wait_always();
-    }
-    let timeline = targets.iter().find_map(|target| target.timeline.clone());
-    let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
-    moments.dedup();
-    let locations: Vec<_> = targets.iter().map(|target| target.location.clone()).collect();
-    let restores_settings = targets.iter().all(|target| target.restores_settings);
-    let allows_anonymous = targets.iter().any(|target| target.allows_anonymous);
-    let settings_at = locations.clone();
-    let has_log =
-        targets.iter().any(|target| target.is_backup_config && !target.location.has_no_log);
-    let is_plain = moments.is_empty() && timeline.is_none();
-    let backup_targets = if is_plain { locations.clone() } else { Vec::new() };
-    let goal = match &moments[..] {
-        [] if has_log => RestoreGoal::Moment(locations, Ok(Moment::Latest)),
-        [] => {
-            let open = |target: RestoreTargetConfig| {
-                BackupListing::new(target.location, target.timeout.unwrap_or(TIMEOUT), stop)
-            };
-            RestoreGoal::NewestBackup(targets.into_iter().map(open).collect::<Result<_, _>>()?)
-        }
-        [ConfiguredMoment::At(time)] => RestoreGoal::Moment(locations, Moment::read(time)),
-        [ConfiguredMoment::Before(entry)] => {
-            RestoreGoal::Moment(locations, Ok(Moment::Before(*entry)))
-        }
-        _ => {
-            return Err(ConfigError::rule(
-                "the targets specify different points in time: keep one",
-            ));
-        }
-    };
-    Ok(AutoRestoreConfig {
-        goal,
-        timeline,
-        settings_at,
-        restores_settings,
-        allows_anonymous,
-        continues_on_failure,
-        backup_targets,
-    })
-}
-
-/// One target in the file.
-struct RestoreTargetConfig {
-    location: TargetLocation,
-    /// Whether the target is written in the form of `-auto-backup`.
-    is_backup_config: bool,
-    /// The idle timeout of the download.
-    timeout: Option<Duration>,
-    restores_settings: bool,
-    allows_anonymous: bool,
-    continues_on_failure: bool,
-    moment: Option<ConfiguredMoment>,
-    timeline: Option<String>,
-}
-
-#[derive(Clone, PartialEq)]
-enum ConfiguredMoment {
-    /// The field `at`: a time that is not yet parsed.
-    At(String),
-    /// The field `before`: the point just before this entry.
-    Before(u64),
-}
-
-impl RestoreTargetConfig {
-    fn from_spec(spec: TargetSpec, stop: &Stop) -> Result<Self, ConfigError> {
-        let TargetSpec { location, is_backup_config: is_of_backups, mut fields, .. } = spec;
+    let (mut restores_settings, mut continues_on_failure) = (true, true);
+    let (mut allows_anonymous, mut has_log) = (false, false);
+    let (mut timeline, mut moments) = (None, Vec::new());
+    let targets = TargetSpec::parse_each(text, lookup, |spec| {
+        let TargetSpec { location, is_backup_config, mut fields, .. } = spec;
+        has_log |= fields.peek("log").is_some();
         let has_encrypt = fields.take("encrypt").is_some();
         fields.take("identity_file");
-        if is_of_backups {
-            for name in BACKUP_ONLY_FIELDS {
-                fields.take(name);
-            }
+        for name in BACKUP_ONLY_FIELDS.into_iter().filter(|_| is_backup_config) {
+            fields.take(name);
         }
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
         let timeout = fields.duration("timeout")?;
-        let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
+        continues_on_failure &= fields.flag("continue_on_failure")?.unwrap_or(false);
         let (at, before) = (fields.text("at")?, fields.count("before")?);
         forbid(at.is_some() && before.is_some(), "at and before exclude each other")?;
-        let moment = at.map(ConfiguredMoment::At).or(before.map(ConfiguredMoment::Before));
-        let timeline = fields.text("timeline")?;
-        let restores_settings = fields.flag("settings")?.unwrap_or(true);
-        let allows_anonymous = fields.flag("allow_anonymous")?.unwrap_or(false);
+        let has_moment = at.is_some() || before.is_some();
+        moments.extend(has_moment.then_some((at, before)));
+        timeline = timeline.take().or(fields.text("timeline")?);
+        restores_settings &= fields.flag("settings")?.unwrap_or(true);
+        allows_anonymous |= fields.flag("allow_anonymous")?.unwrap_or(false);
         forbid(
-            has_encrypt && !is_of_backups,
+            has_encrypt && !is_backup_config,
             "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
         )?;
         fields.finish()?;
         // Opening for this purpose requires `fetch`, so the `command` that stores backups is never
         // run.
-        if moment.is_some() || is_of_backups {
+        if has_moment || is_backup_config {
             location.address.open(BackendPurpose::Archive, stop)?;
         }
-        Ok(Self {
-            location,
-            is_backup_config: is_of_backups,
-            timeout,
-            restores_settings,
-            allows_anonymous,
-            continues_on_failure,
-            moment,
-            timeline,
-        })
+        Ok((location, timeout))
+    })?;
+    // Wait indefinitely for a single unreachable target. In all other cases, the configuration
+    // specifies what to do instead.
+    if let [(only, None)] = &targets[..]
+        && !continues_on_failure
+    {
+        only.address.link.wait_always();
     }
+    moments.dedup();
+    let locations: Vec<_> = targets.iter().map(|(location, _)| location.clone()).collect();
+    let to_moment = |moment| RestoreGoal::Moment(locations.clone(), moment);
+    let goal = match &moments[..] {
+        [] if has_log => to_moment(Ok(Moment::Latest)),
+        [] => {
+            let listings = targets.into_iter().map(|(location, timeout)| {
+                BackupListing::new(location, timeout.unwrap_or(TIMEOUT), stop)
+            });
+            RestoreGoal::NewestBackup(listings.collect::<Result<_, _>>()?)
+        }
+        [(Some(time), _)] => to_moment(Moment::read(time)),
+        [(_, Some(entry))] => to_moment(Ok(Moment::Before(*entry))),
+        _ => return Err(ConfigError::rule(SEVERAL_MOMENTS)),
+    };
+    let is_plain = moments.is_empty() && timeline.is_none();
+    Ok(AutoRestoreConfig {
+        goal,
+        timeline,
+        backup_targets: if is_plain { locations.clone() } else { Vec::new() },
+        settings_at: locations,
+        restores_settings,
+        allows_anonymous,
+        continues_on_failure,
+    })
 }
 
 /// The error for a restore `command` that stores backups, and would overwrite the backup with an
@@ -206,14 +160,13 @@ impl Restore {
         backup: Option<&Path>,
         directory: &Path,
     ) -> Result<(), StoringCommand> {
-        let storing = backup.map(commands_in).unwrap_or_default();
+        let read = |file: &Path| TargetSpec::read(file).unwrap_or_default();
+        let storing: Vec<_> = backup.into_iter().flat_map(read).filter_map(command_of).collect();
         let has_sign = |word: &String| SIGNS_OF_STORING.iter().any(|sign| word.contains(sign));
-        let stores = |ConfiguredCommand { words, has_fetch }: &ConfiguredCommand| {
-            !has_fetch
-                && (storing.iter().any(|command| command.words == *words)
-                    || words.iter().any(has_sign))
-        };
-        if !commands_in(file).iter().any(stores) {
+        let stores = |words: Vec<String>| storing.contains(&words) || words.iter().any(has_sign);
+        // With `fetch`, a restore never runs the command.
+        let lacks_fetch = |spec: &TargetSpec| spec.location.address.sub.peek("fetch").is_none();
+        if !read(file).into_iter().filter(lacks_fetch).filter_map(command_of).any(stores) {
             return Ok(());
         }
         if USED.iter().any(|name| fs::is_present(&directory.join(name))) {
@@ -224,22 +177,9 @@ impl Restore {
     }
 }
 
-/// The `command` of one target.
-struct ConfiguredCommand {
-    words: Vec<String>,
-    /// With `fetch`, a restore never runs the command.
-    has_fetch: bool,
-}
-
-/// Returns each `command` in a configuration. Errors are left for the parser of that file to
-/// report.
-fn commands_in(file: &Path) -> Vec<ConfiguredCommand> {
-    let command = |mut sub: Fields| {
-        let words = command::parse("command", sub.take("command")).ok()??;
-        Some(ConfiguredCommand { words, has_fetch: sub.take("fetch").is_some() })
-    };
-    let targets = TargetSpec::read(file).unwrap_or_default();
-    targets.into_iter().filter_map(|target| command(target.location.address.sub)).collect()
+/// Returns the words of a target's `command`. Errors are left for the backend to report.
+fn command_of(mut spec: TargetSpec) -> Option<Vec<String>> {
+    command::parse("command", spec.location.address.sub.take("command")).ok()?
 }
 
 #[cfg(test)]
