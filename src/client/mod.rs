@@ -31,7 +31,6 @@
 //! | `screen`          | standard output, escaped for terminals                      |
 //! | `input`           | checks the input of commands that load or read a backup     |
 //! | `inspect`         | identifies and verifies local files                         |
-//! | `ancestry`        | records which database states a restored file descends from |
 //! | `backup_sync`     | waits until the targets have all writes                     |
 //! | `backup_targets`  | adds, removes and lists the targets                         |
 //! | `backups`         | lists and takes the scheduled backups; `prune`              |
@@ -67,7 +66,6 @@
 //! | `shell`           | the interactive shell                                       |
 //! | `help`            | the layout of `--help`                                      |
 
-mod ancestry;
 mod arguments;
 mod backup;
 mod backup_pins;

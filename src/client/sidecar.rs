@@ -1,17 +1,23 @@
-//! Compares a local backup with its sidecar (the metadata file `FILE.json`).
+//! Compares a local backup with its sidecar (the metadata file `FILE.json`), and writes the sidecar
+//! of a restored file.
 
-use std::io;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use jiff::Timestamp;
 
 use super::failure::Failure;
 use super::terminal::Terminal;
-use crate::common::os::fs::File;
+use crate::common::os::fs::{self, File};
+use crate::common::util::stop::Stop;
 use crate::common::util::streams;
+use crate::engine::db::lineage::Lineage;
+use crate::recovery::backends::hashing::digest;
 pub(super) use crate::recovery::restore::sidecar::{
     BackupFacts, BackupForm, Sidecar, is_replaceable, path_for, path_of,
 };
+use crate::replication::storage::{copies, durable};
 
 /// Formats a time as RFC 3339, in whole seconds.
 pub(super) fn format_time(at: Timestamp) -> String {
@@ -50,7 +56,30 @@ fn matches(sidecar: &Sidecar, backup: &Path, terminal: Terminal) -> io::Result<b
     let mut counted = streams::from_fn(|buffer| {
         streams::read(&mut file, buffer).inspect(|count| progress.add(*count as u64))
     });
-    sidecar.has_hash_of(&mut counted)
+    Ok(sidecar.facts.sha256 == Some(digest(&mut counted, &Stop::default())?))
+}
+
+/// Writes the sidecar of a file from `restore -o`. `time` is that of its data, in milliseconds since
+/// 1970.
+pub(super) fn write_restored(file: &Path, origin: Lineage, time: Option<i64>) -> io::Result<()> {
+    let path = path_for(file);
+    if !is_replaceable(&path) {
+        return Err(io::Error::other("a file that is not quorlite's has that name"));
+    }
+    // The sidecar of an earlier file of this name must not stay, even if the next steps fail.
+    fs::remove_file(&path).ok();
+    let sidecar = Sidecar::new(BackupFacts {
+        sequence: Some(0),
+        bytes: Some(fs::metadata(file)?.len()),
+        sha256: Some(digest(&mut File::open(file)?, &Stop::default())?),
+        is_verified: true,
+        taken_at: time.and_then(|time| Timestamp::from_millisecond(time).ok()).map(format_time),
+        origin,
+        ..BackupFacts::default()
+    });
+    let mut written = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+    written.write_all(sidecar.text().as_bytes())?;
+    durable::sync(&written, &path).and_then(|()| copies::sync_folder_of(&path))
 }
 
 #[cfg(test)]

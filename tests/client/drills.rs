@@ -54,6 +54,24 @@ fn verify_reports_each_file() {
 }
 
 #[test]
+fn a_restored_file_gets_a_sidecar_and_is_not_counted_as_a_backup() {
+    let server = with_backup();
+    let path = |name: &str| server.temp_dir().join(name);
+    // The sidecar of a removed file is replaced, and a file of the user's is not.
+    fs::rename(path("a.db.json"), path("app-2001.db.json")).unwrap();
+    fs::write(path("b.db.json"), "mine").unwrap();
+    server.execute(&["INSERT INTO t VALUES('tulips')"]);
+    run(&server, "restore --at now -o app-2001.db").expect();
+    assert!(run(&server, "restore --at now -o b.db").stderr.contains("b.db.json"));
+    assert_eq!(fs::read(path("b.db.json")).unwrap(), b"mine");
+    let backup = run(&server, "backup -o app-%Y.db --keep 1");
+    assert!(backup.status == Some(0) && !backup.stderr.contains("another"), "{backup:?}");
+    assert!(run(&server, "verify app-2001.db").expect().contains("it matches its sidecar"));
+    corrupt::flip_text(&path("app-2001.db"), "roses");
+    run(&server, "restore app-2001.db").fails(7, "remove app-2001.db.json");
+}
+
+#[test]
 fn verify_reports_a_target_as_json() {
     let server = with_backup();
     let dir = server.temp_dir().join("nas");

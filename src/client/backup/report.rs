@@ -19,6 +19,7 @@ use crate::client::values::name_of;
 use crate::common::duration::Span;
 use crate::common::encrypt::Recipients;
 use crate::common::util::hex;
+use crate::engine::db::lineage::Lineage;
 use crate::engine::db::load;
 
 /// A backup that has been downloaded completely.
@@ -54,7 +55,6 @@ impl BackupRequest<'_> {
         let is_whole_dump =
             self.spec.format == BackupFileFormat::Sql && self.spec.tables.is_empty();
         let shows_tables = self.recipients.is_none() || is_whole_dump;
-        let lineage = &head.version.lineage;
         Sidecar::new(BackupFacts {
             name: target.file_name().map(|name| name.to_string_lossy().into_owned()),
             sequence: Some(*sequence),
@@ -67,7 +67,8 @@ impl BackupRequest<'_> {
             raft_index: head.index,
             raft_term: head.term,
             etag: head.etag.clone(),
-            lineage: (!lineage.is_empty()).then(|| lineage.to_string()),
+            lineage: head.version.lineage.clone(),
+            origin: Lineage::default(),
             form: BackupForm {
                 format: Some(name_of(&self.spec.format)),
                 vacuum: Some(self.spec.vacuum),

@@ -98,6 +98,7 @@ impl<'a> BackupDir<'a> {
             let Ok(metadata) = fs::symlink_metadata(&path) else { return Ok(()) };
             if metadata.is_file()
                 && let Some(sidecar) = Sidecar::read(&path)
+                && sidecar.facts.sequence != Some(0)
             {
                 let (bytes, modified) = (metadata.len(), metadata.modified()?);
                 let version = sidecar.data_version();

@@ -24,11 +24,12 @@ use super::failure::Failure;
 use super::interrupt::TempPath;
 use super::session::Session;
 use super::sidecar::Sidecar;
-use super::{ancestry, decrypt, inspect};
+use super::{decrypt, inspect};
 use crate::common::encrypt;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::mirror;
 use crate::engine::db::upload::{GZIP, check_zstd_window};
+use crate::recovery::restore::old_sidecars;
 
 pub(super) use companions::{check_stdin, described_path, open_text};
 pub(super) use raw::RawInput;
@@ -92,7 +93,8 @@ impl CheckedInput {
             input.sidecar = input.compare(&start, session)?;
         }
         if let Some(path) = input.path() {
-            input.origin = ancestry::read_origin(&described_path(path), input.sidecar.is_some());
+            let recorded = input.sidecar.as_ref().map(Sidecar::origin);
+            input.origin = recorded.unwrap_or_else(|| old_sidecars::origin(path));
         }
         if !input.was_encrypted {
             // A node would answer as for an invalid file, although this one may be intact.

@@ -40,7 +40,6 @@ use self::describe::DryRunReport;
 use self::dump::{diagnose_refusal, hint};
 use self::live::LiveSummary;
 use self::upload::SentUpload;
-use super::ancestry;
 use super::connection::SideEffect;
 use super::failure::{Failure, Status};
 use super::input::CheckedInput;
@@ -49,8 +48,9 @@ use super::local::{self, LocalDatabase, OnBrokenIndex};
 use super::point_in_time::{self, FoundState, PointInTimeOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
+use super::sidecar;
 use super::stored_settings::{SettingsOptions, SettingsPlan};
-use super::terminal::print_error;
+use super::terminal::{print_error, warn};
 use crate::common::util::target_url::url_in;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::upload::Kind;
@@ -191,9 +191,11 @@ impl RestoreCommand {
             let (pin, output) = (self.pin.as_ref(), self.output.as_deref());
             let backup =
                 self.past.full_backup(pin, self.newest_copy, output, session).map_err(with_hint)?;
-            let (file, FetchedBackup { location: place, ancestry, .. }, _temp_dir) = backup;
+            let (file, FetchedBackup { location: place, ancestry, taken_at, .. }, _temp_dir) =
+                backup;
             if let Some(output) = &self.output {
-                return self.finish_output(output, json!({ "copy": place }), &ancestry, session);
+                let report = json!({ "copy": place });
+                return self.finish_output(output, report, ancestry, taken_at, session);
             }
             // `true`: a whole backup always comes from a target.
             let settings = self.plan_settings(true, &ancestry, session)?;
@@ -223,7 +225,8 @@ impl RestoreCommand {
         };
         let build = |dir: &Path| state.build(dir, self.on_broken_index(), session);
         point_in_time::write_new(output, build).map_err(with_hint)?;
-        self.finish_output(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
+        let report = json!({ "entry": entry, "unix_ms": time });
+        self.finish_output(output, report, ancestry, Some(time), session)
     }
 
     /// Decides whether the users and settings stored at the target are restored too, and whether
@@ -245,15 +248,18 @@ impl RestoreCommand {
         SettingsPlan::for_restore(&self.past.origin, ancestry, options, session)
     }
 
-    /// Records the lineage of the file that `-o` has written, and reports success.
+    /// Writes the sidecar of the file that `-o` has written, and reports success.
     fn finish_output(
         &self,
         output: &Path,
         mut object: Value,
-        origin: &Lineage,
+        origin: Lineage,
+        time: Option<i64>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        ancestry::write_attribute(output, origin);
+        if let Err(error) = sidecar::write_restored(output, origin, time) {
+            warn(format_args!("cannot write the sidecar {}.json: {error}", output.display()));
+        }
         if self.common.json {
             object["file"] = json!(output.to_string_lossy());
             writeln!(session.output, "{object}")?;

@@ -4,6 +4,8 @@
 //! Release 0.7.0 used an extended attribute of the backup. Release 0.6.0 used the hidden file
 //! `.NAME.sidecar`, as did 0.7.0 on file systems without attributes. Scripts rename a backup
 //! without its hidden file, so that file also records the identity of the backup that it describes.
+//!
+//! Up to release 0.7.0, `restore -o` recorded the origin of its file in another attribute.
 
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,8 +17,10 @@ use serde::Deserialize;
 
 use super::sidecar::{self, Sidecar, SidecarLocation};
 use crate::common::os::fs;
+use crate::engine::db::lineage::Lineage;
 
 const ATTRIBUTE: &str = "user.quorlite.sidecar";
+const ORIGIN_ATTRIBUTE: &str = "user.quorlite.origin";
 
 /// Linux allows no larger attribute.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
@@ -53,17 +57,34 @@ struct HiddenFields {
 }
 
 pub(super) fn find(backup: &Path) -> Option<(Sidecar, SidecarLocation)> {
-    if let Some(sidecar) = in_attribute(backup) {
+    if let Some(sidecar) = Sidecar::parse(&attribute(backup, ATTRIBUTE)) {
         return Some((sidecar, SidecarLocation::Attribute));
     }
     let path = hidden_file(backup)?;
     Some((Sidecar::read_at(&path)?, SidecarLocation::File(path)))
 }
 
-fn in_attribute(backup: &Path) -> Option<Sidecar> {
+/// Returns the states from which a file without a sidecar descends. If the file has been edited,
+/// this omits the sources (the exact states that it was made from), because some of their writes
+/// may be missing from it.
+pub(crate) fn origin(file: &Path) -> Lineage {
+    let text = attribute(file, ORIGIN_ATTRIBUTE);
+    let mut origin = Lineage::parse(&String::from_utf8_lossy(&text));
+    // The last word holds the file's size and modification time. `Lineage::parse` ignores it.
+    let stamp = fs::metadata(file)
+        .map(|file| format!(",stamp-{}-{}-{}", file.len(), file.mtime(), file.mtime_nsec()));
+    if !stamp.is_ok_and(|stamp| text.ends_with(stamp.as_bytes())) {
+        origin.drop_sources();
+    }
+    origin
+}
+
+/// Returns an extended attribute, or nothing if it cannot be read.
+fn attribute(file: &Path, name: &str) -> Vec<u8> {
     let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
-    let length = fs::on_path(backup, || getxattr(backup, ATTRIBUTE, &mut value[..])).ok()?;
-    Sidecar::parse(&value[..length])
+    let length = fs::on_path(file, || getxattr(file, name, &mut value[..])).unwrap_or(0);
+    value.truncate(length);
+    value
 }
 
 /// Returns the hidden file that records this backup's identity. A copy has a new identity, so the

@@ -3,6 +3,7 @@
 //!
 //! `backup` uses sidecars to decide which files it may overwrite or prune, and prints the same
 //! fields with `--json`. Everything that reads a backup refuses one that differs from its sidecar.
+//! `restore -o` writes a sidecar too, which records where the restored data came from.
 //! An edit cannot be distinguished from damage, so the user declares it by removing the sidecar.
 //!
 //! A file of that name that is not a sidecar belongs to the user and is never touched.
@@ -16,13 +17,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::old_sidecars;
+use crate::common::os;
 use crate::common::os::fs::{self, File};
-use crate::common::util::stop::Stop;
 use crate::common::util::streams;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::db::lineage::{Ancestor, Lineage, SOURCES_MAX};
 use crate::engine::db::mirror::with_suffix;
 use crate::engine::db::verdict::DataVersion;
-use crate::recovery::backends::hashing;
 
 /// The read limit. Real sidecars have at most 4 KiB.
 const BYTES_MAX: u64 = 64 << 10;
@@ -45,7 +45,7 @@ pub(crate) struct BackupFacts {
     /// The file name under which the backup was written.
     pub(crate) name: Option<String>,
     /// Orders the backups that share a file name pattern such as `app-%Y%m%d.db`, independently of
-    /// the clock.
+    /// the clock. 0 for a file from `restore -o`, which belongs to no such series.
     pub(crate) sequence: Option<u64>,
     pub(crate) bytes: Option<u64>,
     pub(crate) sha256: Option<String>,
@@ -61,8 +61,11 @@ pub(crate) struct BackupFacts {
     pub(crate) etag: Option<String>,
     /// The random ids of the Raft terms that led to this state, which show whether one backup
     /// descends from another. Release 0.5.0 did not record them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) lineage: Option<String>,
+    #[serde(skip_serializing_if = "Lineage::is_empty")]
+    pub(crate) lineage: Lineage,
+    /// The states from which a file from `restore -o` descends.
+    #[serde(skip_serializing_if = "Lineage::is_empty")]
+    pub(crate) origin: Lineage,
     /// All format options, of which the file format is one.
     #[serde(flatten)]
     pub(crate) form: BackupForm,
@@ -207,8 +210,20 @@ impl Sidecar {
 
     /// Identifies the state of the database that the backup holds.
     pub(crate) fn data_version(&self) -> DataVersion {
-        let lineage = Lineage::parse(self.facts.lineage.as_deref().unwrap_or_default());
-        DataVersion::from_etag(self.etag().unwrap_or_default(), &lineage)
+        DataVersion::from_etag(self.etag().unwrap_or_default(), &self.facts.lineage)
+    }
+
+    /// The states from which a database descends once the file is loaded into it. Without them, the
+    /// cluster's next backups would appear to have diverged from the earlier ones.
+    pub(crate) fn origin(&self) -> Lineage {
+        let (mut origin, version) = (self.facts.origin.clone(), self.data_version());
+        if !version.cluster.is_empty() {
+            let (cluster, now) = (&version.cluster, os::unix_milliseconds().unsigned_abs());
+            origin.ancestors.push(Ancestor::TermRange(cluster.clone(), version.term_range()));
+            origin.ancestors.push(Ancestor::Alive(cluster.clone(), now));
+        }
+        origin.ancestors.extend(version.as_sources().take(SOURCES_MAX));
+        origin
     }
 
     /// Whether both backups were requested with the same format options.
@@ -229,11 +244,6 @@ impl Sidecar {
     /// The abbreviated public keys to which the backup is encrypted. Empty if it is unencrypted.
     pub(crate) fn recipients(&self) -> &[String] {
         self.facts.form.recipients.as_deref().unwrap_or_default()
-    }
-
-    /// Whether the rest of `source` has the recorded hash.
-    pub(crate) fn has_hash_of(&self, source: &mut dyn Read) -> io::Result<bool> {
-        Ok(self.facts.sha256 == Some(hashing::digest(source, &Stop::default())?))
     }
 
     /// Whether `bytes` is the recorded size.
