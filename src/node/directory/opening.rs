@@ -24,6 +24,7 @@ use crate::engine::db::mark::Standing;
 use crate::engine::db::stopped;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
+use crate::node::identity::files::pending_rejoin_address;
 use crate::node::settings::Settings;
 use crate::replication::raft::HardState;
 use crate::replication::storage::salvage::{self, DAMAGED, REBUILDING, Salvage};
@@ -109,7 +110,11 @@ impl LogOpener<'_> {
         let (members, applied) =
             (self.members(recovered.memberships.last()), self.applied_state.applied);
         let matches_database = log.term_at(applied.index) == Some(applied.term);
-        if self.has_peers(members.as_ref()) || !matches_database {
+        // A new member has an empty log, and may know its cluster without -join.
+        let order = pending_rejoin_address(&self.settings.directory).map_err(start_error)?;
+        let is_joining =
+            members.is_none() && (order.is_some() || self.settings.cluster.discovery.is_some());
+        if is_joining || self.has_peers(members.as_ref()) || !matches_database {
             return Ok((log, repair));
         }
         let comparison = self.recover_from_archives(&mut log, members.as_ref(), LogTail::Intact)?;

@@ -24,7 +24,6 @@ use crate::common::os::{self, lock};
 use crate::engine::db::readers::Readers;
 use crate::node::clocks::is_due;
 use crate::node::cluster::identity_file::IdentityFile;
-use crate::node::cluster::membership::Member;
 use crate::node::directory::StartError;
 use crate::node::directory::forget::EMPTY_BYTES_MAX;
 use crate::node::joining::WarnOnce;
@@ -187,15 +186,11 @@ impl IdentityMonitor {
         lock(&self.stalemate).clone().filter(|_| !self.has_leader())
     }
 
-    /// Whether this node has a leader on its own side of any fork. A replica never campaigns, so it
-    /// remembers a leader that has come back from a disk image.
+    /// Whether this node leads or hears its leader. A replica never campaigns, so it remembers a
+    /// leader that has long been silent.
     fn has_leader(&self) -> bool {
-        let leader = self.shared.consensus.with_raft(|view| {
-            view.membership.members.get(view.leader.as_ref()?).map(Member::node_id)
-        });
-        let mut opponents = self.forks.opponents().into_iter();
-        self.shared.consensus.has_leader()
-            && opponents.all(|info| Some(info.member.node_id()) != leader)
+        let consensus = &self.shared.consensus;
+        consensus.is_leading() || consensus.has_leader() && !self.has_silent_peer()
     }
 
     /// Returns a finding (a problem to report to the operator) if a removed node has taken over and

@@ -101,7 +101,14 @@ impl NodeFacts {
                 member.id
             ));
         }
-        let has_leader = self.on_same_timeline(answers).any(|info| info.leader.is_some());
+        // A replica remembers its last leader, even if that node no longer leads.
+        let is_deposed = |leader: &String| {
+            let mut others = self.on_same_timeline(answers);
+            *leader == self.own.raft_address
+                || others.any(|info| info.member.raft_address == *leader && !info.leads())
+        };
+        let mut leaders = self.on_same_timeline(answers).filter_map(|info| info.leader.as_ref());
+        let has_leader = leaders.any(|leader| !is_deposed(leader));
         let all = self.participants(answers, false);
         let voters = all.iter().filter(|node| node.is_voter_in(&self.membership));
         if has_leader || voters.count() * 2 <= self.membership.voters() {
