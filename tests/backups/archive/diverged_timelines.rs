@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use rustix::fs::{XattrFlags, setxattr};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -147,6 +148,17 @@ fn auto_restore_refuses_diverged_timelines_but_a_member_with_a_new_disk_joins() 
     assert_eq!(restored(&test_target, &LATEST), Ok(now));
 }
 
+/// Release 0.7.0 recorded the origin of a restored file in an extended attribute.
+fn move_origin_to_attribute(file: &str) {
+    let sidecar = format!("{file}.json");
+    let fields: Value = serde_json::from_slice(&fs::read(&sidecar).unwrap()).unwrap();
+    let origin = fields["origin"].as_str().unwrap().as_bytes();
+    match setxattr(file, "user.quorlite.origin", origin, XattrFlags::empty()) {
+        Ok(()) => fs::remove_file(sidecar).unwrap(),
+        Err(_) => eprintln!("this file system has no extended attributes"),
+    }
+}
+
 #[test]
 fn each_way_of_restoring_makes_a_descendant_and_an_unknown_file_does_not() {
     let test_target = TestTarget::new();
@@ -155,7 +167,8 @@ fn each_way_of_restoring_makes_a_descendant_and_an_unknown_file_does_not() {
     let (written, saved) = (written.to_str().unwrap(), saved.to_str().unwrap());
     let mut server = start_archiving(&config);
     write_and_back_up(&server, &test_target);
-    for way in ["auto", "auto latest", "latest", "newest copy", "copy", "client's backup", "-o"] {
+    let from_files = ["copy", "client's backup", "-o", "-o of 0.7.0"];
+    for way in ["auto", "auto latest", "latest", "newest copy"].into_iter().chain(from_files) {
         run_client_on(&server, &test_target, &["backup", "-o", saved]);
         drop(server);
         let [flag, file] = auto_restore_flags(
@@ -174,13 +187,11 @@ fn each_way_of_restoring_makes_a_descendant_and_an_unknown_file_does_not() {
             }
             "copy" => server.post_bytes("/db/load", &fs::read(newest).unwrap()).text(),
             "client's backup" => run_client_on(&server, &test_target, &["boot", saved]),
-            "-o" => {
+            "-o" | "-o of 0.7.0" => {
+                fs::remove_file(written).ok();
                 run_client_on(&server, &test_target, &["restore", "--at", "latest", "-o", written]);
-                if rustix::fs::setxattr(saved, "user.test", b"", rustix::fs::XattrFlags::empty())
-                    .is_err()
-                {
-                    eprintln!("this file system has no extended attributes");
-                    return;
+                if way != "-o" {
+                    move_origin_to_attribute(written);
                 }
                 run_client_on(&server, &test_target, &["restore", written])
             }
