@@ -99,6 +99,12 @@ impl RouteCall<'_, '_> {
         if let Some(Err(reason)) = running::with_current(RunningWork::finish) {
             return Err(reply::killed(&reason));
         }
+        self.forward_to_leader(body, kind)
+    }
+
+    /// Returns `Ok` if this node has become the leader before the request could be sent.
+    fn forward_to_leader(&mut self, body: ForwardBody<'_>, kind: ForwardKind) -> Result<(), Reply> {
+        let Self { api, params, .. } = *self;
         let is_over_tls = self.is_over_tls();
         let Request { method, path, query, headers, body: stream, client, .. } = &mut *self.request;
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER_HEADER));

@@ -21,6 +21,7 @@ mod bad_peers;
 mod changes;
 #[cfg(test)]
 mod checkpoints;
+#[cfg(test)]
 mod closed;
 mod corruption;
 mod counters;
@@ -36,6 +37,7 @@ mod extensions;
 #[cfg(test)]
 #[cfg(test)]
 mod forgetting;
+#[cfg(test)]
 mod forks;
 #[cfg(test)]
 mod hangs;
@@ -77,4 +79,5 @@ mod three_hosts;
 #[cfg(test)]
 mod time_travel;
 mod torture;
+#[cfg(test)]
 mod upgrade;

@@ -13,6 +13,7 @@ mod crash_loop;
 mod damage;
 mod data_version;
 mod digest;
+#[cfg(test)]
 mod disk_fills;
 mod disk_full;
 mod disk_guards;

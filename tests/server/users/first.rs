@@ -18,7 +18,7 @@ const PUBLIC: [&str; 3] = ["/", "/v2", "/v3"];
 /// Adds the administrator with the manual's command, and returns the login.
 fn add_first_user(server: &Server) -> String {
     let block = blocks("users", "sh").remove(0);
-    let added = enter(server, &block);
+    let added = enter(server, block);
     assert!(added.stderr.contains("-u admin --password-file FILE"), "{added:?}");
     added.expect();
     let password = std::fs::read_to_string(server.temp_dir().join("admin.password")).unwrap();

@@ -5,6 +5,7 @@ mod audit;
 mod cases;
 mod commands;
 mod files;
+#[cfg(test)]
 mod first;
 mod joining;
 mod matrix;
