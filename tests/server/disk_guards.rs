@@ -135,7 +135,10 @@ fn empty_and_vacuum(server: &Server, disk: &Disk) -> bool {
         ran.stderr
     };
     run(&["execute", "--use-reserve", "DELETE FROM t WHERE id < 1000000"]);
-    let is_kept = run(&["execute", "--use-reserve", "VACUUM"]).contains("history --forget");
+    let advice = run(&["execute", "--use-reserve", "VACUUM"]);
+    let is_kept = advice.contains("history --forget");
+    // That command also deletes the database that `undo` needs.
+    assert_eq!(advice.contains("or to undo the last restore"), is_kept, "{advice}");
     eventually("writing goes on", RESUME_MAX, || insert(server, 0, 10).is_success().then_some(()));
     if is_kept {
         run(&["history", "--forget"]);

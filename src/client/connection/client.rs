@@ -211,8 +211,8 @@ impl Client {
         if let Some(Ok(bytes)) = response.header(UNDO_BYTES_HEADER).map(str::parse::<u64>) {
             self.settings.terminal.remark(format_args!(
                 "quorlite: the database is smaller, but the undo log still holds its old pages, \
-                 and uses {}. If you will not need to revert any earlier write, free that space \
-                 with: {}",
+                 and uses {}. If you will not need to revert any earlier write, or to undo the \
+                 last restore, free that space with: {}",
                 indicatif::DecimalBytes(bytes),
                 self.settings.with_connection_options(advice!("quorlite history --forget"))
             ));

@@ -208,7 +208,10 @@ impl UndoLog {
                 format!("up to entry {}", list.segments[..count].last()?.span.end.id.index),
                 advice!("quorlite settings set past-size-max {}", format!("{}M", size >> 20)),
             ),
-            None => ("so far".to_owned(), advice!("quorlite history --forget")),
+            None => (
+                "so far, or to undo the last restore".to_owned(),
+                advice!("quorlite history --forget"),
+            ),
         };
         Some(format!(
             "The undo log uses {bytes} bytes of that disk. If you will not need to revert any \
