@@ -111,6 +111,7 @@ mod replay;
 mod requests;
 mod rescue;
 mod salvage;
+mod saved_copies;
 mod scrub;
 mod sessions;
 mod settings;

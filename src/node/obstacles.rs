@@ -4,14 +4,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::saved_copies;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::replication::raft::Index;
 use crate::replication::storage::durable;
-
-/// Name prefixes of copies that a node has set aside. They may hold the last copy of a write, so
-/// only the user deletes them.
-const SAVED: [&str; 4] = ["damaged", "lost-writes-", "before-rejoin-", "forgotten-"];
 
 /// Name prefixes of the files of running work, which deletes them when it ends.
 const TEMPORARY: [&str; 7] =
@@ -80,7 +77,7 @@ pub(super) fn find_copies(data_dir: &Path) -> io::Result<Vec<Obstacle>> {
             if fs::read_dir(&path).is_ok_and(|mut files| files.next().is_none()) {
                 continue;
             }
-            if begins_with(&SAVED) {
+            if begins_with(&saved_copies::ALL) {
                 found.push(Obstacle::Saved(path));
             } else if begins_with(&TEMPORARY) || name.contains(".tmp") || name == "unarchived" {
                 found.push(Obstacle::Temporary(path));

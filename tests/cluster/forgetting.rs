@@ -88,10 +88,12 @@ fn no_member_and_no_later_backup_has_a_forgotten_value() {
 #[test]
 fn a_saved_copy_stays_and_fails_the_command() {
     let server = Server::fresh();
-    let copy = server.directory().join("lost-writes-1.sqlite");
-    fs::write(&copy, MARKER).unwrap();
-    forget(&server).fails(1, "lost-writes-1.sqlite is a saved copy");
-    fs::remove_file(copy).unwrap();
+    for name in ["lost-writes-1.sqlite", "before-rejoin-1.sqlite", "before-repair-1.sqlite"] {
+        let copy = server.directory().join(name);
+        fs::write(&copy, MARKER).unwrap();
+        forget(&server).fails(1, &format!("{name} is a saved copy"));
+        fs::remove_file(copy).unwrap();
+    }
     await_forgotten(&server);
 }
 

@@ -95,6 +95,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         &[
             "api",
             "auth",
+            "backends",
             "backup",
             "cdc",
             "command",

@@ -19,13 +19,11 @@ use crate::engine::db::undo_log;
 use crate::node::cluster::identity_file;
 use crate::node::identity::facts::LocalData;
 use crate::node::identity::files::{CLAIMED, DISPUTED, SUPERSEDED, remove_order};
+use crate::node::saved_copies::FORGOTTEN;
 use crate::node::settings::Settings;
 use crate::replication::raft::EntryKind;
 use crate::replication::storage::durable;
 use crate::replication::storage::lock::DirectoryLock;
-
-/// Name prefix of the directory that receives the old data.
-const ASIDE_PREFIX: &str = "forgotten-";
 
 /// The files to move, in order. The log goes first and the identity last. A node with an identity
 /// but no log knows that it has lost data, so a crash midway cannot leave a node that trusts
@@ -113,9 +111,9 @@ pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartErro
 fn next_aside_dir(directory: &Path) -> PathBuf {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| {
-        entry.file_name().to_str()?.strip_prefix(ASIDE_PREFIX)?.parse::<u64>().ok()
+        entry.file_name().to_str()?.strip_prefix(FORGOTTEN)?.parse::<u64>().ok()
     });
-    directory.join(format!("{ASIDE_PREFIX}{}", numbers.max().unwrap_or(0) + 1))
+    directory.join(format!("{FORGOTTEN}{}", numbers.max().unwrap_or(0) + 1))
 }
 
 impl StartPlan {

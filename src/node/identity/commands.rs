@@ -27,6 +27,7 @@ use crate::node::cluster::membership::Fork;
 use crate::node::handle::Handle;
 use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
+use crate::node::saved_copies::{BEFORE_REJOIN, BEFORE_REPAIR, LOST_WRITES};
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::replication::storage::durable;
 
@@ -174,7 +175,7 @@ impl IdentityMonitor {
         admitted.map_err(|error| RecoveryRefusal::NotAdmitted(error.to_string()))?;
         let lost_settings = self.lost_settings(&address);
         let loss = leader.and_then(|leader| self.describe_loss(&leader, lost_settings.as_deref()));
-        let prefix = if loss.is_some() { files::LOST_WRITES } else { files::BEFORE_REJOIN };
+        let prefix = if loss.is_some() { LOST_WRITES } else { BEFORE_REJOIN };
         let file = files::unused_path(&settings.directory, prefix)?;
         let mut warning = format!(
             "Node {} joins the cluster of node {node} and gets its data. The data here is kept as \
@@ -291,7 +292,7 @@ impl IdentityMonitor {
         database: &mut dyn io::Read,
         loss: Option<&str>,
     ) -> io::Result<PathBuf> {
-        let prefix = if loss.is_some() { files::LOST_WRITES } else { files::BEFORE_REPAIR };
+        let prefix = if loss.is_some() { LOST_WRITES } else { BEFORE_REPAIR };
         let file = files::unused_path(&self.settings.directory, prefix)?;
         durable::replace_from(&file, database)?;
         loss.inspect(|loss| files::record_loss(&file, loss));

@@ -19,17 +19,11 @@ use serde_json::json;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::node::joining::info::NodeInfo;
+use crate::node::saved_copies::LOST_WRITES;
 use crate::replication::raft::Term;
 use crate::replication::storage::durable;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
-/// Name prefix of the file that saves the data of a node which a takeover has left out.
-pub(super) const BEFORE_REJOIN: &str = "before-rejoin-";
-/// Name prefix of the file that saves the database which a repair replaces.
-pub(super) const BEFORE_REPAIR: &str = "before-repair-";
-/// Name prefix of the file that saves the data of a node whose acknowledged writes the cluster has
-/// lost.
-pub(super) const LOST_WRITES: &str = "lost-writes-";
 pub(in crate::node) const DISPUTED: &str = "disputed";
 const ORDER: &str = "order";
 pub(in crate::node) const SUPERSEDED: &str = "superseded";
