@@ -179,4 +179,13 @@ fn a_new_or_removed_node_joins_only_with_a_login() {
     await_voters(&cluster, 3);
     await_working(&cluster, new);
     await_closed(cluster.node(new));
+
+    let is_reported = || {
+        let report = client(&cluster, new, ADMIN, &["doctor", "--json"]).stdout;
+        assert!(report.contains("Majority"), "{report}");
+        report.contains("cannot-join")
+    };
+    assert!(!is_reported(), "the user that the node has just joined as is reported");
+    client(&cluster, new, ADMIN, &["users", "remove", "node", "--force"]).expect();
+    eventually("doctor reports the removed user", CONVERGE_MAX, || is_reported().then_some(()));
 }

@@ -143,15 +143,17 @@ impl Users {
         findings
     }
 
-    /// Whether a record now rejects a node that joins with this user's login from the file. Slow
-    /// hashes are not verified, because a health report cannot wait for them.
+    /// Whether a record now rejects a node that joins as this user. Only a password in the users
+    /// file is compared, and no slow hash is verified, because a health report cannot wait for it.
     pub(crate) fn refuses_join_as(&self, name: &str) -> bool {
         let (users, file) = (Arc::clone(&self.in_effect().users_file), self.file());
-        let both = file.find(name.as_bytes()).zip(users.find(name.as_bytes()));
-        let is_accepted = both.is_some_and(|((_, entry), (_, user))| {
+        let entry = file.find(name.as_bytes());
+        let is_accepted = users.find(name.as_bytes()).is_some_and(|(_, user)| {
             user.permissions.covers(JOINS)
-                && (user.password.scheme().is_some()
-                    || is_same_password(&entry.password, &user.password))
+                && entry.is_none_or(|(_, entry)| {
+                    user.password.scheme().is_some()
+                        || is_same_password(&entry.password, &user.password)
+                })
         });
         self.current_sources().is_claimed(name) && !is_accepted && !users.everybody.covers(JOINS)
     }

@@ -127,8 +127,8 @@ fn check_files(check: &mut HealthCheck, report: &MemberReport) {
         // The text of release 0.6.0, which keeps the id stable.
         let essence = "a command has removed or changed its user of -join-as, so no box can join \
                        as that user";
-        let fix = "give that user the permission join and the password in the node's users file; \
-                   for a removed one: quorlite users add NAME join --new-password-file - --force";
+        let fix = "give that user the permission join and the password that the node has; for a \
+                   removed one: quorlite users add NAME join --new-password-file - --force";
         check.push(Finding::new(FindingKind::CannotJoin, text, fix).identified_by(essence));
     }
 }
