@@ -56,6 +56,14 @@ pub(super) struct SettingsPlan {
     advice: Vec<String>,
 }
 
+/// Calls [`StoredSettings::take_outputs`]. The advice is for afterwards, so it names a login if the
+/// restored users will require one and the client has none.
+fn take_outputs(settings: &mut StoredSettings, source: Advice, session: &Session) -> Vec<String> {
+    let needs_login =
+        settings.anonymous != AnonymousAccess::All && session.client.settings().user.is_none();
+    settings.take_outputs(&source.and(needs_login.then(|| advice!("-u ADMIN"))))
+}
+
 fn restore_command(cluster: &str, source: &Advice) -> Advice {
     advice!("quorlite settings restore {}", cluster).and([source.clone()])
 }
@@ -93,7 +101,7 @@ impl SettingsPlan {
             Ok(None) => plan.advice.extend(is_restored.then(|| NO_SETTINGS.to_owned())),
             Ok(Some(mut settings)) if is_restored => {
                 plan.command = restore_command(&settings.cluster, &source);
-                plan.advice = settings.take_outputs(&source);
+                plan.advice = take_outputs(&mut settings, source, session);
                 if let StoredSecrets::Locked(reason) = &settings.secrets {
                     plan.defer(Failure::usage(reason), !origin.is_url());
                 }
@@ -170,7 +178,7 @@ pub(super) fn restore(
 ) -> Result<Value, Failure> {
     let origin = ArchiveOptions::with_from(from);
     let mut settings = read(cluster, &origin, session)?;
-    let advice = settings.take_outputs(&origin.source_options(session));
+    let advice = take_outputs(&mut settings, origin.source_options(session), session);
     let (restored, mut answer) = preview(&settings, ApplyTime::Never, session)?;
     if restored.is_own {
         return Err(Failure::refused("nothing was changed: these are this cluster's own settings"));

@@ -24,7 +24,7 @@ fn users_from_an_encrypted_target_are_in_effect_before_the_data() {
     let (old, app) = site.production(&site.encrypted());
     drop(old);
     let (mut new, is_done) = (plain_node(), AtomicBool::new(false));
-    std::thread::scope(|scope| {
+    let output = std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 assert!(!is_public(&new));
@@ -33,10 +33,16 @@ fn users_from_an_encrypted_target_are_in_effect_before_the_data() {
         let (is_ok, output) = site.restore(&new, &[]);
         is_done.store(true, Ordering::Relaxed);
         assert!(is_ok, "{output}");
+        output
     });
     assert!(!is_public(&new));
     site.log_in(&mut new);
     assert_fully_restored(&new, &app);
+
+    // The restore needed no login, but the command that it recommends does.
+    new.environment.pop();
+    let resume = output.replace("ADMIN", site.root.get().unwrap());
+    new.client(&super::advised(&resume, "backups resume"));
 }
 
 #[test]
