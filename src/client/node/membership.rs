@@ -235,7 +235,8 @@ impl TakeoverCommand {
         }
         let id = start_and_wait(session, "takeover", self.wait_option.wait)?.id;
         session.terminal.remark(format_args!(
-            "node {id} has taken over; run `quorlite rejoin` on each other node when it is back"
+            "node {id} has taken over; run `quorlite rejoin` on each other node when it is back, \
+             unless it rejoins by itself"
         ));
         Ok(())
     }

@@ -544,6 +544,6 @@ mod tests {
         assert_eq!(names.len(), 72 + 31, "flags");
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 72 + 29, "no name twice");
+        assert_eq!(names.len(), 72 + 31, "no name twice");
     }
 }
