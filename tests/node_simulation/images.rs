@@ -281,7 +281,13 @@ impl<'a> ImageRun<'a> {
             let is_takeover = command == RecoveryCommand::Takeover;
             self.world.count(if is_takeover { "takeovers ordered" } else { "rejoins" });
         }
-        result.is_ok()
+        // This refusal advises a takeover on the same node.
+        let is_lost =
+            |refusal: &dyn ToString| refusal.to_string().contains("only the removed node");
+        match result {
+            Err(refusal) => is_lost(&refusal) && self.command(at, RecoveryCommand::Takeover),
+            Ok(()) => true,
+        }
     }
 
     fn take_image(&mut self, at: usize) {

@@ -156,25 +156,23 @@ impl IdentityMonitor {
             }
             _ => None,
         };
-        let (node, address, leader) = if let Some(leader) = forked {
-            let (node, address) = (leader.member.id.clone(), leader.member.raft_address.clone());
-            let confirmed = self.confirm_leader(&node, &address)?;
-            (node, address, Some(confirmed))
+        let (node, leader) = if let Some(NodeInfo { member, .. }) = forked {
+            let no_leader = || RecoveryRefusal::NoLeader(member.id.clone());
+            (member.id.clone(), self.confirm_leader(&member.raft_address).ok_or_else(no_leader)?)
         } else {
-            let (node, address) = rules::check_rejoin(facts, answers)?;
-            // Report lost writes only if the takeover ended a fork. After any other takeover the
-            // operator expects the loss, and needs no alarm.
-            let ends_fork =
-                |info: &NodeInfo| info.takeover.as_ref().is_some_and(|takeover| takeover.ends_fork);
-            let leader = caller.ask(&address, &json!(InfoQuestion::default())).filter(ends_fork);
-            (node, address, leader)
+            rules::check_rejoin(facts, answers, |address| self.confirm_leader(address))?
         };
+        let address = leader.member.raft_address.clone();
         // `notify` needs the same permissions as a join, so a refusal shows up while the node still
         // has its data.
         let admitted = caller.call(&address, "notify", &json!(MemberRequest::new(own.clone())));
         admitted.map_err(|error| RecoveryRefusal::NotAdmitted(error.to_string()))?;
         let lost_settings = self.lost_settings(&address);
-        let loss = leader.and_then(|leader| self.describe_loss(&leader, lost_settings.as_deref()));
+        // Report lost writes only after a fork. After any other takeover the operator expects the
+        // loss, and needs no alarm.
+        let is_fork =
+            forked.is_some() || leader.takeover.as_ref().is_some_and(|takeover| takeover.ends_fork);
+        let loss = is_fork.then(|| self.describe_loss(&leader, lost_settings.as_deref())).flatten();
         let prefix = if loss.is_some() { LOST_WRITES } else { BEFORE_REJOIN };
         let file = files::unused_path(&settings.directory, prefix)?;
         let mut warning = format!(
@@ -188,12 +186,8 @@ impl IdentityMonitor {
             None => warning.extend(lost_settings.iter().map(|lost| format!(" Note that {lost}."))),
         }
         // After a restore from an image, this node may replace a later data directory of its own.
-        let mut followers =
-            facts.in_same_cluster(answers).filter(|info| info.leader.as_ref() == Some(&address));
         let is_listed = forked.is_some()
-            || followers.any(|info| {
-                info.membership.as_ref().is_some_and(|theirs| theirs.members.contains_key(&own.id))
-            });
+            || leader.membership.is_some_and(|theirs| theirs.members.contains_key(&own.id));
         let order = RecoveryOrder::Rejoin {
             id: own.id.clone(),
             incarnation: own.incarnation.clone(),
@@ -208,10 +202,9 @@ impl IdentityMonitor {
 
     /// Asks the leader to confirm that it has a majority without this node. A deposed leader, or a
     /// leader whose followers have been replaced, must not make this node give up its data.
-    fn confirm_leader(&self, node: &str, address: &str) -> Result<NodeInfo, RecoveryRefusal> {
+    fn confirm_leader(&self, address: &str) -> Option<NodeInfo> {
         let question = InfoQuestion { confirm_lead: true, ..InfoQuestion::default() };
-        let leader = self.caller.ask(address, &json!(question)).filter(NodeInfo::leads);
-        leader.ok_or_else(|| RecoveryRefusal::NoLeader(node.to_owned()))
+        self.caller.ask(address, &json!(question)).filter(NodeInfo::leads)
     }
 
     /// Describes the entries of this node that the cluster of `leader` does not have. Returns
@@ -264,12 +257,16 @@ impl IdentityMonitor {
         ))
     }
 
-    /// Starts a rejoin if this node's side of a fork has lost.
-    pub(super) fn rejoin_if_outvoted(
+    /// Brings this node back without an operator: by a rejoin if its side of a fork has lost, or by
+    /// a restart if it has caught up with a takeover.
+    pub(super) fn return_if_possible(
         &self,
         facts: &NodeFacts,
         answers: &PeerAnswers,
     ) -> Result<(), RecoveryRefusal> {
+        if facts.has_caught_up_with_successor(answers) {
+            return self.resume_as_member();
+        }
         if !rules::rejoins_by_itself(facts, answers) || *lock(&self.is_recovery_pending) {
             return Ok(());
         }
@@ -283,6 +280,22 @@ impl IdentityMonitor {
             return Err(RecoveryRefusal::NoRestart(reason));
         }
         self.submit(&plan)
+    }
+
+    /// Restarts this superseded node as an ordinary member, once it has the new timeline.
+    fn resume_as_member(&self) -> Result<(), RecoveryRefusal> {
+        let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
+        if let Some(reason) = (process.restart_error)() {
+            return Err(RecoveryRefusal::NoRestart(reason));
+        }
+        let mut is_pending = lock(&self.is_recovery_pending);
+        if !*is_pending {
+            durable::remove(&self.settings.directory.join(files::SUPERSEDED))?;
+            *is_pending = true;
+            log::warn!("this node has received the data since the takeover, and restarts to serve");
+            (process.restart)();
+        }
+        Ok(())
     }
 
     /// Saves the database before a repair, and returns the file's path. If `loss` describes writes

@@ -132,6 +132,10 @@ impl<'a> Dispute<'a> {
         self.opponents.iter().copied().cloned().collect()
     }
 
+    pub(super) fn ally_addresses(&self) -> Vec<String> {
+        self.allies.iter().map(|ally| ally.member.raft_address.clone()).collect()
+    }
+
     /// Returns a node because of which this node must not vote, lead or serve.
     pub(super) fn witness(&self) -> Option<&'a NodeInfo> {
         self.opponents.iter().copied().find(|info| self.facts.is_stopped_by(info))

@@ -27,6 +27,8 @@ pub(super) struct ForkWatch {
     callers: Mutex<Vec<(String, Option<NodeInfo>)>>,
     /// The nodes on the other side, as of the last poll.
     opponents: Mutex<Vec<NodeInfo>>,
+    /// The Raft addresses of the nodes on this side, which an old membership may not have.
+    allies: Mutex<Vec<String>>,
 }
 
 impl ForkWatch {
@@ -39,18 +41,24 @@ impl ForkWatch {
         lock(&self.opponents).clone()
     }
 
+    pub(super) fn allies(&self) -> Vec<String> {
+        lock(&self.allies).clone()
+    }
+
     pub(super) fn is_active(&self) -> bool {
         !lock(&self.callers).is_empty() || !lock(&self.opponents).is_empty()
     }
 
-    /// Remembers the caller of `info` for the next poll, unless it is known not to have forked.
+    /// Remembers the caller of `info` for the next poll, if it may be on either side of a fork.
     pub(super) fn observe(&self, question: &InfoQuestion, facts: impl FnOnce() -> NodeFacts) {
         let Some(address) = question.raft.as_ref().filter(|address| is_address(address)) else {
             return;
         };
         let facts = facts();
+        let is_in_no_fork =
+            |caller: &NodeInfo| facts.opponents.is_empty() && !facts.has_forked_from(caller);
         if question.cluster.as_ref() != Some(&facts.membership.cluster)
-            || question.caller.as_ref().is_some_and(|caller| !facts.has_forked_from(caller))
+            || question.caller.as_deref().is_some_and(is_in_no_fork)
             || planted(InjectedBug::CallerStaysUnknown)
         {
             return;
@@ -79,6 +87,7 @@ impl IdentityMonitor {
     /// Stops or resumes this node, as `dispute` demands.
     pub(super) fn enforce(&self, dispute: Option<&Dispute<'_>>) {
         *lock(&self.forks.opponents) = dispute.map(Dispute::opponents).unwrap_or_default();
+        *lock(&self.forks.allies) = dispute.map(Dispute::ally_addresses).unwrap_or_default();
         let stop = dispute.and_then(|dispute| dispute.witness().zip(dispute.explain()));
         let (witness, reason) = stop.unzip();
         let before = std::mem::replace(&mut *self.shared.fork_stop.edit(), reason.clone());

@@ -176,7 +176,7 @@ impl IdentityMonitor {
         }
         // A takeover ends the fork, so it must have fenced this node before the stop is lifted.
         self.enforce(facts.dispute(&answers).as_ref());
-        if let Err(error) = self.rejoin_if_outvoted(&facts, &answers) {
+        if let Err(error) = self.return_if_possible(&facts, &answers) {
             poll_state.warnings.log(format!("this node cannot rejoin its cluster: {error}"));
         }
     }
@@ -226,7 +226,7 @@ impl IdentityMonitor {
     ) -> PeerAnswers {
         let mut addresses = self.join_state.routes().addresses();
         addresses.extend_from_slice(&self.settings.cluster.join);
-        addresses.extend(more.into_iter().cloned());
+        addresses.extend(more.into_iter().cloned().chain(self.forks.allies()));
         facts.ask(&addresses, &*self.caller)
     }
 

@@ -92,6 +92,7 @@ impl NodeFacts {
                 .flat_map(|takeover| takeover.replaces.iter().chain([&takeover.history]));
             info.leader.is_some()
                 && !info.superseded
+                && !info.is_removed()
                 && info.removed.contains(node)
                 && timelines.all(|timeline| *timeline != takeover.history)
         })

@@ -52,6 +52,12 @@ pub(crate) enum RecoveryRefusal {
     )]
     SuccessorAway { node: String, address: String },
     #[error(
+        "node {node} has taken over, but only the removed node {removed} answers for that cluster: \
+         start its members. Only if they are lost, `quorlite takeover` continues with the older \
+         data here. Node {removed} keeps its own data, which may be newer"
+    )]
+    SuccessorRemoved { node: String, removed: String },
+    #[error(
         "node {0} and this node have both taken over: first run `quorlite takeover` again on the \
          one whose data is to stay"
     )]
@@ -116,7 +122,8 @@ impl NodeFacts {
     }
 
     /// Returns the latest valid takeover that has left this node out. Among the peers that report
-    /// it, prefers a peer that knows a leader, because a rejoin needs the leader's address.
+    /// it, prefers a peer that knows a leader, because a rejoin needs the leader's address. A
+    /// removed node comes last.
     fn latest_foreign_takeover<'a>(
         &self,
         answers: &'a PeerAnswers,
@@ -128,8 +135,23 @@ impl NodeFacts {
         reports.retain(|(takeover, info)| !self.is_void(takeover, &info.member, answers));
         let latest = reports.iter().map(|(takeover, _)| takeover.since).max()?;
         reports.retain(|(takeover, _)| takeover.since == latest);
-        let with_leader = reports.iter().rfind(|(_, info)| info.leader.is_some());
-        with_leader.or(reports.last()).copied()
+        reports.into_iter().max_by_key(|(_, info)| (!info.is_removed(), info.leader.is_some()))
+    }
+
+    /// Whether this superseded node has since received the new timeline from its leader. That
+    /// happens to a member that was restored to before its own takeover. It needs no rejoin, which
+    /// would take away a vote that the leader may need.
+    pub(super) fn has_caught_up_with_successor(&self, answers: &PeerAnswers) -> bool {
+        let (Some(successor), membership) = (&self.successor, &self.membership) else {
+            return false;
+        };
+        let follows = |info: &NodeInfo| info.leads() && info.takeover == membership.takeover;
+        !successor.has_removed
+            && membership.since >= successor.since
+            && !successor.histories.iter().any(|history| membership.is_foreign(history))
+            && self.listed().is_some()
+            && self.successor_in(answers).is_none()
+            && self.on_same_timeline(answers).any(follows)
     }
 
     /// The answers of members that share this node's timeline.
@@ -156,13 +178,14 @@ impl NodeFacts {
     }
 }
 
-/// Fails if another node has taken over, or has removed this one, and still answers.
+/// Fails if another node has taken over, or has removed this one, and its cluster still answers.
 pub(super) fn check_no_successor(
     facts: &NodeFacts,
     answers: &PeerAnswers,
 ) -> Result<(), RecoveryRefusal> {
     match facts.successor_in(answers) {
         Some((Successor { is_rival: true, .. }, _)) | None => Ok(()),
+        Some((_, info)) if info.is_removed() => Ok(()),
         Some((Successor { has_removed: true, node, .. }, _)) => Err(RecoveryRefusal::Removed(node)),
         Some((Successor { node, .. }, _)) => Err(RecoveryRefusal::TakenOver(node)),
     }
@@ -191,8 +214,13 @@ pub(super) fn check_takeover(
     if has_leader || facts.can_elect(answers, is_superseded) {
         return Err(RecoveryRefusal::Majority);
     }
-    match facts.on_same_timeline(answers).max_by_key(|info| info.last) {
-        Some(best) if best.last > Some(facts.last) => {
+    // After a restore from an image, the newest log may be missing committed entries.
+    let members = || facts.on_same_timeline(answers).filter(|info| !info.is_removed());
+    let commits = members().map(|info| info.log_summary().committed).chain([facts.log.committed]);
+    let furthest = commits.max_by_key(|point| point.entry.index).unwrap_or_default();
+    let complete = members().filter(|info| !info.log_summary().history.lacks(furthest));
+    match complete.max_by_key(|info| info.last) {
+        Some(best) if best.last > Some(facts.last) || facts.log.history.lacks(furthest) => {
             Err(RecoveryRefusal::Behind(best.member.id.clone()))
         }
         Some(_) | None => Ok(()),
@@ -260,30 +288,43 @@ pub(super) fn rejoins_by_itself(facts: &NodeFacts, answers: &PeerAnswers) -> boo
     dispute.other_leader().is_some_and(|leader| dispute.yields_to(leader))
 }
 
-/// Returns the node that has taken over, and the Raft address of its cluster's leader.
+/// Returns the node that has taken over, and the answer of its cluster's leader. A peer may
+/// remember a deposed leader, so `confirm` must ask the node at that Raft address for its majority.
 pub(super) fn check_rejoin(
     facts: &NodeFacts,
     answers: &PeerAnswers,
-) -> Result<(String, String), RecoveryRefusal> {
-    let (successor, leader) = match facts.successor_in(answers) {
+    confirm: impl FnOnce(&str) -> Option<NodeInfo>,
+) -> Result<(String, NodeInfo), RecoveryRefusal> {
+    let (successor, reporter) = match facts.successor_in(answers) {
         Some((successor, _)) if successor.is_rival => {
             return Err(RecoveryRefusal::CompetingTakeover(successor.node));
         }
-        Some((successor, info)) if info.superseded => (successor, None),
-        Some((successor, info)) => (successor, info.leader.clone()),
-        // A node that was restored to before its own takeover has since received the new timeline.
+        Some((successor, info)) => (successor, Some(info).filter(|info| !info.superseded)),
+        None if facts.has_caught_up_with_successor(answers) => {
+            return Err(RecoveryRefusal::NoSuccessor);
+        }
+        // A node that was restored to before its own takeover may have a part of the new timeline.
         None => {
             let successor = facts.successor.clone().ok_or(RecoveryRefusal::NoSuccessor)?;
             let continues = |info: &&NodeInfo| {
                 let takeover = info.takeover.as_ref();
                 !info.superseded && takeover.is_some_and(|known| known.since == successor.since)
             };
-            let mut nodes = facts.in_same_cluster(answers).filter(continues);
-            let leader = nodes.find_map(|info| info.leader.clone()).filter(|_| !successor.is_rival);
-            (successor, leader)
+            let nodes = facts.in_same_cluster(answers).filter(continues);
+            let reporter = nodes.max_by_key(|info| (!info.is_removed(), info.leader.is_some()));
+            let reporter = reporter.filter(|_| !successor.is_rival);
+            (successor, reporter)
         }
     };
     let Successor { node, address, .. } = successor;
-    let Some(leader) = leader else { return Err(RecoveryRefusal::SuccessorAway { node, address }) };
-    Ok((node, leader))
+    if let Some(leader) = reporter.and_then(|info| confirm(info.leader.as_ref()?)) {
+        return Ok((node, leader));
+    }
+    Err(match reporter.map(|info| (info.is_removed(), info.member.clone())) {
+        Some((true, member)) => RecoveryRefusal::SuccessorRemoved { node, removed: member.id },
+        Some((false, member)) => {
+            RecoveryRefusal::SuccessorAway { node, address: member.raft_address }
+        }
+        None => RecoveryRefusal::SuccessorAway { node, address },
+    })
 }

@@ -64,6 +64,12 @@ impl NodeFacts {
         let all_answer = self.silent_voters(answers) == 0;
         let mut all: Vec<_> = others.chain(own).collect();
         all.retain(|node| all_answer || !node.elector.distrusts_log);
+        // A node stops voting once it hears of its removal, which this node's log may not have.
+        for ahead in self.on_same_timeline(answers).filter(|info| !self.has_forked_from(info)) {
+            if self.log.history.lacks(ahead.log_summary().committed) {
+                all.retain(|node| !ahead.removed.contains(&node.member.node_id()));
+            }
+        }
         all.sort_by_key(|node| &node.member.id);
         all.dedup_by_key(|node| &node.member.id);
         all

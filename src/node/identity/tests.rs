@@ -5,8 +5,11 @@ use serde_json::json;
 
 use super::decide::{IdentityAction, StartRefusal, decide};
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
+use super::fork_watch::ForkWatch;
 use super::incoming::{PeerNotice, accepts_recall, read_notice};
-use super::rules::{RecoveryRefusal, check_takeover, rejoins_by_itself, takeover_warning};
+use super::rules::{
+    RecoveryRefusal, check_rejoin, check_takeover, rejoins_by_itself, takeover_warning,
+};
 use crate::node::cluster::membership::{Member, Membership, Takeover};
 use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::info::{LogInfo, NodeInfo};
@@ -312,14 +315,20 @@ fn side(ids: &[&str], runs: &str, changed: Index) -> NodeFacts {
     facts
 }
 
-fn leading(facts: &NodeFacts) -> PeerAnswers {
-    peer_answers(&[NodeInfo {
-        leader: Some(facts.own.raft_address.clone()),
+fn answer_of(facts: &NodeFacts, leader: Option<&str>) -> NodeInfo {
+    NodeInfo {
+        leader: leader.map(str::to_owned),
+        removed: facts.membership.removed.clone(),
+        takeover: facts.membership.takeover.clone(),
         since: Some(facts.membership.since),
         log: Some(LogInfo::new(&facts.log)),
         membership: Some(facts.membership.clone()),
         ..answer(&facts.own.id, facts.last)
-    }])
+    }
+}
+
+fn leading(facts: &NodeFacts) -> PeerAnswers {
+    peer_answers(&[answer_of(facts, Some(&facts.own.raft_address))])
 }
 
 #[test]
@@ -344,4 +353,81 @@ fn only_a_leader_with_the_newest_membership_wins_a_fork() {
         let is_stopped = own.dispute(&answers).is_some_and(|dispute| dispute.witness().is_some());
         assert_eq!((is_stopped, rejoins_by_itself(&own, &answers)), (stops, yields), "{case}");
     }
+}
+
+#[test]
+fn a_node_in_a_fork_also_remembers_callers_of_its_own_side() {
+    let own = side(&["a"], "1:1:1,2:a:6", 1);
+    let ally = answer_of(&side(&["c", "a"], "1:1:1,2:a:6", 7), None);
+    let question = json!({ "cluster": "c", "raft": "c:2", "caller": ally });
+    let opponent = answer_of(&side(&["b"], "1:1:1,2:b:6", 1), None);
+    for opponents in [vec![], vec![opponent]] {
+        let (watch, is_forked) = (ForkWatch::default(), !opponents.is_empty());
+        let facts = NodeFacts { opponents, ..own.clone() };
+        watch.observe(&InfoQuestion::from_json(&question), || facts);
+        assert_eq!(watch.is_active(), is_forked);
+    }
+}
+
+#[test]
+fn the_node_with_all_committed_entries_takes_over_from_an_image_and_a_removed_voter() {
+    let mut replica = side(&["replica", "b"], "1:1:1,2:a:6", 9);
+    replica.membership.removed.push("a/i".to_owned());
+    // The two voters have elected a leader once, which has committed nothing.
+    let [a, b] = [["a", "b", "replica"], ["b", "a", "replica"]].map(|ids| {
+        let history = History::parse("1:1:1,2:a:6,3:b:8", EntryId { term: 3, index: 8 }).unwrap();
+        NodeFacts { log: LogSummary::new(history, 7), last: (3, 8), ..facts_for(&ids) }
+    });
+    let answers = peer_answers(&[&a, &b, &replica].map(|facts| answer_of(facts, None)));
+    assert!(check_takeover(&replica, &answers).is_ok());
+    for voter in [a, b] {
+        let refusal = check_takeover(&voter, &answers);
+        assert!(matches!(refusal, Err(RecoveryRefusal::Behind(id)) if id == "replica"));
+    }
+}
+
+/// Returns node `ids[0]` on the timeline that a takeover by node `a` has begun.
+fn after_takeover(ids: &[&str]) -> NodeFacts {
+    let takeover =
+        json!({ "node": "a", "since": 20, "history": "new", "replaces": ["c"], "former": [] });
+    let mut facts = facts_for(ids);
+    facts.membership.since = 20;
+    facts.membership.takeover = serde_json::from_value(takeover).unwrap();
+    facts
+}
+
+#[test]
+fn a_rejoin_needs_a_leader_that_confirms_its_majority() {
+    let (own, leader) = (facts_for(&["b", "a"]), leading(&after_takeover(&["a"])).remove(0).1);
+    let answers = peer_answers(&[answer_of(&after_takeover(&["replica", "a"]), Some("a"))]);
+    assert!(check_rejoin(&own, &answers, |address| (address == "a").then_some(leader)).is_ok());
+    let refusal = check_rejoin(&own, &answers, |_| None);
+    assert!(matches!(refusal, Err(RecoveryRefusal::SuccessorAway { .. })));
+}
+
+#[test]
+fn a_removed_node_does_not_block_the_takeover_of_a_superseded_one() {
+    let (own, mut removed) = (facts_for(&["b", "a"]), after_takeover(&["a", "d"]));
+    removed.membership.members.remove("a");
+    removed.membership.removed.push("a/i".to_owned());
+    let mut answers = peer_answers(&[answer_of(&removed, None)]);
+    let refusal = check_rejoin(&own, &answers, |_| None);
+    assert!(matches!(refusal, Err(RecoveryRefusal::SuccessorRemoved { .. })));
+    assert!(check_takeover(&own, &answers).is_ok());
+    answers.insert(0, ("d".to_owned(), answer_of(&after_takeover(&["d"]), None)));
+    assert!(matches!(check_takeover(&own, &answers), Err(RecoveryRefusal::TakenOver(_))));
+}
+
+#[test]
+fn a_superseded_node_that_has_received_the_new_timeline_needs_no_rejoin() {
+    let (image, other) = (facts_for(&["a", "b"]), after_takeover(&["b", "a"]));
+    let answers = leading(&other);
+    let successor = image.successor_in(&answers).map(|(successor, _)| successor);
+    let image = NodeFacts { successor: successor.clone(), ..image };
+    assert!(!image.has_caught_up_with_successor(&answers));
+    let own = NodeFacts { successor, ..after_takeover(&["a", "b"]) };
+    assert!(own.has_caught_up_with_successor(&answers));
+    assert!(!own.has_caught_up_with_successor(&peer_answers(&[answer_of(&other, None)])));
+    let refusal = check_rejoin(&own, &answers, |_| Some(answers[0].1.clone()));
+    assert!(matches!(refusal, Err(RecoveryRefusal::NoSuccessor)));
 }

@@ -153,6 +153,11 @@ impl NodeInfo {
         self.leader.as_ref() == Some(&self.member.raft_address)
     }
 
+    /// Whether the node's own log has its removal.
+    pub(in crate::node) fn is_removed(&self) -> bool {
+        self.removed.contains(&self.member.node_id())
+    }
+
     pub(in crate::node) fn is_unused_single_node(&self) -> bool {
         self.unused && self.members == 1
     }

@@ -206,7 +206,10 @@ impl Trial {
             output.stderr.contains(&format!("no leader answers at {}:", node.raft))
                 || output.stderr.contains(&format!("node {} answers and has later", node.id()))
         };
-        match self.cluster.nodes.iter().find(is_named).map(|node| node.number) {
+        let named = self.cluster.nodes.iter().find(is_named).map(|node| node.number);
+        // All members run, so those of a cluster for which only a removed node answers are lost.
+        let is_lost = output.stderr.contains("only the removed node");
+        match named.or(printed_by.filter(|_| is_lost)) {
             Some(number) if printed_by.is_some() => self.run_advice("takeover", Some(number)),
             _ => output.status == Some(0),
         }
