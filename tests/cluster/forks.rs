@@ -400,6 +400,30 @@ fn an_image_from_before_a_takeover_can_rejoin_a_second_time() {
 }
 
 #[test]
+fn an_image_from_before_its_own_takeover_catches_up_without_a_rejoin() {
+    let mut cluster = start(Plan { nodes: 4, ..Plan::default() });
+    (2..=4).for_each(|number| _ = cluster.kill9(number));
+    let image = take_image(&mut cluster, 1, "old");
+    cluster.spawn(1);
+    run(&cluster, 1, &["takeover", "--yes"]);
+    for number in 2..=4 {
+        cluster.spawn(number);
+        run(&cluster, number, &["rejoin"]);
+    }
+    insert(&cluster, &[1, 2, 3, 4], "paid");
+    (2..=4).for_each(|number| _ = cluster.kill9(number));
+    restore_image(&mut cluster, 1, &image);
+    // Two of four voters elect no leader, so the image first hears of the takeover.
+    (1..=2).for_each(|number| cluster.spawn(number));
+    eventually("the image is superseded", CONVERGE_MAX, || {
+        readiness_report(&cluster, 1).contains("has taken over").then_some(())
+    });
+    (3..=4).for_each(|number| cluster.spawn(number));
+    eventually("it serves again", CONVERGE_MAX, || cluster.node(1).is_ready().then_some(()));
+    await_names(&mut cluster, &names(["paid"]));
+}
+
+#[test]
 fn a_repair_saves_the_database_that_it_replaces() {
     let cluster = start(Plan::default());
     insert(&cluster, &[1, 2, 3], "paid");
