@@ -38,7 +38,7 @@ pub(super) fn ahead_of_its_image(mut server: Server) -> Server {
 pub(super) fn set_back(server: &mut Server, writes: usize) {
     server.kill9();
     put_back(server.directory(), &server.temp_dir().join("image"));
-    // A node that reaches its archive would fetch the lost writes from there.
+    // A node that reaches its archive would refuse these requests.
     server.start_without_flags_first(|server| {
         assert_eq!(server.value(LOST), 0);
         (0..writes).for_each(|_| write(server));

@@ -10,7 +10,7 @@ from random import Random
 from . import advice, judge
 from .acts import write_astray
 from .hardware import DATA, Box, host
-from .journal import Kind
+from .journal import Kind, attempts
 from .setups import DISKLESS, NAS, STICK, THREE, TWO, USB
 from .steps import step
 from .world import World
@@ -131,12 +131,23 @@ def image_put_back(world: World) -> str | None:
     box.erase_data()
     box.note("image put back")
     host(f"cp -a {image}/. {box.path(DATA)}; rm -r {image}")
-    world.boot(box)
     if world.setup == THREE:
+        world.boot(box)
         return None
+    box.start()
+    keep_image(box)
     world.expect(world.truth.state(), imaged)
     world.write_perhaps()
     return "an image was put back"
+
+
+def keep_image(box: Box) -> None:
+    """Waits until the node is ready, and claims the targets if their later writes stop it."""
+    for _ in attempts(Kind.FAILED_ADVICE, "the restored node does not become ready"):
+        if box.run("quorlite ready --sync --wait 5s").ok:
+            return
+        if "quorlite backups claim" in box.run("quorlite doctor").text:
+            box.run("quorlite backups claim --yes")
 
 
 def prepare_usb(world: World, box: Box) -> None:

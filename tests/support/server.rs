@@ -264,7 +264,16 @@ impl Server {
         work(self);
         self.terminate(Signal::TERM);
         self.options.flags = flags;
-        self.start();
+        self.start_from_image();
+    }
+
+    /// Starts the server, and waits until it is ready or is stopped by its archive.
+    pub(crate) fn start_from_image(&mut self) {
+        self.spawn();
+        eventually("the server is ready or stopped", START_MAX, || {
+            let is_stopped = self.try_get("/readyz")?.contains("was rolled back");
+            (is_stopped || self.is_ready()).then_some(())
+        });
     }
 
     /// Replaces the flags for later starts.

@@ -4,12 +4,15 @@
 //! entries that it has uploaded to a backup target. At each start, the log is compared with the
 //! archives, because a data directory that was restored from an image shows no sign of a loss.
 //!
-//! An archive holds only committed entries. If it continues beyond the local log, the node has lost
-//! acknowledged writes.
+//! An archive holds only committed entries. If it continues a term that this node has begun, the
+//! node has lost acknowledged writes. Each start begins a new term, so any other term is from a run
+//! that this directory has not seen. That may have been this node after an image was taken, or a
+//! copy of it, and only the operator knows which data is right.
 //!
 //! | the start finds | result |
 //! |---|---|
 //! | everything that is known to be lost in an archive | appends it and continues |
+//! | writes in a term that it has not begun | starts, but refuses SQL until the operator chooses |
 //! | lost entries that it cannot read, or a load (a replaced database) | stops |
 //! | that the cluster has had another voter since | stops |
 //! | a loss that no reachable archive covers | stops |
@@ -86,6 +89,15 @@ pub(crate) trait ArchivedTimeline: Send {
     /// term may be missing, and the last term range may extend further than recorded.
     fn lineage(&self) -> &Lineage;
 
+    /// Whether an entry after the index `after` may have changed the database.
+    fn may_have_write_after(&self, after: Index, temp_dir: &Path) -> bool;
+
+    /// Whether the target is recorded to have writes of another run of this node.
+    fn has_rollback(&self) -> bool;
+
+    /// Records that, so that the node refuses SQL until the operator chooses a timeline.
+    fn record_rollback(&self) -> io::Result<()>;
+
     /// Returns the command with which an operator can write the newest state to `file`.
     fn restore_command(&self, file: &str) -> Advice;
 
@@ -101,6 +113,8 @@ pub(crate) trait ArchivedTimeline: Send {
 /// What the node's own files indicate about the end of its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogTail {
+    /// The node has shut down cleanly at the last entry, so no later entry is its own.
+    Final,
     Intact,
     /// Entries are known to be lost.
     Damaged,
@@ -171,8 +185,12 @@ impl ArchiveRecovery<'_> {
             wait_max,
         ) {
             match result {
-                Ok(timeline) if self.is_ahead(&*timeline, log)? => ahead.push(timeline),
-                Ok(_) => {}
+                Ok(timeline) if timeline.has_rollback() => {}
+                Ok(timeline) => match self.other_run_after(&*timeline, log, tail) {
+                    Some(index) => self.stop_for_writes(&*timeline, index, log)?,
+                    None if self.is_ahead(&*timeline, log)? => ahead.push(timeline),
+                    None => {}
+                },
                 Err(error) => comparison.failures.push(error),
             }
         }
@@ -199,6 +217,48 @@ impl ArchiveRecovery<'_> {
         }
         comparison.ahead = ahead.pop();
         Ok(comparison)
+    }
+
+    /// If `timeline` ends in a term that this node has not begun, returns an index after which
+    /// `log` has none of its entries.
+    fn other_run_after(
+        &self,
+        timeline: &dyn ArchivedTimeline,
+        log: &Log,
+        tail: LogTail,
+    ) -> Option<Index> {
+        let (archived, last) = (timeline.last(), log.last());
+        if archived.term < last.term || archived.term == last.term && archived.index <= last.index {
+            return None;
+        }
+        let is_unseen = match tail {
+            LogTail::Final => true,
+            LogTail::Intact => archived.term > log.hard_state().term,
+            // A damaged log may have lost the record of its last term.
+            LogTail::Damaged => false,
+        };
+        // Two runs can use the same term, but each begins it with a random no-op.
+        let in_last_term = |index: &Index| log.term_at(*index) == Some(last.term);
+        let first = (log.start().index..=last.index).rev().take_while(in_last_term).last();
+        let reused = first.filter(|first| self.has_other_entry(timeline, log, *first));
+        reused.map(|first| first - 1).or_else(|| is_unseen.then_some(last.index))
+    }
+
+    /// Keeps the node from serving if `timeline` may have a write after the index `after`.
+    fn stop_for_writes(
+        &self,
+        timeline: &dyn ArchivedTimeline,
+        after: Index,
+        log: &Log,
+    ) -> io::Result<()> {
+        let temp_dir = self.directory.join("raft").join(DOWNLOAD_DIR);
+        durable::create_folder(&temp_dir)?;
+        // If this node has written since the two have parted, the indexes do not show the write.
+        let newest = timeline.lineage().term_ranges.last();
+        let has_write = newest.is_some_and(|range| range.term > log.last().term)
+            || timeline.may_have_write_after(after, &temp_dir);
+        durable::remove_dir_tree(&temp_dir)?;
+        if has_write { timeline.record_rollback() } else { Ok(()) }
     }
 
     /// Whether `timeline` has entries that `log` has lost.

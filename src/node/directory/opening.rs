@@ -117,7 +117,11 @@ impl LogOpener<'_> {
         if is_joining || self.has_peers(members.as_ref()) || !matches_database {
             return Ok((log, repair));
         }
-        let comparison = self.recover_from_archives(&mut log, members.as_ref(), LogTail::Intact)?;
+        let is_final = log.last() == applied
+            && log.hard_state().term <= applied.term
+            && stopped::is_at(&self.settings.directory.join("db"), applied);
+        let tail = if is_final { LogTail::Final } else { LogTail::Intact };
+        let comparison = self.recover_from_archives(&mut log, members.as_ref(), tail)?;
         if let Some(last) = comparison.missing_from(&log) {
             // Record the loss, so that the next start also fails even if the target is unreachable
             // then.

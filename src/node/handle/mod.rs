@@ -161,6 +161,14 @@ impl Handle {
         rollbacks.push(Arc::downgrade(reason));
     }
 
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        let id = self.cluster().id;
+        self.inner.shared.consensus.with_raft(|view| {
+            view.membership.voters() == 1
+                && view.membership.members.get(&id).is_some_and(|own| own.is_voter)
+        })
+    }
+
     /// The term at which the last manual recovery began, or 0.
     pub(crate) fn recovery_term(&self) -> u64 {
         self.inner.shared.consensus.with_raft(|view| view.membership.since)

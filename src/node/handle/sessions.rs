@@ -194,6 +194,9 @@ impl Session {
     /// leads.
     fn enter(&mut self, node: &Handle, wait_max: Duration) -> Result<(), ReadError> {
         self.permit.get_or_insert_with(|| node.inner.shared.request_gate.enter());
+        if let Some(reason) = node.rollback() {
+            return Err(ReadError::Unavailable(reason));
+        }
         // Even a statement that is only compiled needs the tables that were created under earlier
         // leaders.
         node.await_leader(Level::Weak, wait_max)

@@ -1,6 +1,7 @@
 //! The node operations that an automatic backup needs: leadership checks and snapshots of the
 //! database. They form a trait so that simulations can replace the node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,8 +46,18 @@ pub(super) trait BackupHost: Send {
     }
 
     /// Stops the node from serving, for as long as `reason` lives, because its archive has a write
-    /// of `term` that it has lost.
-    fn stop_for_lost_write(&self, _term: u64, _reason: &Arc<String>) {}
+    /// of `term` that it has lost. Returns whether the node stops.
+    fn stop_for_lost_write(&self, _term: u64, _reason: &Arc<String>) -> bool {
+        false
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        false
+    }
+
+    fn data_dir(&self) -> Option<&Path> {
+        None
+    }
 
     /// The tag that a backup taken now would have: equal tags mean equal content.
     fn content_tag(&self) -> String;
@@ -106,11 +117,21 @@ impl BackupHost for Handle {
         self.monitor().fork().map_or(0, |fork| fork.unix_ms.unsigned_abs())
     }
 
-    fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) {
+    fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) -> bool {
         // With `peers.json`, the operator has given up the writes that no survivor had.
-        if term >= self.recovery_term() {
+        let stops = term >= self.recovery_term();
+        if stops {
             self.report_rollback(reason);
         }
+        stops
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        Self::is_sole_voter(self)
+    }
+
+    fn data_dir(&self) -> Option<&Path> {
+        Some(self.folder())
     }
 
     fn content_tag(&self) -> String {

@@ -35,6 +35,7 @@
 //! | `cold_storage` | replacing a newest backup that was moved to cold storage |
 //! | `acceptance` | starting at a new, emptied or swapped target |
 //! | `restorable` | whether a default restore would return this cluster's data |
+//! | `rollback` | stops a leader whose archive has writes that it lacks |
 //! | `policy`, `retention` | which backups are kept; removing the others |
 //! | `replaced` | retention for the clusters that this one has replaced |
 //! | `prune` | removing backups from another machine |
@@ -79,6 +80,7 @@ mod requests;
 mod restorable;
 mod restore;
 mod retention;
+mod rollback;
 mod run;
 mod safeguards;
 mod shared;

@@ -25,7 +25,7 @@ use super::shared::summary::{TargetSource, TargetSummary, shortfalls};
 use super::spec::TargetSpec;
 use super::startup::{BackupFile, StartingBackups};
 use super::status::{Board, Reload, ReloadError};
-use super::{Configured, Peers, Thread, config};
+use super::{Configured, Peers, Thread, config, rollback};
 use crate::common::auth::Users;
 use crate::common::memory::SetAside;
 use crate::common::os::{self, Sleeper, Worker};
@@ -90,6 +90,7 @@ impl ReloadingBackups {
         peers: Arc<dyn Peers>,
         users: Arc<Users>,
     ) -> io::Result<Self> {
+        rollback::await_marked_targets(&node);
         let guard = FileGuard::open(node.folder());
         let reloader = Arc::new(Reloader {
             node,
@@ -276,6 +277,7 @@ impl Reloader {
             // removed.
             threads.cancel();
         }
+        new.board.targets().iter().for_each(|target| target.resume_rollback(&self.node));
         self.node.change_archives(new.archive_count());
         self.board.replace(&new.board);
         if is_waiting {

@@ -74,13 +74,17 @@ impl TargetStatus {
             log::error!("{}: {text}; {fix}", self.destination);
         }
         let own_archive = diverged.filter(|diverged| diverged.is_rolled_back && diverged.has_log);
-        let lost_term = own_archive.and_then(|diverged| diverged.lost_term);
-        let rollback = lost_term.zip(problem.as_ref()).map(|(term, (text, fix))| {
+        // Without the key of an encrypted log, this check cannot confirm what a start has found.
+        let earlier = self.with(|state| state.rollback.is_some()).then_some(u64::MAX);
+        let stop = own_archive.zip(problem.as_ref()).and_then(|(diverged, (text, fix))| {
             let reason = Arc::new(format!("{}: {text}; {fix}", self.destination));
-            host.stop_for_lost_write(term, &reason);
-            reason
+            host.stop_for_lost_write(diverged.lost_term.or(earlier)?, &reason)
+                .then_some((&diverged.name, reason))
         });
-        self.with(|state| state.rollback = rollback);
+        match stop {
+            Some((timeline, reason)) => self.keep_rollback(host, timeline, reason),
+            None => self.end_rollback(host),
+        }
         self.set_finding(FindingKind::NotRestorable, problem);
     }
 }
@@ -127,20 +131,30 @@ fn describe(diverged: &TimelineDivergence, is_encrypted: bool) -> (String, Strin
         ("another cluster has written to the target", " and no other cluster backs up there now")
     };
     let outcome = if diverged.would_ask { "would ask whether to use" } else { "would use" };
-    let restore = if diverged.has_log {
+    (
+        format!(
+            "{cause}, so a restore {outcome} the timeline {name} ({end}) instead of this cluster's"
+        ),
+        describe_choice(name, diverged.has_log, is_encrypted, first),
+    )
+}
+
+/// Offers to restore the timeline `name`, or to claim the target if the condition `first` holds.
+pub(super) fn describe_choice(
+    name: &str,
+    has_log: bool,
+    is_encrypted: bool,
+    first: &str,
+) -> String {
+    let restore = if has_log {
         advice!("quorlite restore --at latest --timeline={}", name)
     } else {
         advice!("quorlite restore --newest-copy --timeline={}", name)
     };
     let restore = restore.and(is_encrypted.then(|| advice!("--identity KEY_FILE")));
-    (
-        format!(
-            "{cause}, so a restore {outcome} the timeline {name} ({end}) instead of this cluster's"
-        ),
-        format!(
-            "`{restore}` REPLACES this cluster's rows with that timeline's, or only saves them to \
-             a file with -o FILE; if this cluster has the right rows{first}: quorlite backups claim"
-        ),
+    format!(
+        "`{restore}` REPLACES this cluster's rows with that timeline's, or only saves them to a \
+         file with -o FILE; if this cluster has the right rows{first}: quorlite backups claim"
     )
 }
 

@@ -8,6 +8,7 @@ use super::Board;
 use super::config::{self, BackupPlan, ConfigFileError};
 use super::fingerprint::ConfigFingerprint;
 use super::needs::BackupNeeds;
+use super::rollback::marker_path;
 use super::shared::combination::CombinedTargets;
 use super::spec::TargetSpec;
 use crate::common::settings::ClusterState;
@@ -70,7 +71,8 @@ impl StartingBackups {
                 Some(_) | None => "URL_OR_FILE_OF_BACKUPS_ADD".into(),
             };
             let archives = self.plans_with(state).into_iter().filter(|plan| plan.log.is_some());
-            archives.map(|plan| (plan.location(), name(&plan))).collect()
+            let marker = |plan: &BackupPlan| marker_path(&self.data_dir, plan);
+            archives.map(|plan| (plan.location(), name(&plan), marker(&plan))).collect()
         }))
     }
 

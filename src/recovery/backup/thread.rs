@@ -333,7 +333,10 @@ impl BackupScheduler {
         self.status.with(|state| (state.lookup_failure, state.check_failure) = (None, None));
         if !self.is_leading {
             self.status.with(|state| state.next_due = None);
-            self.status.record_diverged(&*self.runner.host, None);
+            // No other leader can resolve the finding of a sole voter.
+            if !self.runner.host.is_sole_voter() {
+                self.status.record_diverged(&*self.runner.host, None);
+            }
             self.status.set_finding(FindingKind::DamagedBackup, None);
             return;
         }
@@ -446,7 +449,10 @@ impl BackupScheduler {
         }
         self.status.set_running(Some(now.wall));
         let outcome = self.runner.run();
-        self.runner.claimed = None;
+        // An empty database has no backup to hold a claim, and no check follows.
+        if self.runner.claimed.take().is_some() && matches!(outcome, Ok(BackupOutcome::Empty)) {
+            self.status.record_diverged(&*self.runner.host, None);
+        }
         self.status.set_running(None);
         match &outcome {
             Ok(outcome @ (BackupOutcome::Taken | BackupOutcome::Unchanged)) => {

@@ -13,17 +13,19 @@ use super::location::TargetLocation;
 use super::log_file::is_load;
 use super::reader::{Archive, add_later_backups};
 use super::store::{ArchiveDamage, ArchiveError};
-use crate::common::os;
+use crate::common::os::{self, fs};
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
 use crate::engine::db::lineage::Lineage;
-use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink, body_of};
+use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink, body_of, may_write};
 use crate::replication::raft::{EntryId, Index};
+use crate::replication::storage::{Entry, durable};
 
-/// The targets, each with the configuration file by which the client can refer to it.
-type NamedArchives = Vec<(TargetLocation, PathBuf)>;
+/// The targets, each with the configuration file by which the client can refer to it, and the
+/// path of its rollback marker (see `backup::rollback`).
+type NamedArchives = Vec<(TargetLocation, PathBuf, PathBuf)>;
 
 /// Wraps a function that returns a node's archive targets for a given cluster state.
 pub(crate) struct ConfiguredArchives<'a>(
@@ -43,6 +45,7 @@ struct ArchiveTail {
     last: EntryId,
     /// The target's configuration file, for the suggested restore command.
     config: PathBuf,
+    marker: PathBuf,
 }
 
 impl ArchiveSource for ConfiguredArchives<'_> {
@@ -54,19 +57,20 @@ impl ArchiveSource for ConfiguredArchives<'_> {
     ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
         let targets = (self.0)(state).into_iter();
         let deadline = Instant::now() + wait_max;
-        let pending: Vec<_> =
-            targets.map(|(location, file)| PendingTail::ask(location, file, cluster)).collect();
+        let pending: Vec<_> = targets
+            .map(|(location, file, marker)| PendingTail::ask(location, (file, marker), cluster))
+            .collect();
         pending.into_iter().map(|pending| pending?.wait(deadline)).collect()
     }
 }
 
 impl PendingTail {
     /// Starts a thread that opens the newest archive of `cluster` at the target.
-    fn ask(location: TargetLocation, config: PathBuf, cluster: &str) -> io::Result<Self> {
+    fn ask(location: TargetLocation, files: (PathBuf, PathBuf), cluster: &str) -> io::Result<Self> {
         let (reply, result) = oneshot::channel();
         let pending = Self { label: location.label.clone(), stop: Stop::default(), result };
         let (prefix, stop) = (format!("{cluster}-"), pending.stop.clone());
-        let work = move || drop(reply.send(ArchiveTail::open(&location, &prefix, config, &stop)));
+        let work = move || drop(reply.send(ArchiveTail::open(&location, &prefix, files, &stop)));
         os::spawn("archive-end", work)?;
         Ok(pending)
     }
@@ -87,7 +91,7 @@ impl ArchiveTail {
     fn open(
         location: &TargetLocation,
         prefix: &str,
-        config: PathBuf,
+        (config, marker): (PathBuf, PathBuf),
         stop: &Stop,
     ) -> Result<Self, ArchiveError> {
         let store = location.store(stop)?;
@@ -113,7 +117,7 @@ impl ArchiveTail {
                 break;
             }
         }
-        Ok(Self { archive: Archive::new(&store, index, stop), last, config })
+        Ok(Self { archive: Archive::new(&store, index, stop), last, config, marker })
     }
 
     fn read_entries(
@@ -155,6 +159,36 @@ impl ArchivedTimeline for ArchiveTail {
 
     fn lineage(&self) -> &Lineage {
         &self.archive.index.lineage
+    }
+
+    fn may_have_write_after(&self, after: Index, temp_dir: &Path) -> bool {
+        let Archive { index, store, .. } = &self.archive;
+        if index.lineage.term_ranges.last().is_some_and(|range| range.last > after) {
+            return true;
+        }
+        let mut has_write = false;
+        let read = self.read_entries(after, temp_dir, &mut |entries, _| {
+            has_write = entries.iter().filter_map(Entry::command).any(may_write);
+            if has_write { Err(io::Error::other("one write is enough")) } else { Ok(()) }
+        });
+        if has_write || read.is_ok() {
+            return has_write;
+        }
+        // Without the key, the summaries still show which files contain a request.
+        let files = (0..index.file_count()).rev();
+        let files = files.map(|position| store.summary(index, position).ok()?.ok());
+        files
+            .take_while(|file| file.as_ref().is_none_or(|file| file.last > after))
+            .any(|file| file.is_none_or(|file| file.time.is_some()))
+    }
+
+    fn has_rollback(&self) -> bool {
+        fs::is_present(&self.marker)
+    }
+
+    fn record_rollback(&self) -> io::Result<()> {
+        self.marker.parent().map_or(Ok(()), durable::create_folder)?;
+        durable::replace(&self.marker, self.archive.index.timeline.as_bytes())
     }
 
     fn restore_command(&self, file: &str) -> Advice {

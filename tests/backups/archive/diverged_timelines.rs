@@ -228,7 +228,7 @@ fn a_restored_disk_image_neither_overwrites_nor_outranks_later_backups() {
         let last_night = write_and_back_up(&server, &test_target);
         server.kill9();
         copy_dir(&test_target.sibling("image"), server.directory());
-        server.start();
+        server.start_from_image();
         run_client_on(&server, &test_target, &["backups", "now"]);
         assert_eq!(restored(&test_target, moment), Ok(last_night.clone()), "{more}");
         // Write until the entry numbers exceed those of the abandoned timeline.

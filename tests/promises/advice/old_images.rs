@@ -71,6 +71,10 @@ fn check_rollback(writes_after_rollback: u32) {
         cluster.nodes.iter().all(|node| !node.is_ready()).then_some(())
     });
     assert!(!cluster.try_write(1, "DELETE FROM t"));
+    for node in &cluster.nodes {
+        let answer = node.get("/db/query?level=linearizable&q=SELECT+*+FROM+t").text();
+        assert!(answer.contains("was rolled back"), "{answer}");
+    }
 
     let list = advised(&mail, "quorlite backups");
     run(&cluster, &advised(&run(&cluster, &list).stdout, "quorlite restore"));

@@ -3,4 +3,5 @@
 
 mod damage;
 mod disks;
+mod other_runs;
 mod rivals;

@@ -131,19 +131,8 @@ fn after_image(site: &Site, writes: usize) -> Server {
 
 #[test]
 fn client_backups_with_old_image() {
+    claim_after(|site| after_image(site, 0), "early lost");
     claim_after(|site| after_image(site, 3), "early lost");
-}
-
-#[test]
-fn server_start_with_old_image_fetches_the_later_writes_from_the_archive() {
-    let site = Site::new("");
-    let mut server = images::ahead_of_its_image(site.node().start());
-    enter(&server, SYNC).expect();
-    server.kill9();
-    images::put_back(server.directory(), &server.temp_dir().join("image"));
-    server.start();
-    assert_eq!(server.value(ROWS), "early lost");
-    site.assert_restorable(&server);
 }
 
 #[test]
