@@ -88,6 +88,13 @@ impl Trial {
         }
         self.write("first");
         self.take_image(1);
+        // A node fetches the later writes of the run that its image is from. Only those of a later
+        // run stop it.
+        if self.has_archive && self.random.below(3) > 0 {
+            self.steps.push("n1 restarts".to_owned());
+            self.cluster.kill9(1);
+            self.cluster.spawn(1);
+        }
         let changes = if self.has_archive { 0 } else { 1 + self.random.below(5) };
         for change in 0..changes {
             self.change_membership();
