@@ -3,6 +3,9 @@
 
 use std::net::TcpStream;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 use super::*;
 use crate::client::pty::Pty;
 
@@ -63,8 +66,8 @@ impl SetupNode {
     }
 
     /// The HTTP statuses with which `to` responds to this host's certificate, its three passwords
-    /// and its token.
-    fn statuses_at(&self, to: &Self) -> [String; 5] {
+    /// and `token`.
+    fn statuses_at(&self, to: &Self, token: &str) -> [String; 5] {
         let status = |address: &str, path: &str, words: &[&str]| {
             let mut curl = Command::new("curl");
             curl.args(["--noproxy", "*", "-ksw", "%{http_code}", "-o", "/dev/null"]).args(words);
@@ -76,13 +79,16 @@ impl SetupNode {
         let users: serde_json::Value =
             serde_json::from_str(&self.read("setup/users.json")).unwrap();
         let node = format!("node:{}", users[1]["password"].as_str().unwrap());
-        let (pem, secret) = (self.data().join("setup/node.pem"), self.read("setup/token.secret"));
+        let pem = self.data().join("setup/node.pem");
+        // The pass follows the digest of the authority.
+        let token = URL_SAFE_NO_PAD.decode(token.trim().split_once('.').unwrap().1).unwrap();
+        let pass = format!("{:032x}", u128::from_be_bytes(token[32..48].try_into().unwrap()));
         [
             status(&to.raft, "/node/info", &["-d", "{}", "--cert", pem.to_str().unwrap()]),
             login("setup/admin.password"),
             login("setup/owner.password"),
             status(&to.http, "/status", &["-u", &node]),
-            status(&to.http, "/setup/join", &["-d", secret.trim().split_once(' ').unwrap().1]),
+            status(&to.http, "/setup/join", &["-d", &pass]),
         ]
     }
 }
@@ -99,7 +105,9 @@ fn rekey_locks_out_a_lost_leader_and_a_stopped_member_can_return() {
     let backup = first.temp_dir.path().join("backup").display().to_string();
     first.client(&["backup", &backup]);
     off.kill();
-    eventually("the old keys", TIMEOUT, || (lost.statuses_at(&first) == ["200"; 5]).then_some(()));
+    eventually("the old keys", TIMEOUT, || {
+        (lost.statuses_at(&first, &old_token) == ["200"; 5]).then_some(())
+    });
     let (old, first_keys) = (lost.keys(), first.keys());
     assert_fails(run_command(&mut first.rekey("0")), "including this node (1)");
     assert_fails(run_command(&mut first.rekey("1,two")), "The members are");
@@ -137,10 +145,12 @@ fn rekey_locks_out_a_lost_leader_and_a_stopped_member_can_return() {
     expect_success(with_majority(&mut off.server(&["join", &second.init()])));
     off.await_data();
     assert_eq!(off.read("identity"), identity);
-    eventually("the new users", TIMEOUT, || (first.statuses_at(&off) == ["200"; 5]).then_some(()));
+    eventually("the new users", TIMEOUT, || {
+        (first.statuses_at(&off, &token) == ["200"; 5]).then_some(())
+    });
     for member in [&first, &second, &off] {
         let statuses = eventually("a majority checks the token", TIMEOUT, || {
-            Some(lost.statuses_at(member)).filter(|all| all[4] != "503")
+            Some(lost.statuses_at(member, &old_token)).filter(|all| all[4] != "503")
         });
         assert_eq!(statuses, ["000", "401", "401", "401", "403"]);
         assert!(member.keys().iter().all(|text| !old.contains(text)));

@@ -98,7 +98,7 @@ fn a_node_that_has_reused_the_term_of_its_copy_never_takes_its_writes() {
 }
 
 #[test]
-fn an_old_image_never_serves_old_rows_while_its_archive_has_later_ones() {
+fn server_start_from_an_image_serves_no_old_rows_while_its_archive_has_later_ones() {
     for site in [Site::new(""), Site::encrypted()] {
         let mut server = site.new_cluster("a");
         enter(&server, SYNC).expect();
