@@ -108,13 +108,13 @@ fn a_backup_that_arrives_during_the_upload_is_not_replaced() {
     let sub = bucket.sub("db.gz");
     let mut target = open_target("s3", sub.clone(), &context()).unwrap();
     let mut other = open_target("s3", sub, &context()).unwrap();
-    for (size, words) in [(3, "412"), (9 << 20, "another writer has changed it")] {
+    for size in [3, 9 << 20] {
         let (old, newer) = (vec![1; size], vec![2; size]);
         target.put_if(&copy("db.gz", None), &mut &*old, &mut || Ok(())).unwrap();
         let by_other = Copy { tag: "another tag".to_owned(), ..copy("db.gz", None) };
         let mut meanwhile = || other.put(&by_other, &mut &*newer);
         let error = target.put_if(&copy("db.gz", None), &mut &*old, &mut meanwhile).unwrap_err();
-        assert!(error.contains(words), "{error}");
+        assert!(error.contains("another writer has changed it"), "{error}");
         assert!(std::fs::read(bucket.file("db.gz")).unwrap() == newer, "{size} bytes");
     }
 }

@@ -72,7 +72,7 @@ impl StartingBackups {
             };
             let archives = self.plans_with(state).into_iter().filter(|plan| plan.log.is_some());
             let marker = |plan: &BackupPlan| marker_path(&self.data_dir, plan);
-            archives.map(|plan| (plan.location(), name(&plan), marker(&plan))).collect()
+            archives.map(|plan| (plan.location().folding(), name(&plan), marker(&plan))).collect()
         }))
     }
 
