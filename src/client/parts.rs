@@ -28,6 +28,17 @@ const BETWEEN_RESULTS: usize = 2;
 /// The bracket depth between two rows, that is, inside `{"results":[{"values":[`.
 const BETWEEN_ROWS: usize = 4;
 
+/// The bytes that begin or end an array, an object or a string.
+const IS_NESTING: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = 0;
+    while byte < u8::MAX {
+        table[byte as usize] = matches!(byte, b'"' | b'[' | b']' | b'{' | b'}');
+        byte += 1;
+    }
+    table
+};
+
 /// Fills the buffer with more of the response, and returns the number of bytes, or 0 at the end.
 pub(super) type ResponseSource = Box<dyn FnMut(&mut [u8]) -> Result<usize, Failure>>;
 
@@ -49,8 +60,7 @@ struct JsonScan {
     at: usize,
     depth: usize,
     is_in_string: bool,
-    is_escaped: bool,
-    /// The last bracket, comma or quote.
+    /// The last bracket or quote, or the last comma once the part is full.
     delimiter: u8,
     /// The number of finished results.
     results: usize,
@@ -115,19 +125,26 @@ impl JsonScan {
     /// Continues scanning `bytes`, and stops at the first comma at which the part may end. Returns
     /// `None` if more input is needed.
     fn find_cut(&mut self, bytes: &[u8]) -> Option<PartEnd> {
-        while let Some(&byte) = bytes.get(self.at) {
-            if self.is_in_string {
-                self.is_in_string = self.is_escaped || byte != b'"';
-                self.is_escaped = !self.is_escaped && byte == b'\\';
-            } else if matches!(byte, b',' | b'"' | b'[' | b']' | b'{' | b'}') {
-                let is_full = self.at >= PART_BYTES;
-                match (byte, self.depth, self.delimiter) {
-                    (b',', BETWEEN_ROWS, b']') if is_full => return Some(PartEnd::InRows),
-                    (b',', BETWEEN_RESULTS, b'}') if is_full => {
-                        return Some(PartEnd::BetweenResults);
-                    }
-                    _ => self.track_delimiter(byte),
-                }
+        while let Some(rest @ [_, ..]) = bytes.get(self.at..) {
+            let is_full = self.at >= PART_BYTES;
+            let found = if self.is_in_string {
+                memchr::memchr2(b'"', b'\\', rest)
+            } else if is_full {
+                rest.iter().position(|byte| *byte == b',' || IS_NESTING[usize::from(*byte)])
+            } else {
+                rest.iter().position(|byte| IS_NESTING[usize::from(*byte)])
+            };
+            let Some(offset) = found else {
+                self.at = bytes.len();
+                break;
+            };
+            self.at += offset;
+            match (rest[offset], self.depth, self.delimiter) {
+                // This may move beyond the bytes that have arrived.
+                (b'\\', ..) => self.at += 1,
+                (b',', BETWEEN_ROWS, b']') => return Some(PartEnd::InRows),
+                (b',', BETWEEN_RESULTS, b'}') => return Some(PartEnd::BetweenResults),
+                (delimiter, ..) => self.track_delimiter(delimiter),
             }
             self.at += 1;
         }
@@ -137,7 +154,7 @@ impl JsonScan {
     fn track_delimiter(&mut self, delimiter: u8) {
         self.delimiter = delimiter;
         match delimiter {
-            b'"' => self.is_in_string = true,
+            b'"' => self.is_in_string = !self.is_in_string,
             b'[' | b'{' => {
                 if self.depth == BETWEEN_RESULTS {
                     self.heading.0 = self.at;

@@ -4,15 +4,16 @@
 //! `client::parts` splits a long response into *parts*, each of which is parsed here like a whole
 //! response. A `PartPosition` says where a part belongs.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::slice::ChunksExact;
 
-use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::connection::{self, ServerResponse, SideEffect};
 use super::failure::{Failure, Status};
+use crate::common::util::column_kind::ColumnKind;
 use crate::common::util::error_code::{ErrorCode, leaves_outcome_unknown, means_not_ready};
 use crate::common::util::sql_cause::SqlCause;
 
@@ -194,17 +195,33 @@ struct RequestError {
 #[derive(Debug, Default)]
 pub(super) struct Rows<'a> {
     pub(super) columns: Vec<String>,
-    /// The declared or inferred type of each column, in lower case.
-    pub(super) types: Vec<String>,
+    /// The declared type of each column in lower case, or else the type of its first value.
+    types: Vec<String>,
+    /// The positions of the table columns that have no declared type.
+    untyped: Vec<usize>,
     pub(super) values: Values<'a>,
     /// Whether the server confirmed the parameter `lossless`.
     pub(super) is_lossless: bool,
+    /// Whether the response has a U+FFFD anywhere, so that most values need not be searched for one.
+    pub(super) may_have_replacement: bool,
     /// Whether an earlier part had rows of this result.
     pub(super) is_continued: bool,
     /// Whether the result continues in the next part.
     pub(super) has_more: bool,
     /// The statement's run time, if timings were requested.
     pub(super) seconds: Option<f64>,
+}
+
+impl Rows<'_> {
+    /// Returns what `import` would expect in a table column like this one. An expression has no
+    /// such column, so the text of `printf('%.2f', price)` is ordinary text.
+    pub(super) fn kind(&self, column: usize) -> ColumnKind {
+        match self.types.get(column) {
+            _ if self.untyped.contains(&column) => ColumnKind::Untyped,
+            Some(declared) if !declared.is_empty() => ColumnKind::from_declared(declared),
+            _ => ColumnKind::Text,
+        }
+    }
 }
 
 /// The JSON values of a result in one flat, row-major vector, to avoid per-row memory overhead.
@@ -224,6 +241,34 @@ pub(super) struct WriteCounts {
     pub(super) seconds: Option<f64>,
 }
 
+/// A response as the server writes it.
+#[derive(Deserialize)]
+struct WireResponse<'a> {
+    #[serde(borrow)]
+    results: Option<Vec<WireResult<'a>>>,
+    error: Option<String>,
+    sequence_number: Option<i64>,
+}
+
+/// The result of one statement as the server writes it.
+#[derive(Deserialize)]
+struct WireResult<'a> {
+    error: Option<String>,
+    code: Option<IgnoredAny>,
+    cause: Option<String>,
+    columns: Option<Vec<String>>,
+    types: Option<Vec<String>>,
+    #[serde(default)]
+    untyped: Vec<usize>,
+    #[serde(borrow)]
+    values: Option<Values<'a>>,
+    #[serde(default)]
+    lossless: bool,
+    last_insert_id: Option<i64>,
+    rows_affected: Option<i64>,
+    time: Option<f64>,
+}
+
 impl<'a> Results<'a> {
     /// Parses a response of `/db/query`, `/db/execute`, `/db/request` or `/db/load`. Fails if it is
     /// malformed or has a top-level error.
@@ -235,17 +280,21 @@ impl<'a> Results<'a> {
 
     /// Parses a response. The inner error is the server's top-level error.
     fn read(bytes: &'a [u8]) -> serde_json::Result<Result<Results<'a>, RequestError>> {
-        let fields: BTreeMap<String, &'a RawValue> = serde_json::from_slice(bytes)?;
-        let sequence_number: Option<i64> = read(&fields, "sequence_number")?;
-        if let Some(text) = read(&fields, "error")? {
+        // Checking the UTF-8 once is much faster than checking each value. If the response was cut
+        // within a character, the parser reports the early end.
+        let text = str::from_utf8(bytes)
+            .or_else(|error| str::from_utf8(&bytes[..error.valid_up_to()]))
+            .map_err(Error::custom)?;
+        let WireResponse { results, error, sequence_number } = serde_json::from_str(text)?;
+        if let Some(text) = error {
             return Ok(Err(RequestError { text, is_queued: sequence_number.is_some() }));
         }
-        let listed: Option<Vec<BTreeMap<String, &'a RawValue>>> = read(&fields, "results")?;
-        if listed.is_none() && sequence_number.is_none() {
+        if results.is_none() && sequence_number.is_none() {
             return Err(Error::custom("there are no results"));
         }
-        let listed = listed.unwrap_or_default();
-        let results = listed.iter().map(StatementReply::read).collect::<Result<_, _>>()?;
+        let has_replacement = memchr::memmem::find(bytes, "\u{fffd}".as_bytes()).is_some();
+        let results = results.into_iter().flatten().map(|wire| wire.into_reply(has_replacement));
+        let results = results.collect::<Result<_, _>>()?;
         Ok(Ok(Results { results, sequence_number, position: PartPosition::default() }))
     }
 
@@ -291,33 +340,35 @@ impl<'a> Results<'a> {
     }
 }
 
-impl<'a> StatementReply<'a> {
-    fn read(fields: &BTreeMap<String, &'a RawValue>) -> serde_json::Result<StatementReply<'a>> {
-        let seconds = read(fields, "time")?;
-        if let Some(message) = read::<String>(fields, "error")? {
-            let cause = if fields.contains_key("code") {
-                read(fields, "cause")?.and_then(SqlCause::parse)
-            } else {
-                SqlCause::classify(None, &message)
+impl<'a> WireResult<'a> {
+    fn into_reply(self, may_have_replacement: bool) -> serde_json::Result<StatementReply<'a>> {
+        let WireResult { last_insert_id, rows_affected, time: seconds, .. } = self;
+        if let Some(message) = self.error {
+            let cause = match self.code {
+                Some(_) => self.cause.as_deref().and_then(SqlCause::parse),
+                None => SqlCause::classify(None, &message),
             };
             return Ok(StatementReply::Failed(StatementError { message, cause }));
         }
-        if let Some(columns) = read(fields, "columns")? {
-            let types = read(fields, "types")?.unwrap_or_default();
-            let values: Values<'_> = read(fields, "values")?.unwrap_or_default();
-            if !values.is_empty() && values.width != Vec::<String>::len(&columns) {
-                return Err(Error::custom(UNEVEN));
+        let values = self.values.unwrap_or_default();
+        if !values.is_empty() && values.width != self.columns.as_ref().map_or(0, Vec::len) {
+            return Err(Error::custom(UNEVEN));
+        }
+        Ok(match self.columns {
+            Some(columns) => StatementReply::Rows(Rows {
+                columns,
+                types: self.types.unwrap_or_default(),
+                untyped: self.untyped,
+                values,
+                is_lossless: self.lossless,
+                may_have_replacement,
+                seconds,
+                ..Rows::default()
+            }),
+            None => {
+                StatementReply::WriteCounts(WriteCounts { last_insert_id, rows_affected, seconds })
             }
-            let is_lossless = read(fields, "lossless")?.unwrap_or_default();
-            let rows = Rows { columns, types, values, is_lossless, seconds, ..Rows::default() };
-            return Ok(StatementReply::Rows(rows));
-        }
-        if read::<Values<'_>>(fields, "values")?.is_some_and(|values| !values.is_empty()) {
-            return Err(Error::custom("rows without columns"));
-        }
-        let last_insert_id = read(fields, "last_insert_id")?;
-        let rows_affected = read(fields, "rows_affected")?;
-        Ok(StatementReply::WriteCounts(WriteCounts { last_insert_id, rows_affected, seconds }))
+        })
     }
 }
 
@@ -335,8 +386,8 @@ impl<'a> Values<'a> {
     }
 }
 
-impl<'a> Deserialize<'a> for Values<'a> {
-    fn deserialize<D: Deserializer<'a>>(source: D) -> Result<Values<'a>, D::Error> {
+impl<'de: 'a, 'a> Deserialize<'de> for Values<'a> {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Values<'a>, D::Error> {
         source.deserialize_seq(RowsVisitor)
     }
 }
@@ -353,24 +404,41 @@ impl<'a> Visitor<'a> for RowsVisitor {
 
     fn visit_seq<S: SeqAccess<'a>>(self, mut rows: S) -> Result<Values<'a>, S::Error> {
         let mut values = Values::default();
-        while let Some(row) = rows.next_element::<Vec<&'a RawValue>>()? {
-            if values.is_empty() {
-                values.width = row.len();
-            }
-            if row.is_empty() || row.len() != values.width {
+        while let Some(width) = rows.next_element_seed(RowVisitor(&mut values.cells))? {
+            if width == 0 || (values.width != 0 && width != values.width) {
                 return Err(Error::custom(UNEVEN));
             }
-            values.cells.extend(row);
+            values.width = width;
         }
         Ok(values)
     }
 }
 
-fn read<'a, T: Deserialize<'a>>(
-    fields: &BTreeMap<String, &'a RawValue>,
-    name: &str,
-) -> serde_json::Result<Option<T>> {
-    fields.get(name).map_or(Ok(None), |value| serde_json::from_str(value.get()))
+/// Appends the values of `[1,2]` to a vector, and returns their number.
+struct RowVisitor<'v, 'a>(&'v mut Vec<&'a RawValue>);
+
+impl<'a> DeserializeSeed<'a> for RowVisitor<'_, 'a> {
+    type Value = usize;
+
+    fn deserialize<D: Deserializer<'a>>(self, source: D) -> Result<usize, D::Error> {
+        source.deserialize_seq(self)
+    }
+}
+
+impl<'a> Visitor<'a> for RowVisitor<'_, 'a> {
+    type Value = usize;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a row")
+    }
+
+    fn visit_seq<S: SeqAccess<'a>>(self, mut row: S) -> Result<usize, S::Error> {
+        let before = self.0.len();
+        while let Some(value) = row.next_element()? {
+            self.0.push(value);
+        }
+        Ok(self.0.len() - before)
+    }
 }
 
 #[cfg(test)]

@@ -126,7 +126,7 @@ fn an_export_with_children_before_their_parents_loads_under_foreign_keys() {
 fn rows_look_the_same_in_and_outside_a_session() {
     let server = Server::fresh();
     let values = "(NULL), (0), (7), (-1), (1700000000123), (9223372036854775807), (2.0), (-0.0), \
-        (1e21), (1.5e-7), (0.1), (9e999), (-9e999), (x'61ff'), (x''), (''), ('a\"\\<\u{e9}' || char(10)), \
+        (1e21), (1.5e-7), (0.1), (9e999), (-9e999), (x'61ff'), (x''), (''), ('12'), ('a\"\\<\u{e9}' || char(10)), \
         ('2020-01-02'), ('2021-02-29'), ('2020-01-02 3:04'), ('2020-01-02T03:04:05.1200Z'), \
         ('2020-01-02 03:04:05.1234567891+02:00'), ('2020-01-02 03:04:05-00:00'), \
         ('2020-01-02 24:00'), ('2020-01-02 03:04+02:00')";
@@ -144,7 +144,6 @@ fn rows_look_the_same_in_and_outside_a_session() {
     };
     for format in ["table", "csv", "tsv", "json", "jsonl", "line", "list"] {
         compare(&["script", "-", "-f", format], "");
-        compare(&["script", "-", "-f", format, "--stored"], "");
     }
     for start in ["", ".blobarray on\n", ".mode insert\n"] {
         compare(&["--batch"], start);

@@ -48,6 +48,8 @@ fn text_can_be_kept_from_running_in_a_spreadsheet() {
     let csv = |more: &str| server.post(&format!("/db/query?format=csv{more}"), &select).text();
     assert_eq!(csv(""), "@a,b,c,d,e\n\"=1,2\",-1,-1,a=,+AA=\n");
     assert_eq!(csv("&no_formulas"), "'@a,b,c,d,e\n\"'=1,2\",'-1,-1,a=,'+AA=\n");
+    let inner = server.post("/db/query?format=csv&no_formulas", &json!(["SELECT 'a;=1' a"])).text();
+    assert_eq!(inner, "a\na;'=1\n");
 }
 
 #[test]

@@ -227,6 +227,7 @@ fn normalise(
         }
         StatementResult::Rows(mut rows) => {
             rows.declared.clear();
+            rows.untyped.clear();
             // The operands hold memory addresses and the schema version, so only opcodes are
             // compared.
             if begins(&["EXPLAIN"]) && !begins(&["EXPLAIN QUERY PLAN"]) {

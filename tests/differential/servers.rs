@@ -133,5 +133,5 @@ fn decode(result: &Json) -> StatementResult {
         _ => value.as_i64().map_or_else(|| Value::Real(value.as_f64().unwrap()), Value::Integer),
     });
     let columns = serde_json::from_value(result["columns"].clone()).unwrap();
-    StatementResult::Rows(Rows { columns, declared: Vec::new(), values: values.collect() })
+    StatementResult::Rows(Rows { columns, values: values.collect(), ..Rows::default() })
 }

@@ -23,5 +23,5 @@ printf 'title\nname,zip\nJ\xf6rg,007\n' | quorlite import --create --skip-lines 
 rows '4AC3B67267|007' 'SELECT hex(name), zip FROM made'
 
 sql "CREATE TABLE a(v); CREATE TABLE b(v); INSERT INTO a VALUES (2.0), (x'00ff'), ('1'), (1)"
-quorlite query -f jsonl --stored 'SELECT v FROM a' | quorlite import - b
+quorlite query -f jsonl 'SELECT v FROM a' | quorlite import - b
 rows "2.0 X'00FF' '1' 1" 'SELECT quote(v) FROM b'

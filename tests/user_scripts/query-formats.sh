@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `query` prints rows in each format, and `--stored` prints the exact values.
+# `query` prints rows in each format, with the values that are stored.
 source "$(dirname "$0")/lib.sh"
 
 start_node 1
@@ -18,8 +18,8 @@ quorlite query -f insert --table copy "$all" | quorlite script -
 rows "1|'O, Ann' 2|NULL 3|''" 'SELECT id, quote(name) FROM copy'
 
 sql "CREATE TABLE v(b BOOLEAN, d DATE, r REAL, x BLOB); INSERT INTO v VALUES (1, '2026-05-01', 2, x'00ff')"
-prints '{"b":true,"d":"2026-05-01T00:00:00Z","r":2,"x":"AP8="}' quorlite query -f jsonl 'SELECT * FROM v'
-prints '{"b":1,"d":"2026-05-01","r":2.0,"x":{"$blob":"AP8="}}' quorlite query -f jsonl --stored 'SELECT * FROM v'
+prints '{"b":1,"d":"2026-05-01","r":2.0,"x":{"$blob":"AP8="}}' quorlite query -f jsonl 'SELECT * FROM v'
+prints $'b,d,r,x\n1,2026-05-01,2.0,\\x00ff' quorlite query -f csv 'SELECT * FROM v'
 for level in none weak linearizable strong; do
     rows 3 --level "$level" 'SELECT count(*) FROM t'
 done

@@ -123,6 +123,11 @@ pub(in crate::api) fn push_byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
     push_array(out, bytes, |out, byte| push_unsigned(out, u64::from(*byte)));
 }
 
+/// Appends `[0,2]`.
+pub(in crate::api) fn push_positions(out: &mut Vec<u8>, positions: &[usize]) {
+    push_array(out, positions, |out, position| push_unsigned(out, *position as u64));
+}
+
 /// Appends a JSON array, calling `push` for each item.
 pub(in crate::api) fn push_array<T>(
     out: &mut Vec<u8>,

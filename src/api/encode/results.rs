@@ -19,7 +19,7 @@ use crate::api::params::{Params, QueryFlag};
 use crate::common::http::{Outlet, Reply};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::db::codes;
-use crate::engine::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
+use crate::engine::db::outcome::{Cell, Outcome, Row, StatementResult};
 use crate::engine::db::report::ResultCodes;
 use crate::engine::db::session::StoredTexts;
 use crate::replication::command::Value;
@@ -32,14 +32,24 @@ pub(in crate::api) enum SqlEndpoint {
     Request,
 }
 
+/// How a blob is written in JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::api) enum BlobForm {
+    /// `"AP8="`, which cannot be distinguished from text.
+    Base64,
+    /// `[0,255]`.
+    Array,
+    /// `{"$blob":"AP8="}`.
+    Object,
+}
+
 /// Output options for results.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::api) struct ResultOptions {
     pub(in crate::api) endpoint: SqlEndpoint,
     /// Returns each row as an object with the column names as keys, instead of as an array.
     pub(in crate::api) associative: bool,
-    /// Returns a blob as an array of numbers, instead of as base64.
-    pub(in crate::api) blob_array: bool,
+    pub(in crate::api) blobs: BlobForm,
     /// Returns booleans and dates as stored, ignoring the declared type.
     pub(in crate::api) stored: bool,
     /// Like `stored`, but also distinguishes blobs from text, and reals from integers.
@@ -63,10 +73,17 @@ pub(in crate::api) struct ResultOptions {
 
 impl ResultOptions {
     pub(in crate::api) fn new(endpoint: SqlEndpoint, params: &Params) -> Self {
+        let blobs = if params.has(QueryFlag::BlobObject) {
+            BlobForm::Object
+        } else if params.has(QueryFlag::BlobArray) {
+            BlobForm::Array
+        } else {
+            BlobForm::Base64
+        };
         Self {
             endpoint,
             associative: params.has(QueryFlag::Associative),
-            blob_array: params.has(QueryFlag::BlobArray),
+            blobs,
             stored: params.has(QueryFlag::Stored),
             exact: params.has(QueryFlag::Exact),
             lossless: params.has(QueryFlag::Lossless),
@@ -185,8 +202,7 @@ fn push_buffered(
     let StatementResult::Rows(rows) = &outcome.result else {
         return push_outcome(out, None, outcome, code, form);
     };
-    let (names, declared) = (rows.columns.clone(), rows.declared.clone());
-    let mut table = ResultSetEncoder::new(Columns { names, declared }, form);
+    let mut table = ResultSetEncoder::new(rows.heading(), form);
     for (number, row) in rows.values.chunks_exact(rows.columns.len().max(1)).enumerate() {
         table.push_row(out, &RowWithTexts { row, first: number * row.len(), texts });
     }
@@ -318,7 +334,7 @@ mod tests {
     const PLAIN: ResultOptions = ResultOptions {
         endpoint: SqlEndpoint::Request,
         associative: false,
-        blob_array: false,
+        blobs: BlobForm::Base64,
         stored: false,
         exact: false,
         lossless: false,
@@ -342,7 +358,12 @@ mod tests {
 
     fn rows(columns: &[&str], declared: &[&str], values: Vec<Value>) -> StatementResult {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        StatementResult::Rows(Rows { columns: owned(columns), declared: owned(declared), values })
+        StatementResult::Rows(Rows {
+            columns: owned(columns),
+            declared: owned(declared),
+            values,
+            ..Rows::default()
+        })
     }
 
     fn text_value(text: &str) -> Value {
@@ -423,7 +444,7 @@ mod tests {
                 format!("{{\"columns\":[\"c\"],\"types\":[\"{kind}\"],\"values\":[[{expected}]]}}");
             assert_eq!(text(rows(&["c"], &[declared], vec![value]), None, PLAIN), expected);
         }
-        let array = ResultOptions { blob_array: true, ..PLAIN };
+        let array = ResultOptions { blobs: BlobForm::Array, ..PLAIN };
         let expected = r#"{"columns":["c"],"types":["blob"],"values":[[[97,255]]]}"#;
         assert_eq!(text(rows(&["c"], &["blob"], vec![blob()]), None, array), expected);
     }

@@ -104,9 +104,9 @@ pub(in crate::api) fn send_buffered(
     let mut encoder = JsonEncoder::new(outlet, ResultOptions { fails: false, ..form });
     for (position, Outcome { result, seconds }) in outcomes.into_iter().enumerate() {
         encoder.code = envelope.code(position);
-        let result = result.map_rows(|Rows { columns: names, declared, values }| {
+        let result = result.map_rows(|Rows { columns: names, declared, untyped, values }| {
             let rows = values.chunks_exact(names.len().max(1));
-            encoder.columns(Columns { names, declared });
+            encoder.columns(Columns { names, declared, untyped });
             rows.take_while(|row| encoder.large_row(&results::BufferedRow(row), &|| true))
                 .for_each(drop);
         });

@@ -6,9 +6,10 @@
 use super::chunked::{self, Spill};
 use super::dates;
 use super::json::{
-    push_array, push_base64, push_byte_array, push_double, push_integer, push_real, push_string,
+    push_array, push_base64, push_byte_array, push_double, push_integer, push_positions, push_real,
+    push_string,
 };
-use super::results::ResultOptions;
+use super::results::{BlobForm, ResultOptions};
 use crate::engine::db::outcome::{Cell, Columns, Row};
 
 /// The encoder for one result set.
@@ -16,6 +17,8 @@ pub(in crate::api) struct ResultSetEncoder {
     columns: Vec<OutputColumn>,
     /// Column order for associative output; see `sorted_indexes`.
     order: Vec<usize>,
+    /// As in [`Columns`].
+    untyped: Vec<usize>,
     form: ResultOptions,
     has_rows: bool,
 }
@@ -27,14 +30,13 @@ struct OutputColumn {
     /// The declared type, or an empty string if the column has none.
     declared: String,
     rendering: Rendering,
-    /// Whether a blob is an array of numbers.
-    blob_array: bool,
+    blobs: BlobForm,
 }
 
 impl ResultSetEncoder {
     pub(in crate::api) fn new(columns: Columns, form: ResultOptions) -> Self {
         let order = if form.associative { sorted_indexes(&columns.names) } else { Vec::new() };
-        let columns = columns.names.into_iter().zip(columns.declared);
+        let (untyped, columns) = (columns.untyped, columns.names.into_iter().zip(columns.declared));
         let column = |(name, declared): (String, String)| {
             let key = if form.associative { key(&name) } else { Vec::new() };
             let rendering = match rendering_for(&declared) {
@@ -43,9 +45,9 @@ impl ResultSetEncoder {
                 Rendering::Boolean | Rendering::DateTime if form.stored => Rendering::Plain,
                 other => other,
             };
-            OutputColumn { key, name, rendering, declared, blob_array: form.blob_array }
+            OutputColumn { key, name, rendering, declared, blobs: form.blobs }
         };
-        Self { columns: columns.map(column).collect(), order, form, has_rows: false }
+        Self { columns: columns.map(column).collect(), order, untyped, form, has_rows: false }
     }
 
     /// Appends a row, preceded by the heading if it is the first.
@@ -130,6 +132,11 @@ impl ResultSetEncoder {
         // An older server ignores the parameter, so the client needs this confirmation.
         if self.form.lossless {
             out.extend(b"\"lossless\":true,");
+            if !self.untyped.is_empty() {
+                out.extend(b"\"untyped\":");
+                push_positions(out, &self.untyped);
+                out.push(b',');
+            }
         }
     }
 }
@@ -205,9 +212,7 @@ fn push_large(
         if column.rendering != Rendering::Lossless || is_exact {
             return chunked::push_text(out, bytes, spill);
         }
-        out.extend(b"{\"$text\":");
-        chunked::push_base64(out, bytes, spill);
-        return out.push(b'}');
+        return push_bytes_object(out, "$text", bytes, spill);
     }
     match &row.cell(at) {
         Cell::Text(text) if is_large(&text.as_bytes()) => {
@@ -215,8 +220,11 @@ fn push_large(
         }
         Cell::Blob(bytes) if is_large(bytes) => match column.rendering {
             Rendering::Text => chunked::push_text(out, bytes, spill),
-            _ if column.blob_array => chunked::push_byte_array(out, bytes, spill),
-            _ => chunked::push_base64(out, bytes, spill),
+            _ => match column.blobs {
+                BlobForm::Base64 => chunked::push_base64(out, bytes, spill),
+                BlobForm::Array => chunked::push_byte_array(out, bytes, spill),
+                BlobForm::Object => push_bytes_object(out, "$blob", bytes, spill),
+            },
         },
         _ => push_cell(out, row, at, column),
     }
@@ -231,9 +239,7 @@ fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn)
         && matches!(&value, Cell::Text(text) if text.contains(char::REPLACEMENT_CHARACTER))
         && let Some(bytes) = row.text_bytes(at)
     {
-        out.extend(b"{\"$text\":");
-        push_base64(out, bytes);
-        return out.push(b'}');
+        return push_bytes_object(out, "$text", bytes, &mut |_| {});
     }
     match (&value, column.rendering) {
         (Cell::Null, _) => out.extend(b"null"),
@@ -258,7 +264,19 @@ fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn)
         (Cell::Blob(bytes), Rendering::Text) => {
             push_string(out, &String::from_utf8_lossy(bytes));
         }
-        (Cell::Blob(bytes), _) if column.blob_array => push_byte_array(out, bytes),
-        (Cell::Blob(bytes), _) => push_base64(out, bytes),
+        (Cell::Blob(bytes), _) => match column.blobs {
+            BlobForm::Base64 => push_base64(out, bytes),
+            BlobForm::Array => push_byte_array(out, bytes),
+            BlobForm::Object => push_bytes_object(out, "$blob", bytes, &mut |_| {}),
+        },
     }
+}
+
+/// Appends `{"key":"base64"}`.
+fn push_bytes_object(out: &mut Vec<u8>, key: &str, bytes: &[u8], spill: Spill<'_>) {
+    out.push(b'{');
+    push_string(out, key);
+    out.push(b':');
+    chunked::push_base64(out, bytes, spill);
+    out.push(b'}');
 }

@@ -8,15 +8,14 @@ use std::io::{self, ErrorKind};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::chunked;
+use super::chunked::{self, Spill};
 use super::errors::ApiError;
 use super::json::{push_double, push_integer, push_real};
 use super::reply::{PLAIN, SQL_FAILED};
 use super::results::{ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
-use crate::common::util::separated::{
-    TSV_NULL, escaped, formula_guard, name_needs_quotes, needs_quotes, within_quotes,
-};
+use crate::common::util::column_kind::ColumnKind;
+use crate::common::util::separated::{Escaping, FieldWriter, TSV_NULL};
 use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
 use crate::node::ReadError;
 
@@ -52,6 +51,19 @@ impl TextFormat {
             Self::Lines => PLAIN,
         }
     }
+
+    const fn fields(self, has_no_formulas: bool) -> FieldWriter<'static> {
+        let (escaping, null) = match self {
+            Self::Csv => (Escaping::Csv, ""),
+            Self::Tsv => (Escaping::Tsv, TSV_NULL),
+            Self::Lines => (Escaping::None, ""),
+        };
+        FieldWriter { escaping, null, has_no_formulas }
+    }
+
+    const fn separator(self) -> u8 {
+        if matches!(self, Self::Csv) { b',' } else { b'\t' }
+    }
 }
 
 /// A response being encoded.
@@ -69,10 +81,6 @@ pub(super) struct TextEncoder<'s> {
     is_lost: bool,
     pub(super) counted: OutcomeCounts,
 }
-
-/// `Some` if a row may be sent in several chunks. The function returns whether the response is
-/// still wanted.
-type SpillCheck<'w> = Option<&'w dyn Fn() -> bool>;
 
 impl<'s> TextEncoder<'s> {
     pub(super) fn new(
@@ -108,76 +116,66 @@ impl<'s> TextEncoder<'s> {
         Ok(format!("{error}\n").into_bytes())
     }
 
-    fn push_row(&mut self, row: &dyn Row, spills: SpillCheck<'_>) {
-        let is_exact = self.form.exact || self.form.lossless;
-        for at in 0..self.width {
-            self.separate(at);
-            match row.cell(at) {
-                Cell::Null if self.text == TextFormat::Tsv => {
-                    self.buffer.extend(TSV_NULL.as_bytes());
-                }
-                Cell::Null => {}
-                Cell::Integer(value) => push_integer(&mut self.buffer, value),
-                Cell::Real(f64::INFINITY) => self.buffer.extend(b"Infinity"),
-                Cell::Real(f64::NEG_INFINITY) => self.buffer.extend(b"-Infinity"),
-                Cell::Real(value) if is_exact => push_real(&mut self.buffer, value),
-                Cell::Real(value) => push_double(&mut self.buffer, value),
-                Cell::Text(text) => self.push_text(&text, needs_quotes, spills),
-                Cell::Blob([]) => self.push_text("", needs_quotes, spills),
-                Cell::Blob(bytes) => {
-                    if self.form.no_formulas {
-                        self.buffer.extend(formula_guard(&STANDARD.encode(&bytes[..1])).as_bytes());
-                    }
-                    for chunk in bytes.chunks(chunked::CHUNK_BYTES) {
-                        self.push_chunk(&STANDARD.encode(chunk), spills);
-                    }
-                }
+    /// Appends a row. With `is_wanted`, a long row is sent in several chunks.
+    fn push_row(&mut self, row: &dyn Row, is_wanted: Option<&dyn Fn() -> bool>) {
+        let (text, form, width) = (self.text, self.form, self.width);
+        let mut out = std::mem::take(&mut self.buffer);
+        let spill = &mut |out: &mut Vec<u8>| {
+            if let Some(is_wanted) = is_wanted
+                && out.len() >= BUFFER_BYTES_MAX
+            {
+                self.send_part(out, is_wanted);
             }
-        }
-        self.buffer.push(b'\n');
-    }
-
-    fn separate(&mut self, at: usize) {
-        if at > 0 {
-            self.buffer.push(if self.text == TextFormat::Csv { b',' } else { b'\t' });
-        }
-    }
-
-    fn push_text(
-        &mut self,
-        mut text: &str,
-        quotes: fn(&str, &str) -> bool,
-        spills: SpillCheck<'_>,
-    ) {
-        let quote = (self.text == TextFormat::Csv && quotes(text, "")).then_some(b'"');
-        self.buffer.extend(quote);
-        if self.form.no_formulas {
-            self.buffer.extend(formula_guard(text).as_bytes());
-        }
-        while !text.is_empty() {
-            let (chunk, rest) = text.split_at(text.floor_char_boundary(chunked::CHUNK_BYTES));
-            match self.text {
-                TextFormat::Csv => self.push_chunk(&within_quotes(chunk), spills),
-                TextFormat::Tsv => self.push_chunk(&escaped(chunk), spills),
-                TextFormat::Lines => self.push_chunk(chunk, spills),
+        };
+        for at in 0..width {
+            if at > 0 {
+                out.push(text.separator());
             }
-            text = rest;
+            push_cell(&mut out, &row.cell(at), text, form, spill);
         }
-        self.buffer.extend(quote);
+        out.push(b'\n');
+        self.buffer = out;
     }
 
-    fn push_chunk(&mut self, chunk: &str, spills: SpillCheck<'_>) {
-        self.buffer.extend(chunk.as_bytes());
-        if let Some(is_wanted) = spills
-            && self.buffer.len() >= BUFFER_BYTES_MAX
-        {
-            self.send(is_wanted);
+    /// Sends and empties `part`. After an error, only empties it.
+    fn send_part(&mut self, part: &mut Vec<u8>, is_wanted: &dyn Fn() -> bool) {
+        if self.error.is_none() {
+            self.is_lost = self.is_lost || self.sink.send(part, is_wanted).is_err();
         }
+        part.clear();
     }
 
     /// Also true after an error, because `send` then ends the read.
     fn should_send(&self) -> bool {
         self.error.is_some() || self.buffer.len() >= BUFFER_BYTES_MAX
+    }
+}
+
+fn push_cell(
+    out: &mut Vec<u8>,
+    cell: &Cell<'_>,
+    text: TextFormat,
+    form: ResultOptions,
+    spill: Spill<'_>,
+) {
+    let fields = text.fields(form.no_formulas);
+    match cell {
+        Cell::Null => out.extend(fields.null.as_bytes()),
+        Cell::Integer(value) => push_integer(out, *value),
+        Cell::Real(f64::INFINITY) => out.extend(b"Infinity"),
+        Cell::Real(f64::NEG_INFINITY) => out.extend(b"-Infinity"),
+        Cell::Real(value) if form.exact || form.lossless => push_real(out, *value),
+        Cell::Real(value) => push_double(out, *value),
+        Cell::Text(text) => fields.push_text(out, text.as_bytes(), ColumnKind::Text, spill),
+        Cell::Blob(bytes) => {
+            // Base64 needs no escaping, so only its start can need quotes or look like a formula.
+            let (start, rest) = bytes.split_at(bytes.len().min(chunked::CHUNK_BYTES));
+            fields.push_text(out, STANDARD.encode(start).as_bytes(), ColumnKind::Text, spill);
+            for chunk in rest.chunks(chunked::CHUNK_BYTES) {
+                out.extend(STANDARD.encode(chunk).as_bytes());
+                spill(out);
+            }
+        }
     }
 }
 
@@ -188,8 +186,10 @@ impl Receiver for TextEncoder<'_> {
             return;
         }
         for (at, name) in columns.names.iter().enumerate() {
-            self.separate(at);
-            self.push_text(name, name_needs_quotes, None);
+            if at > 0 {
+                self.buffer.push(self.text.separator());
+            }
+            self.text.fields(self.form.no_formulas).push_name(&mut self.buffer, name);
         }
         self.buffer.push(b'\n');
     }
@@ -214,10 +214,9 @@ impl Receiver for TextEncoder<'_> {
     }
 
     fn send(&mut self, is_wanted: &dyn Fn() -> bool) -> bool {
-        if self.error.is_none() {
-            self.is_lost = self.is_lost || self.sink.send(&self.buffer, is_wanted).is_err();
-        }
-        self.buffer.clear();
+        let mut buffer = std::mem::take(&mut self.buffer);
+        self.send_part(&mut buffer, is_wanted);
+        self.buffer = buffer;
         self.error.is_none() && !self.is_lost
     }
 }

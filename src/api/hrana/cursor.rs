@@ -145,8 +145,8 @@ impl<'o> CursorEncoder<'o> {
 }
 
 impl Receiver for CursorEncoder<'_> {
-    fn columns(&mut self, Columns { names, declared }: Columns) {
-        self.begin_step(&Rows { columns: names, declared, values: Vec::new() });
+    fn columns(&mut self, columns: Columns) {
+        self.begin_step(&Rows::from(columns));
     }
 
     fn row(&mut self, row: &dyn Row) -> bool {

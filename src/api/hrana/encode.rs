@@ -10,7 +10,9 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::stream::HranaResponse;
 use crate::api::encode::chunked::{self, Spill};
-use crate::api::encode::json::{push_array, push_integer, push_string, push_unsigned};
+use crate::api::encode::json::{
+    push_array, push_integer, push_positions, push_string, push_unsigned,
+};
 use crate::engine::db::outcome::{Cell, Rows};
 use crate::engine::db::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
 use crate::replication::command::Value;
@@ -177,6 +179,10 @@ pub(super) fn push_columns(out: &mut Vec<u8>, rows: &Rows) {
         push_optional(out, Some(declared.as_str()).filter(|name| !name.is_empty()));
         out.push(b'}');
     });
+    if !rows.untyped.is_empty() {
+        out.extend(br#","untyped":"#);
+        push_positions(out, &rows.untyped);
+    }
 }
 
 pub(super) fn iter_rows(rows: &Rows) -> std::slice::ChunksExact<'_, Value> {

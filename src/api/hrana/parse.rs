@@ -413,6 +413,8 @@ pub(crate) struct HranaResult {
     /// result.
     #[serde(default)]
     stored_texts: Vec<(usize, String)>,
+    #[serde(default)]
+    untyped: Vec<usize>,
     pub(crate) affected_row_count: i64,
     pub(crate) last_insert_rowid: Option<String>,
     query_duration_ms: Option<f64>,
@@ -445,7 +447,8 @@ impl HranaResult {
             |column: WireColumn| (column.name, column.decltype.unwrap_or_default().to_lowercase());
         let (columns, declared) = self.cols.into_iter().map(column).unzip();
         let values = self.rows.into_iter().flatten().map(|value| value.0).collect();
-        let result = StatementResult::Rows(Rows { columns, declared, values });
+        let result =
+            StatementResult::Rows(Rows { columns, declared, untyped: self.untyped, values });
         let mut texts = StoredTexts::new();
         for (index, base64) in self.stored_texts {
             texts.insert(index, BASE64.decode(base64).ok()?);

@@ -354,6 +354,7 @@ query|execute|script|watch -f|--format=column|box|markdown|pretty => {1} -f=tabl
 --force|--confirm|--assume-yes|--no-confirm => --yes
 -n|--dry|--preview|--check|--simulate       => --dry-run
 -y|--yes|--force|--overwrite                => # This command does not ask.
+--stored                                    => # Every format now prints the stored values, so remove --stored.
 --verbose|--column|--box|--pretty|--human|--human-readable =>
 status --all|--full                         => status --json
 --timeout={any}                             => -t={any:seconds}

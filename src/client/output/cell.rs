@@ -7,13 +7,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
+use super::RowStyle;
+use crate::common::util::hex;
+use crate::common::util::separated::BLOB_PREFIX;
 use crate::engine::db::dump::literal;
 
 /// The only key of an object that holds a blob, in base64.
 pub(super) const BLOB: &str = "$blob";
 
 /// The only key of an object that holds the bytes of a text value, in base64.
-const TEXT: &str = "$text";
+pub(super) const TEXT: &str = "$text";
 
 /// A value from an API response or a JSON file.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,6 +34,7 @@ pub(in crate::client) enum CellValue<'a> {
 }
 
 impl<'a> CellValue<'a> {
+    #[inline]
     pub(in crate::client) fn from_json(raw: &'a RawValue) -> CellValue<'a> {
         let json = raw.get();
         let other = CellValue::Other(json);
@@ -85,17 +89,23 @@ impl<'a> CellValue<'a> {
         }
     }
 
-    /// Formats the value, using `null` for NULL.
-    pub(super) fn text(self, null: &'a str) -> Cow<'a, str> {
-        match self {
+    /// Formats the value, using `null` for NULL. Text keeps its bytes, even if they are not UTF-8.
+    pub(super) fn printed(self, style: &RowStyle, null: &'a str) -> Cow<'a, [u8]> {
+        let text = match self {
             CellValue::Null => null.into(),
-            CellValue::Boolean(true) => "true".into(),
-            CellValue::Boolean(false) => "false".into(),
+            CellValue::Boolean(value) => if value { "1" } else { "0" }.into(),
             CellValue::Number(text) | CellValue::Other(text) => text.into(),
             CellValue::Text(text) => text,
-            CellValue::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),
+            CellValue::Bytes(bytes) => return bytes.into(),
             // Prints `[0 255]`, as Go prints bytes.
-            CellValue::Blob(bytes) => format!("{bytes:?}").replace(',', "").into(),
+            CellValue::Blob(bytes) if style.has_blob_arrays => {
+                format!("{bytes:?}").replace(',', "").into()
+            }
+            CellValue::Blob(bytes) => format!("{BLOB_PREFIX}{}", hex::encode(&bytes)).into(),
+        };
+        match text {
+            Cow::Borrowed(text) => text.as_bytes().into(),
+            Cow::Owned(text) => text.into_bytes().into(),
         }
     }
 }

@@ -4,30 +4,26 @@
 
 use std::io::{self, Write};
 
-use super::RowStyle;
 use super::cell::CellValue;
+use super::{RowStyle, write_rows};
 use crate::client::results::Rows;
 use crate::engine::db::dump::literal;
 
 pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
     let head =
         insert_head(&style.table, if style.headers == Some(true) { &rows.columns } else { &[] });
-    let mut statement = Vec::new();
-    for row in rows.values.iter() {
-        statement.clear();
-        statement.extend_from_slice(&head);
+    write_rows(output, rows, |out, row, _| {
+        out.extend_from_slice(&head);
         for (index, raw) in row.iter().enumerate() {
-            statement.extend_from_slice(if index == 0 { b"" } else { b"," });
+            out.extend_from_slice(if index == 0 { b"" } else { b"," });
             let cell = CellValue::from_json(raw);
             match as_real(&cell) {
-                Some(real) => literal::push_real(&mut statement, real),
-                None => cell.push_literal(&mut statement),
+                Some(real) => literal::push_real(out, real),
+                None => cell.push_literal(out),
             }
         }
-        statement.extend_from_slice(b");\n");
-        output.write_all(&statement)?;
-    }
-    Ok(())
+        out.extend_from_slice(b");\n");
+    })
 }
 
 /// Returns the start of a statement, such as `INSERT INTO "t"("a","b") VALUES(`.

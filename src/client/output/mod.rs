@@ -1,4 +1,5 @@
-//! Prints query results in eight formats. Output is streamed and needs no extra memory per row.
+//! Prints query results in eight formats. Every format shows the stored values, whatever the declared
+//! type of their column. Output is streamed and needs no extra memory per row.
 //!
 //! A long result arrives in several parts (see `client::parts`). `Printer` carries the state from
 //! one part to the next, so that they print as one result.
@@ -6,7 +7,7 @@
 //! | file      | purpose                                       |
 //! |-----------|-----------------------------------------------|
 //! | cell      | decodes and formats one value                 |
-//! | loss      | detects output that differs from stored values |
+//! | loss      | detects a response that lacks stored values   |
 //! | table     | the formats table and line                    |
 //! | separated | the formats csv, tsv and list                 |
 //! | json      | the formats json and jsonl                    |
@@ -21,7 +22,10 @@ mod table;
 
 use std::io::{self, Write};
 
+use serde_json::value::RawValue;
+
 use super::results::Rows;
+use super::terminal;
 
 pub(super) use cell::CellValue;
 pub(super) use insert::insert_head;
@@ -59,12 +63,11 @@ pub(super) struct RowStyle {
     pub(super) null: Option<String>,
     /// The table name for INSERT statements.
     pub(super) table: String,
-    /// Whether `--stored` was given.
-    pub(super) is_stored: bool,
+    /// Whether a blob is printed as the list of its bytes.
+    pub(super) has_blob_arrays: bool,
     /// Whether to put `'` before text that a spreadsheet would run as a formula.
     pub(super) has_no_formulas: bool,
-    /// Whether to imitate rqlite's shell exactly, for example with sorted keys and escaped HTML in
-    /// JSON.
+    /// Whether tables and JSON have the layout of rqlite's shell, such as sorted keys.
     pub(super) is_rqlite: bool,
     /// Whether the output is a terminal.
     pub(super) is_terminal: bool,
@@ -72,31 +75,14 @@ pub(super) struct RowStyle {
     pub(super) has_colours: bool,
 }
 
-/// The query parameters that request exactly the stored values. An older server understands only
-/// the first three, which come close.
-pub(super) const LOSSLESS: &str = "stored&blob_array&exact&lossless";
+/// The query parameters that request exactly the stored values. A server that does not know
+/// `blob_object` sends the much longer arrays.
+pub(super) const LOSSLESS: &str = "lossless&blob_object&blob_array";
+
+/// The number of bytes that are formatted before they are written.
+const BUFFER_BYTES: usize = 64 << 10;
 
 impl RowStyle {
-    /// Whether the output promises exactly the stored values.
-    fn is_lossless(&self) -> bool {
-        self.format == RowFormat::Insert
-            || (self.is_stored && matches!(self.format, RowFormat::Json | RowFormat::Jsonl))
-    }
-
-    /// Returns the query parameters that make the server encode values as this style needs them.
-    pub(super) fn parameters(&self) -> Option<&'static str> {
-        match self.format {
-            _ if self.is_lossless() => Some(LOSSLESS),
-            _ if self.is_stored => Some("stored&exact"),
-            RowFormat::Table | RowFormat::Json | RowFormat::Jsonl => None,
-            RowFormat::Csv
-            | RowFormat::Tsv
-            | RowFormat::Insert
-            | RowFormat::List
-            | RowFormat::Line => Some("stored"),
-        }
-    }
-
     fn null_or<'s>(&'s self, fallback: &'s str) -> &'s str {
         self.null.as_deref().unwrap_or(fallback)
     }
@@ -107,21 +93,19 @@ impl RowStyle {
 pub(super) struct Printer {
     /// The widths of a table's columns so far.
     widths: Vec<usize>,
-    /// The last warning about inexact values, so that it is not repeated.
-    loss: Option<String>,
+    /// Whether the user has been warned about inexact values in this result.
+    has_warned: bool,
 }
 
 impl Printer {
-    /// Returns how `rows` differ from the stored values, unless the same was already reported for
-    /// an earlier part.
-    pub(super) fn new_loss<'r>(
-        &mut self,
-        style: &RowStyle,
-        rows: &'r Rows<'_>,
-    ) -> Option<ExportLoss<'r>> {
-        let loss = ExportLoss::detect(style, rows)?;
-        let previous = self.loss.replace(loss.to_string());
-        (previous != self.loss).then_some(loss)
+    /// Warns, once per result, if the server may not have sent the stored values.
+    pub(super) fn report_loss(&mut self, rows: &Rows<'_>) {
+        if !self.has_warned
+            && let Some(loss) = ExportLoss::detect(rows)
+        {
+            self.has_warned = true;
+            terminal::warn(loss);
+        }
     }
 
     /// Writes the rows of a result, or of one part of it.
@@ -136,17 +120,34 @@ impl Printer {
         }
         match style.format {
             RowFormat::Table => table::write(output, style, rows, &mut self.widths),
-            RowFormat::Csv if style.is_rqlite => separated::write_as_go(output, style, rows),
-            RowFormat::Csv => separated::write_csv(output, style, rows),
-            RowFormat::Tsv => separated::write_tsv(output, style, rows),
-            RowFormat::Json if style.is_rqlite => json::write_as_go(output, rows),
-            RowFormat::Json => json::write_array(output, rows),
-            RowFormat::Jsonl => json::write_lines(output, rows),
+            RowFormat::Csv | RowFormat::Tsv | RowFormat::List => {
+                separated::write(output, style, rows)
+            }
+            RowFormat::Json if style.is_rqlite => json::write_as_go(output, style, rows),
+            RowFormat::Json => json::write_array(output, style, rows),
+            RowFormat::Jsonl => json::write_lines(output, style, rows),
             RowFormat::Line => table::write_lines(output, style, rows),
-            RowFormat::List => separated::write_list(output, style, rows),
             RowFormat::Insert => insert::write(output, style, rows),
         }
     }
+}
+
+/// Writes the bytes that `push` appends for each row. It also learns whether the row is the first of
+/// its result. Formatting into a vector is much faster than a call of `output` for each value.
+fn write_rows(
+    output: &mut dyn Write,
+    rows: &Rows<'_>,
+    mut push: impl FnMut(&mut Vec<u8>, &[&RawValue], bool),
+) -> io::Result<()> {
+    let mut buffer = Vec::new();
+    for (number, row) in rows.values.iter().enumerate() {
+        push(&mut buffer, row, number == 0 && !rows.is_continued);
+        if buffer.len() >= BUFFER_BYTES {
+            output.write_all(&buffer)?;
+            buffer.clear();
+        }
+    }
+    output.write_all(&buffer)
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use std::io::{self, Write};
 use serde_json::value::RawValue;
 use unicode_width::UnicodeWidthStr as _;
 
-use super::RowStyle;
 use super::cell::CellValue;
+use super::{RowStyle, write_rows};
 use crate::client::results::Rows;
 use crate::client::screen;
 
@@ -63,7 +63,17 @@ fn widen(widths: &mut Vec<usize>, style: &RowStyle, rows: &Rows<'_>, has_header:
 
 fn value<'t>(style: &'t RowStyle, raw: &'t RawValue) -> Cow<'t, str> {
     let null = style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" });
-    shown(style, CellValue::from_json(raw).text(null))
+    let text = match CellValue::from_json(raw).printed(style, null) {
+        Cow::Borrowed(bytes) => String::from_utf8_lossy(bytes),
+        Cow::Owned(bytes) => with_invalid_bytes_escaped(&bytes).into(),
+    };
+    shown(style, text)
+}
+
+/// Converts text so that it has a width: `J\xf6rg`.
+fn with_invalid_bytes_escaped(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks();
+    chunks.map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
 }
 
 /// Escapes a value as the style requires.
@@ -89,13 +99,14 @@ pub(super) fn write_lines(
     rows: &Rows<'_>,
 ) -> io::Result<()> {
     let longest = rows.columns.iter().map(|name| name.width()).max().unwrap_or(0);
-    let padded = |name: &String| format!("{}{name}", " ".repeat(longest - name.width()));
+    let padded = |name: &String| format!("{}{name} = ", " ".repeat(longest - name.width()));
     let names: Vec<String> = rows.columns.iter().map(padded).collect();
-    for (number, row) in rows.values.iter().enumerate() {
-        output.write_all(if number == 0 && !rows.is_continued { b"" } else { b"\n" })?;
+    write_rows(output, rows, |out, row, is_first| {
+        out.extend_from_slice(if is_first { b"" } else { b"\n" });
         for (name, raw) in names.iter().zip(row) {
-            writeln!(output, "{name} = {}", CellValue::from_json(raw).text(style.null_or("NULL")))?;
+            out.extend_from_slice(name.as_bytes());
+            out.extend_from_slice(&CellValue::from_json(raw).printed(style, style.null_or("NULL")));
+            out.push(b'\n');
         }
-    }
-    Ok(())
+    })
 }

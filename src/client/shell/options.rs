@@ -52,6 +52,7 @@ impl ShellOptions {
         RowStyle {
             format: self.mode,
             table: INSERT_TABLE.to_owned(),
+            has_blob_arrays: self.blobarray,
             is_rqlite: true,
             is_terminal: is_terminal && is_standard,
             has_colours: has_colours && is_standard,

@@ -5,7 +5,7 @@ use std::io::{Cursor, Write as _};
 
 use super::{ROLLED_BACK, Shell, ShellError, ShellMode, ShellResult, ShellState, commands};
 use crate::client::failure::{Failure, Status};
-use crate::client::output::{ExportLoss, Printer, RowFormat};
+use crate::client::output::{LOSSLESS, Printer};
 use crate::client::results::{Rows, WriteCounts};
 use crate::client::runner::{
     ErrorPlace, Frontend, Input, InputItem, Interpreter, ItemKind, Syntax, TransactionRule,
@@ -67,12 +67,7 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
     if options.consistency != LevelOption::default() && !options.forcewrites {
         parameters.push(format!("level={}", name_of(&options.consistency)));
     }
-    parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));
-    // Batch mode exports values as the one-shot commands do. The other modes show them as rqlite's
-    // shell does.
-    if shell.front.mode == ShellMode::Batch || options.mode == RowFormat::Insert {
-        parameters.extend(options.style(false, false).parameters().map(str::to_owned));
-    }
+    parameters.push(LOSSLESS.to_owned());
     parameters.extend(options.timer.then(|| "timings".to_owned()));
     parameters
 }
@@ -220,9 +215,7 @@ impl Frontend for ShellState {
         let (session, options) = (&mut *shell.session, &mut shell.front.options);
         let style = options.style(session.output.is_terminal(), session.terminal.has_colours());
         options.write_rows(&mut session.output, |sink| printer.write(sink, &style, rows))?;
-        if let Some(loss) = printer.new_loss(&style, rows).filter(ExportLoss::was_exact_requested) {
-            terminal::warn(loss);
-        }
+        printer.report_loss(rows);
         if options.timer && !rows.has_more {
             let seconds = rows.seconds.unwrap_or_default();
             writeln!(session.output, "Run Time: {seconds:.6} seconds")?;

@@ -106,7 +106,7 @@ impl ExecuteCommand {
         runner.send_options.route = SqlRoute::Execute;
         let url_parameters = &mut runner.send_options.url_parameters;
         url_parameters.extend(self.parameters.url_parameter());
-        self.printing.add_to(&runner.front.style, url_parameters);
+        self.printing.add_to(url_parameters);
         let flags = [(self.queue, "queue"), (self.wait, "wait"), (self.use_reserve, "use_reserve")];
         url_parameters
             .extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));

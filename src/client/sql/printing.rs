@@ -4,10 +4,9 @@
 use std::io::Write as _;
 
 use crate::client::failure::Failure;
-use crate::client::output::{Printer, RowFormat, RowStyle};
+use crate::client::output::{LOSSLESS, Printer, RowFormat, RowStyle};
 use crate::client::results::{Rows, StatementError};
 use crate::client::session::Session;
-use crate::client::terminal;
 use crate::common::util::sql_cause::SqlCause;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -28,10 +27,6 @@ pub(super) struct PrintOptions {
     /// With --format insert: the table to insert into
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
-    /// Print dates, booleans and 2.0 as they are stored; json and jsonl then keep every value, and
-    /// `import` reads such jsonl back exactly
-    #[arg(long)]
-    stored: bool,
     /// With --format csv: put ' before text that a spreadsheet would run as a formula, such as
     /// =HYPERLINK(...)
     #[arg(long)]
@@ -69,7 +64,7 @@ impl PrintOptions {
             headers,
             null: self.null.clone(),
             table: self.table.clone().unwrap_or_default(),
-            is_stored: self.stored,
+            has_blob_arrays: false,
             has_no_formulas: self.no_formulas,
             is_rqlite: false,
             is_terminal: session.output.is_terminal(),
@@ -78,11 +73,11 @@ impl PrintOptions {
     }
 
     /// Adds the query parameters that the output needs.
-    pub(super) fn add_to(&self, style: &RowStyle, parameters: &mut Vec<String>) {
+    pub(super) fn add_to(&self, parameters: &mut Vec<String>) {
         if self.timings {
             parameters.push("timings".to_owned());
         }
-        parameters.extend(style.parameters().map(str::to_owned));
+        parameters.push(LOSSLESS.to_owned());
     }
 }
 
@@ -95,23 +90,13 @@ pub(super) fn print_rows(
 ) -> Result<(), Failure> {
     printer.write(&mut session.output, style, rows)?;
     session.output.flush()?;
-    report_loss_and_timing(session, printer, style, rows);
+    report_loss_and_timing(session, printer, rows);
     Ok(())
 }
 
-/// Reports whether the printed rows differ from the stored values, and prints their timing if it
-/// was requested.
-pub(super) fn report_loss_and_timing(
-    session: &Session,
-    printer: &mut Printer,
-    style: &RowStyle,
-    rows: &Rows<'_>,
-) {
-    match printer.new_loss(style, rows) {
-        Some(loss) if loss.was_exact_requested() => terminal::warn(loss),
-        Some(loss) => session.terminal.remark(loss),
-        None => {}
-    }
+/// Warns if the rows may differ from the stored values, and prints their timing if it was requested.
+pub(super) fn report_loss_and_timing(session: &Session, printer: &mut Printer, rows: &Rows<'_>) {
+    printer.report_loss(rows);
     print_seconds(session, rows.seconds);
 }
 

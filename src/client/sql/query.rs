@@ -22,7 +22,7 @@ use crate::client::local::LocalDatabase;
 use crate::client::output::{ExportLoss, Printer, RowStyle};
 use crate::client::parts::ResponseParts;
 use crate::client::point_in_time::{FoundState, NodeState, PointInTimeOptions};
-use crate::client::results::{Results, StatementReply};
+use crate::client::results::StatementReply;
 use crate::client::sender::{CODES, PlainSender, SqlBatch, SqlReplies};
 use crate::client::session::Session;
 use crate::client::terminal::print_error;
@@ -69,7 +69,7 @@ impl QueryCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
         let mut url_parameters = self.levels.parameters()?;
-        self.printing.add_to(&style, &mut url_parameters);
+        self.printing.add_to(&mut url_parameters);
         url_parameters.extend(self.parameters.url_parameter());
         let batch = batch(self.sql.as_deref(), &self.parameters)?;
         let count = batch.len();
@@ -150,9 +150,12 @@ fn print(
     (replies, count): (SqlReplies, usize),
 ) -> Result<(), Failure> {
     let (mut printer, mut has_failed) = (Printer::default(), false);
-    replies.read_checked(&mut |results| check_exact(style, results), &mut |index, reply| {
+    replies.read(&mut |index, reply| {
         match reply {
-            StatementReply::Rows(rows) => printing::print_rows(session, &mut printer, style, rows)?,
+            StatementReply::Rows(rows) => {
+                ExportLoss::check_texts(rows)?;
+                printing::print_rows(session, &mut printer, style, rows)?;
+            }
             StatementReply::WriteCounts(counts) => printing::print_seconds(session, counts.seconds),
             StatementReply::Failed(error) if count == 1 => {
                 return Err(Failure::refused(printing::hinted(error)));
@@ -166,16 +169,6 @@ fn print(
         Ok(())
     })??;
     if has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
-}
-
-/// Fails if the output style promises exact values, but the server did not return the stored bytes
-/// of some text.
-pub(super) fn check_exact(style: &RowStyle, results: &Results<'_>) -> Result<(), Failure> {
-    let mut losses = results.rows().filter_map(|rows| ExportLoss::detect(style, rows));
-    let Some(loss) = losses.find(|loss| matches!(loss, ExportLoss::Bytes(_))) else {
-        return Ok(());
-    };
-    Err(results.position.explain(Failure::refused(loss.to_string())))
 }
 
 /// Returns the batch for the given SQL and parameters.

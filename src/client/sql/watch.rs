@@ -52,7 +52,7 @@ Exits with status 0 when --once or --until is satisfied, and 10 if --timeout exp
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 #[command(group = clap::ArgGroup::new("printed").multiple(true).requires("sql").args([
-    "format", "headers", "no_headers", "null", "table", "stored", "no_formulas", "timings",
+    "format", "headers", "no_headers", "null", "table", "no_formulas", "timings",
 ]))]
 pub(in crate::client) struct WatchCommand {
     /// The statement; - reads it from standard input
@@ -92,7 +92,7 @@ impl WatchCommand {
         if self.exec.is_some() {
             (style.is_terminal, style.has_colours) = (false, false);
         }
-        let (mut request, count) = self.request(&style)?;
+        let (mut request, count) = self.request()?;
         let began = Instant::now();
         let left =
             || self.timeout.map_or(Duration::MAX, |time| time.saturating_sub(began.elapsed()));
@@ -132,10 +132,10 @@ impl WatchCommand {
 
     /// Returns the request, and the number of its statements. The condition of `--until`, if any,
     /// is the last statement.
-    fn request(&self, style: &RowStyle) -> Result<(WatchRequest, usize), Failure> {
+    fn request(&self) -> Result<(WatchRequest, usize), Failure> {
         let mut url_parameters = vec!["transaction".to_owned()];
         url_parameters.extend(self.levels.parameters()?);
-        self.printing.add_to(style, &mut url_parameters);
+        self.printing.add_to(&mut url_parameters);
         url_parameters.extend(self.parameters.url_parameter());
         let mut batch = match &self.sql {
             Some(sql) => query::batch(Some(sql), &self.parameters)?,
@@ -164,7 +164,6 @@ impl WatchCommand {
         results: &Results<'_>,
         shown: &mut Option<String>,
     ) -> Result<bool, Failure> {
-        query::check_exact(style, results)?;
         let mut all: Vec<_> = results.rows().collect();
         let is_true = |rows: &Rows<'_>| rows.values.iter().flatten().any(|cell| cell.get() == "1");
         let is_met = self.until.is_some() && all.pop().is_some_and(is_true);
@@ -189,7 +188,7 @@ impl WatchCommand {
         for rows in all {
             let mut printer = Printer::default();
             printer.write(&mut text, style, rows)?;
-            printing::report_loss_and_timing(session, &mut printer, style, rows);
+            printing::report_loss_and_timing(session, &mut printer, rows);
         }
         let Some(command) = &self.exec else {
             // Some formats print nothing for an empty result. Print an empty line then, so that a

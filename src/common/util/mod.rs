@@ -4,6 +4,7 @@ pub(crate) mod advice;
 pub(crate) mod build;
 pub(crate) mod clock_record;
 pub(crate) mod clock_steps;
+pub(crate) mod column_kind;
 pub(crate) mod compact_bytes;
 pub(crate) mod error_code;
 pub(crate) mod guess;

@@ -250,13 +250,13 @@ fn every_command_reports_a_401_response() {
 }
 
 #[test]
-fn consistency_and_blobarray_are_sent_with_selects() {
+fn consistency_and_timer_are_sent_with_selects() {
     let fake = Fake::start(|_| {
         let headers = [("X-RQLITE-VERSION", "10"), ("Content-Length", "16")];
         reply("200 OK", &headers, b"{\"results\":[{}]}")
     });
     let home = tempfile::tempdir().unwrap();
-    let input = "SELECT 1\n.consistency strong\n.blobarray on\n.timer on\nSELECT 2\n.tables\n\
+    let input = "SELECT 1\n.consistency strong\n.timer on\nSELECT 2\n.tables\n\
                  .forcewrites on\nSELECT 3\n";
     let port = fake.address.port().to_string();
     quorlite_alone(home.path(), &["-p", &port]).input(input).run().expect();
@@ -264,10 +264,10 @@ fn consistency_and_blobarray_are_sent_with_selects() {
     let requests: Vec<&str> = heads.iter().filter_map(|head| head.split(" HTTP").next()).collect();
     let wanted = [
         "GET /status",
-        "POST /db/request?codes",
-        "POST /db/request?level=strong&blob_array&timings&codes",
-        "POST /db/query?level=strong&blob_array&timings&codes",
-        "POST /db/execute?blob_array&timings&codes",
+        "POST /db/request?lossless&blob_object&blob_array&codes",
+        "POST /db/request?level=strong&lossless&blob_object&blob_array&timings&codes",
+        "POST /db/query?level=strong&lossless&blob_object&blob_array&timings&codes",
+        "POST /db/execute?lossless&blob_object&blob_array&timings&codes",
     ];
     assert_eq!(requests, wanted);
 }

@@ -85,7 +85,7 @@ fn equal_rows(server: &Server, file: &str) -> String {
 }
 
 #[test]
-fn inserts_and_stored_json_lines_round_trip_every_value() {
+fn inserts_and_json_lines_round_trip_every_value() {
     if skip_if_missing("sqlite3") {
         return;
     }
@@ -108,7 +108,7 @@ fn inserts_and_stored_json_lines_round_trip_every_value() {
         assert_eq!(equal_rows(&server, "a.db"), "18\n", "{source:?}");
 
         server.execute(&["DELETE FROM u"]);
-        let lines = query(&["-f", "jsonl", "--stored"]);
+        let lines = query(&["-f", "jsonl"]);
         quorlite(&server, &["import", "--misfits", "keep", "-", "u"]).input(lines).run().expect();
         quorlite(&server, &["backup", "-o", "b.db"]).run().expect();
         assert_eq!(equal_rows(&server, "b.db"), "18\n", "{source:?}");

@@ -10,6 +10,7 @@ use std::io::{self, IsTerminal as _};
 use super::commands::read_only;
 use super::{Script, ScriptRunner};
 use crate::client::failure::{Failure, Status};
+use crate::client::output::LOSSLESS;
 use crate::client::runner::{
     Input, InputItem, ItemKind, RunResult, Runner, Syntax, TransactionRule,
 };
@@ -77,7 +78,8 @@ impl Sqlite3Command {
         if is_read_only {
             runner.send_options.route = SqlRoute::Query;
         }
-        runner.print_as_sqlite3();
+        runner.front.has_mode = true;
+        runner.send_options.url_parameters.push(LOSSLESS.to_owned());
         let ran = runner.run_command_line(&line);
         if ran.is_ok() && runner.sender.stream.is_open {
             terminal::warn("the transaction was not committed, so it was rolled back");

@@ -7,7 +7,7 @@
 
 use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
-use crate::client::output::{LOSSLESS, RowFormat};
+use crate::client::output::RowFormat;
 use crate::client::runner::{Input, RunResult, Syntax};
 use crate::client::sql::source::InputFile;
 use crate::client::sql::sqlite3::context::DotContext;
@@ -152,7 +152,7 @@ impl ScriptRunner<'_> {
     fn set_format(&mut self, run: ContextCommand, words: &[String]) -> Result<(), Failure> {
         self.check_no_format()?;
         run(&mut self.context(), words)?;
-        self.print_as_sqlite3();
+        self.front.has_mode = true;
         Ok(())
     }
 
@@ -161,13 +161,6 @@ impl ScriptRunner<'_> {
     fn check_no_format(&self) -> Result<(), Failure> {
         let text = "--format decides what is printed, and not .mode, .headers, .print and the like";
         if self.front.style.format == RowFormat::Table { Ok(()) } else { Err(Failure::usage(text)) }
-    }
-
-    /// Switches to the output modes of `sqlite3`, and requests exact values from the server.
-    pub(super) fn print_as_sqlite3(&mut self) {
-        if !std::mem::replace(&mut self.front.has_mode, true) {
-            self.send_options.url_parameters.push(LOSSLESS.to_owned());
-        }
     }
 
     /// Returns the context for a dot-command. Also removes the progress bar, because the command
@@ -216,7 +209,7 @@ fn exit(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> 
 
 fn output(runner: &mut ScriptRunner<'_>, words: &[String]) -> Result<(), Failure> {
     if runner.front.style.format == RowFormat::Table {
-        runner.print_as_sqlite3();
+        runner.front.has_mode = true;
     }
     runner.front.redirect.open(words)
 }

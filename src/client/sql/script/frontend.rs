@@ -5,7 +5,7 @@ use std::io;
 
 use super::{Script, ScriptProgress, ScriptRunner};
 use crate::client::failure::Failure;
-use crate::client::output::{ExportLoss, Printer, RowFormat, RowStyle};
+use crate::client::output::{ExportLoss, Printer};
 use crate::client::results::{Rows, WriteCounts};
 use crate::client::runner::{
     ErrorPlace, Frontend, InputItem, Interpreter, ItemKind, RunError, RunResult,
@@ -61,12 +61,10 @@ impl Frontend for Script {
         if script.has_mode {
             ExportLoss::check_texts(rows)?;
             script.mode.write(out, rows).and_then(|()| out.flush())?;
-            let exact = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
-            printing::report_loss_and_timing(session, printer, &exact, rows);
         } else {
             printer.write(out, &script.style, rows).and_then(|()| out.flush())?;
-            printing::report_loss_and_timing(session, printer, &script.style, rows);
         }
+        printing::report_loss_and_timing(session, printer, rows);
         Ok(())
     }
 

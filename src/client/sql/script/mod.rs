@@ -111,7 +111,7 @@ impl ScriptCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
         let mut url_parameters = self.levels.parameters()?;
-        self.printing.add_to(&style, &mut url_parameters);
+        self.printing.add_to(&mut url_parameters);
         let source = InputFile::open(&self.file, session.terminal)?;
         let progress = source.show(session.terminal, "running");
         let mut runner = Runner::new(session, Script { style, progress, ..Script::default() });

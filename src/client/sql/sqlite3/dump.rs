@@ -10,7 +10,7 @@ use super::modes::push_insert;
 use super::values::sql_name;
 use super::words::{check_no_options, take_flag};
 use crate::client::failure::Failure;
-use crate::client::output::{Printer, RowFormat, RowStyle};
+use crate::client::output::Printer;
 use crate::client::sql::followed_tables;
 use crate::client::terminal;
 use crate::engine::db::dump::literal::{literal_of, quote_name};
@@ -73,7 +73,6 @@ pub(in crate::client::sql) fn dump(
         ));
     }
     let (mut sections, mut table, mut line) = (outline.sections.iter(), "", Vec::new());
-    let style = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
     let (mut printer, mut is_checked) = (Printer::default(), false);
     context.query_together(&outline.queries, &mut |out, rows| {
         if !std::mem::replace(&mut is_checked, true) {
@@ -89,9 +88,7 @@ pub(in crate::client::sql) fn dump(
                 out.write_all(before.as_bytes())?;
             }
         }
-        if let Some(loss) = printer.new_loss(&style, rows) {
-            terminal::warn(loss);
-        }
+        printer.report_loss(rows);
         for row in rows.values.iter() {
             line.clear();
             push_insert(&mut line, table, row);

@@ -9,8 +9,12 @@ impl Executor<'_> {
     /// Returns column names and types. Call after the first step, which detects schema changes.
     pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
         let list = || Vec::with_capacity(compiled.column_count());
-        let mut columns = Columns { names: list(), declared: list() };
+        let mut columns = Columns { names: list(), declared: list(), untyped: Vec::new() };
         each_column(compiled, |name, declared| {
+            let at = columns.names.len();
+            if declared.is_empty() && matches!(compiled.column_metadata(at), Ok(Some(_))) {
+                columns.untyped.push(at);
+            }
             columns.names.push(name.to_owned());
             let declared =
                 if self.is_exact { declared.to_owned() } else { declared.to_lowercase() };

@@ -22,7 +22,7 @@ impl Outcome {
         let bytes = match &self.result {
             StatementResult::Written { .. } => 0,
             StatementResult::Failed(message) => message.len(),
-            StatementResult::Rows(Rows { columns, declared, values }) => {
+            StatementResult::Rows(Rows { columns, declared, values, .. }) => {
                 let name = |name: &String| 2 * size_of::<String>() + name.len();
                 let value = |value: &Value| size_of::<Value>() + value.payload_bytes();
                 columns.iter().chain(declared).map(name).chain(values.iter().map(value)).sum()
@@ -67,8 +67,23 @@ pub struct Rows {
     pub columns: Vec<String>,
     /// As in [`Columns`].
     pub declared: Vec<String>,
+    /// As in [`Columns`].
+    pub untyped: Vec<usize>,
     /// All values, row after row: `values.len()` is a multiple of `columns.len()`.
     pub values: Vec<Value>,
+}
+
+impl From<Columns> for Rows {
+    fn from(Columns { names, declared, untyped }: Columns) -> Self {
+        Self { columns: names, declared, untyped, values: Vec::new() }
+    }
+}
+
+impl Rows {
+    pub(crate) fn heading(&self) -> Columns {
+        let Self { columns, declared, untyped, .. } = self;
+        Columns { names: columns.clone(), declared: declared.clone(), untyped: untyped.clone() }
+    }
 }
 
 /// The columns of a statement that returns rows.
@@ -78,6 +93,8 @@ pub struct Columns {
     pub names: Vec<String>,
     /// Declared types, lower case; empty where the column is an expression or has none.
     pub declared: Vec<String>,
+    /// The positions of the columns that come from a table but have no declared type.
+    pub untyped: Vec<usize>,
 }
 
 /// A value, borrowed until the next row.

@@ -222,6 +222,7 @@ impl RowSink for RowBuffer {
     fn columns(&mut self, columns: Columns) {
         self.rows.columns = columns.names;
         self.rows.declared = columns.declared;
+        self.rows.untyped = columns.untyped;
     }
 
     fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError> {

@@ -169,10 +169,9 @@ impl Executor<'_> {
         self.authorizer.take_pragmas();
         let Some(compiled) = compiled? else { return Ok(StatementDescription::default()) };
         let name = |position| compiled.parameter_name(position).map(str::to_owned);
-        let Columns { names, declared } = self.columns(&compiled);
         Ok(StatementDescription {
             parameters: (1..=compiled.parameter_count()).map(name).collect(),
-            rows: Rows { columns: names, declared, values: Vec::new() },
+            rows: Rows::from(self.columns(&compiled)),
             is_explain: compiled.is_explain() != 0,
             is_read_only: compiled.readonly(),
         })

@@ -276,7 +276,7 @@ fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<Str
             StoredResult::Written(*last_insert_id, *rows_affected)
         }
         StatementResult::Failed(message) => StoredResult::Failed(message.clone()),
-        StatementResult::Rows(Rows { columns, declared, values }) => {
+        StatementResult::Rows(Rows { columns, declared, values, .. }) => {
             let values = values.iter().map(value).collect();
             StoredResult::Rows { columns: columns.clone(), types: declared.clone(), values }
         }
@@ -309,7 +309,7 @@ fn decode(answer: &str) -> Option<Vec<Outcome>> {
                 if !is_whole || types.len() != columns.len() {
                     return None;
                 }
-                StatementResult::Rows(Rows { columns, declared: types, values })
+                StatementResult::Rows(Rows { columns, declared: types, values, ..Rows::default() })
             }
         };
         Some(Outcome { result, seconds: None })
@@ -332,7 +332,12 @@ mod tests {
             Value::Text("a\0\"\u{fc}".to_owned()),
             Value::Blob(vec![0, 255]),
         ];
-        let rows = Rows { columns: vec!["a".to_owned()], declared: vec![String::new()], values };
+        let rows = Rows {
+            columns: vec!["a".to_owned()],
+            declared: vec![String::new()],
+            values,
+            ..Rows::default()
+        };
         let outcomes = [
             StatementResult::Written { last_insert_id: -1, rows_affected: u64::MAX },
             StatementResult::Failed("no such table".to_owned()),
