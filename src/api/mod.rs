@@ -81,6 +81,7 @@ use crate::common::os;
 use crate::common::tls::Caller;
 use crate::node::Handle;
 use crate::recovery::backup::Board;
+use crate::replication::command::sender::CallerId;
 
 pub use guards::browsers::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use guards::limits::Limits;
@@ -188,9 +189,9 @@ pub struct Api {
     temp_db: Arc<temp_db::TempWorkspace>,
     /// The current step of the running revert, or an empty string if there is none.
     revert_step: Mutex<String>,
-    /// The caller ids of the most recent senders of writes. They are kept here because a write that
-    /// failed on its own leaves no entry in the log.
-    recent_senders: Mutex<VecDeque<String>>,
+    /// The last command of each recent caller with a name, newest first. They are kept here because
+    /// a write that failed on its own leaves no entry in the log.
+    recent_senders: Mutex<VecDeque<CallerId>>,
     started: Instant,
     /// The start time, since the Unix epoch.
     started_wall: Duration,

@@ -167,6 +167,19 @@ pub(super) struct Completions {
 }
 
 impl Arguments {
+    /// Whether `revert last` must count this command even if it sends nothing to the cluster.
+    pub(super) fn is_meant_to_write(&self) -> bool {
+        use Command::{Boot, Execute, Import, Restore, Script, Shell, Sqlite3};
+        match &self.command {
+            None
+            | Some(Execute(_) | Script(_) | Import(_) | Sqlite3(_) | Boot(_) | Shell { .. }) => {
+                true
+            }
+            Some(Restore(restore)) => restore.changes_cluster(),
+            Some(_) => false,
+        }
+    }
+
     /// Refuses a shared option that has no effect on the command.
     pub(super) fn check_placement(&self) -> Result<(), Failure> {
         let problem = match &self.command {

@@ -155,7 +155,14 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let arguments = match arguments::parse(&args) {
         Ok(arguments) => arguments,
-        Err(error) => return status(handle_parse_error(&args, error)),
+        Err(error) => {
+            let outcome = handle_parse_error(&args, error);
+            // A mistyped command may have been meant to write. `revert last` can be typed again.
+            if outcome.is_err() && !args.iter().any(|word| word == "revert") {
+                connection::record_unfinished();
+            }
+            return status(outcome);
+        }
     };
     let is_backup = matches!(arguments.command, Some(Command::Backup(_)));
     let mut outcome = perform(arguments);
@@ -244,6 +251,10 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     if let Some(Command::Sqlite3(command)) = &arguments.command {
         command.pass_on_other_file()?;
     }
+    let is_meant_to_write = arguments.is_meant_to_write();
+    if is_meant_to_write {
+        connection::record_unfinished();
+    }
     if getrlimit(Resource::As).current.is_some() {
         crate::common::os::share_memory_if_little();
     }
@@ -277,6 +288,9 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
             failure.text += &format!("\n{explanation}");
         }
         return Err(failure);
+    }
+    if is_meant_to_write {
+        connection::record_success();
     }
     Ok(session.output.flush()?)
 }

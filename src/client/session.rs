@@ -48,14 +48,19 @@ pub(in crate::client) fn is_interactive() -> Result<bool, Failure> {
     Ok(io::stdin().is_terminal())
 }
 
-/// Prints what will happen, and fails unless the user answers yes.
-pub(in crate::client) fn confirm(action: &str) -> Result<(), Failure> {
+/// Prints a question, and returns the user's answer.
+pub(in crate::client) fn ask(question: &str) -> Result<String, Failure> {
     // An error on stderr cannot be reported.
-    write!(io::stderr(), "{} Continue? [y/N] ", screen::message(action)).ok();
+    write!(io::stderr(), "{} ", screen::message(question)).ok();
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     read.map_err(|error| Failure::local("cannot read the terminal", &error))?;
-    match answer.trim().to_ascii_lowercase().as_str() {
+    Ok(answer.trim().to_owned())
+}
+
+/// Prints what will happen, and fails unless the user answers yes.
+pub(in crate::client) fn confirm(action: &str) -> Result<(), Failure> {
+    match ask(&format!("{action} Continue? [y/N]"))?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::new(Status::Interrupted, "nothing was changed")),
     }

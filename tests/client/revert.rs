@@ -21,7 +21,7 @@ fn shop() -> Server {
 }
 
 fn run(server: &Server, words: &[&str]) -> RunOutput {
-    quorlite(server, words).run()
+    quorlite(server, words).environment("QUORLITE_CALLER", "test").run()
 }
 
 /// Sends a write through the HTTP API, as an application does. Returns its Raft index.
@@ -42,11 +42,9 @@ fn assert_refused(ran: &RunOutput, words: &str) {
 fn the_last_write_is_reverted_once() {
     let server = shop();
     run(&server, &["execute", "DELETE FROM t"]).expect();
-    run(&server, &["execute", "DELETE FROM sales WHERE what = 1"]).expect();
-    run(&server, &["execute", "INSERT INTO nowhere VALUES (1)"]);
     run(&server, &["lock", "job", "--", "true"]).expect();
     let ran = run(&server, &["revert", "last"]);
-    assert!(ran.stderr.contains("DELETE FROM sales"), "{ran:?}");
+    assert!(ran.stderr.contains("your last command wrote entry"), "{ran:?}");
     assert!(ran.expect().ends_with("reverting it:\ntable t: changed\n  2 rows added: 1, 2\n"));
     run(&server, &["revert", "last"]).fails(1, "already");
     assert_eq!(state(&server), "10,20/0");
@@ -57,12 +55,13 @@ fn without_users_a_write_of_the_application_is_not_the_last_one() {
     let server = shop();
     write(&server, "INSERT INTO sales VALUES (1)");
     write(&server, "INSERT INTO sales VALUES (2)");
-    assert_refused(&run(&server, &["revert", "last", "--yes"]), "may be an application's");
+    assert_refused(&run(&server, &["revert", "last", "--yes"]), "VALUES (2)");
     run(&server, &["execute", "DELETE FROM t"]).expect();
     write(&server, "INSERT INTO sales VALUES (3)");
-    assert_refused(&run(&server, &["revert", "last", "--yes"]), "VALUES (3)");
     let host = server.http().to_string();
     let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "revert", "last"]);
+    terminal.expect("Which one");
+    terminal.press("2\n");
     terminal.expect("Continue?");
     run(&server, &["execute", "INSERT INTO sales VALUES (4)"]).expect();
     terminal.press("y\n");
@@ -90,7 +89,9 @@ fn revert_distinguishes_the_writes_of_different_users() {
     assert_eq!(state(&server), "10,20,30,50/0");
     assert_eq!(server.get("/db/history").json()["changes"][0]["user"], "ann");
     ann(["revert", &last]).expect();
-    run(&server, &["-u", "app:secret", "revert", "last"]).fails(1, "has already reverted");
+    let listed = run(&server, &["-u", "app:secret", "revert", "last"]);
+    assert_refused(&listed, "(3, 30) (by app)");
+    assert!(!listed.stderr.contains("(5, 50)") && !listed.stderr.contains("ann"), "{listed:?}");
 }
 
 #[test]
@@ -131,27 +132,18 @@ fn revert_last_finds_writes_of_the_shell_and_of_scripts() {
         quorlite(&server, &[]).input(sql),
         quorlite(&server, &["script", file.to_str().unwrap()]),
     ] {
-        mistake.run().expect();
-        run(&server, &["execute", "VACUUM"]).expect();
+        mistake.environment("QUORLITE_CALLER", "test").run().expect();
+        write(&server, "VACUUM");
         assert!(!run(&server, &["revert", "last"]).expect().contains(";;"));
         assert_eq!(state(&server), "10,20/1");
     }
 }
 
 #[test]
-fn a_refusal_begins_with_the_later_writes_that_may_be_meant() {
+fn revert_last_does_not_look_beyond_a_restore() {
     let server = shop();
-    let assert_lists = |entry: &str, refusal| {
-        let ran = run(&server, &["revert", "last"]);
-        assert_refused(&ran, refusal);
-        let listed = ran.stderr.find(&format!("entry {entry}: DELETE FROM t"));
-        assert!(listed.is_some() && listed < ran.stderr.find(refusal), "{ran:?}");
-    };
     run(&server, &["execute", "UPDATE t SET n = 0 WHERE id = 2"]).expect();
     let entry = write(&server, "DELETE FROM t WHERE n < 20");
-    assert_lists(&entry, "row 2: it has been deleted");
-    run(&server, &["revert", &entry]).expect();
-    assert_lists(&write(&server, "DELETE FROM t"), "already");
     run(&server, &["restore", "--before", &entry, "--yes"]).expect();
     run(&server, &["revert", "last"]).fails(1, "quorlite undo");
     write(&server, "INSERT INTO sales VALUES (1)");
@@ -224,5 +216,21 @@ fn an_old_leader_and_a_lost_answer_are_no_success() {
         assert!(ran.status == Some(status) && ran.stderr.contains(words), "{ran:?}");
         assert_eq!(serde_json::from_str::<Value>(&ran.stdout).unwrap()["reverted"], reverted);
         assert!(matches!(&fake.heads()[..], [only] if !only.contains("index=")));
+    }
+}
+
+#[test]
+fn the_history_finds_names_and_values_that_have_quotes() {
+    let server = shop();
+    let listed = |option, text| run(&server, &["history", "--json", option, text]).expect();
+    let names = [(r#"a"b"#, r#""a""b""#), ("it's", "'it''s'"), ("c`d", "`c``d`"), ("e'f", "[e'f]")];
+    for (name, quoted) in names {
+        write(&server, &format!("CREATE TABLE {quoted}(v)"));
+        assert_eq!(listed("--table", name).lines().count(), 1, "{name}");
+    }
+    write(&server, "INSERT INTO sales VALUES('O''Brien')");
+    server.post("/db/execute", &json!([["INSERT INTO sales VALUES(?)", r#"a "good" one"#]]));
+    for text in ["o'brien", r#"a "good""#] {
+        assert_eq!(listed("--grep", text).lines().count(), 1, "{text}");
     }
 }

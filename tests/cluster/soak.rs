@@ -153,16 +153,11 @@ impl Operator {
     }
 
     fn make_and_revert_a_mistake(&self) {
-        const MISTAKE: &str = "UPDATE stock SET n = 0 WHERE id % 50 = 0";
-        self.must_run(&["execute", MISTAKE]);
-        let output = self.client(&["revert", "--yes", "last"]).output().expect("it can be run");
-        if !output.status.success() {
-            // With concurrent anonymous writers, `revert last` is ambiguous. Run the command that
-            // it suggests for this statement.
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            let advice = stderr.lines().skip_while(|line| !line.ends_with(MISTAKE)).nth(1);
-            let words = advice.expect(&stderr).split_whitespace().skip(1);
-            self.must_run(&words.take_while(|word| *word != "-H").collect::<Vec<_>>());
+        let mistake = ["execute", "UPDATE stock SET n = 0 WHERE id % 50 = 0"];
+        for words in [mistake, ["revert", "last"]] {
+            let mut client = self.client(&words);
+            let output = client.env("QUORLITE_CALLER", "chores").output().expect("it can be run");
+            assert!(output.status.success(), "{words:?}: {output:?}");
         }
     }
 

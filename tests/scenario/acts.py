@@ -32,7 +32,7 @@ def make_mistake(world: World, box: Box, sql: str) -> int:
     # A line of the logger could share the entry.
     world.routine.finish_logger()
     before = int(box.insist("quorlite status store.raft.commit_index").out)
-    box.must(f'quorlite execute "{sql}"')
+    box.must(f'QUORLITE_CALLER=owner quorlite execute "{sql}"')
     asked = world.any_box()
     # A member that reaches no leader lists only what it has.
     for _ in attempts(Kind.OTHER, f"the history lacks: {sql}"):
@@ -59,7 +59,7 @@ def mistake_and_revert(world: World) -> None:
         reverts.finish(box, f"quorlite revert {entry} --yes", [note])
         world.counts["reverts with a file of conflicts"] += 1
     else:
-        command = f"quorlite revert {world.dice.choice(['last', 'last', entry])}"
+        command = f"QUORLITE_CALLER=owner quorlite revert {world.dice.choice(['last', 'last', entry])}"
         if world.dice.random() < 0.5:
             box.must(f"{command} --dry-run")
         box.must(f"{command} --yes")

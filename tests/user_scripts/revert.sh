@@ -26,6 +26,7 @@ sql 'UPDATE stock SET n = n + 400'
 quorlite revert "$first..$(entry_of 'n + 400')"
 rows '9 50' 'SELECT n FROM stock'
 
+export QUORLITE_CALLER=drop
 sql 'DROP TABLE stock'
 quorlite revert last
 rows '9 50' 'SELECT n FROM stock'

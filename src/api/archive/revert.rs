@@ -32,7 +32,7 @@ use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::engine::compare::{Counts, DiffError, Difference};
-use crate::engine::db::history::{HistoryPage, Listing};
+use crate::engine::db::history::HistoryPage;
 use crate::engine::db::outcome::StatementResult;
 use crate::engine::db::running::{self, RunningWork};
 use crate::engine::db::upload::Room;
@@ -40,8 +40,9 @@ use crate::engine::db::virtual_file::{TempCopy, VirtualDatabase};
 use crate::node::{Accept, Format, Level, WriteOptions};
 use crate::recovery::restore::{Archive, Moment};
 use crate::recovery::revert::{
-    CheckedFile, PlannedRevert, RefusalKind, Remedy, RevertError, RevertFailure, RevertHost,
-    RevertOptions, RevertRefusal, RevertReport, RevertSource, RevertStep, RevertTarget,
+    CheckedFile, LoggedCommand, NewestCommands, PlannedRevert, RefusalKind, Remedy, RevertError,
+    RevertFailure, RevertHost, RevertOptions, RevertRefusal, RevertReport, RevertSource,
+    RevertStep, RevertTarget,
 };
 
 const NO_ENTRY: &str = "specify the entry: index=ENTRY, or entries=FROM..TO without request. A \
@@ -67,13 +68,20 @@ enum RevertGoal {
 }
 
 /// Describes what a revert would do, or why it would be refused. With `progress`, returns the
-/// current step of the running revert instead.
+/// current step of the running revert instead, and with `entries=newest` the commands that
+/// `revert last` may mean.
 pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    if call.params.entries.as_deref() == Some("last") && !call.api.flush_queue() {
+    let entries = call.params.entries.as_deref();
+    if matches!(entries, Some("last" | "newest")) && !call.api.flush_queue() {
         let message = "the last write may still be in the queue; nothing was done, so try again";
         return Err(ApiError::NotDone(message.to_owned()).into());
     }
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
+    if entries == Some("newest") {
+        let newest =
+            newest_commands(call).map_err(|error| to_api_error(error, &RevertReport::default()))?;
+        return Ok(call.served(call.json(&json!(newest))));
+    }
     if call.has(QueryFlag::Progress) {
         let step = os::lock(&call.api.revert_step).clone();
         return Ok(call.served(call.json(&json!(RevertStep { step }))));
@@ -240,12 +248,13 @@ fn find_target(
     let request = call.params.request;
     let target = match (call.params.entries.as_deref(), call.params.index) {
         (Some("last"), 0) if goal == RevertGoal::Preview && request.is_none() => {
-            // A new leader may not have applied the latest writes yet.
-            let wait_max = call.api.settings.apply_timeout;
-            call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
-            return last_write(call).find(report, |last| {
-                source::filtered_history_page(call.api, last, Listing::Attempts)
-            });
+            let NewestCommands { commands, doubt } = newest_commands(call)?;
+            let lines: Vec<_> = commands.iter().map(LoggedCommand::line).collect();
+            report.doubt =
+                doubt.map(|doubt| format!("{doubt}. You may mean:\n  {}", lines.join("\n  ")));
+            let parts = commands[0].parts()?;
+            report.earlier_parts = parts[1..].to_vec();
+            return Ok(parts[0]);
         }
         (Some(text), 0) => RevertTarget::parse(text),
         (None, entry @ 1..) => Some(RevertTarget::entry(entry, None)),
@@ -257,6 +266,13 @@ fn find_target(
         }
         _ => Err(ApiError::Text(400, NO_ENTRY.to_owned()).into()),
     }
+}
+
+fn newest_commands(call: &RouteCall<'_, '_>) -> NodeResult<NewestCommands> {
+    // A new leader may not have applied the latest writes yet.
+    let wait_max = call.api.settings.apply_timeout;
+    call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
+    last_write(call).find(|last| source::history_page(call.api, last))
 }
 
 /// Returns the tag of the timeline that the entry numbers refer to. Fails with 412 if `If-Match`

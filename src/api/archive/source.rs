@@ -20,7 +20,7 @@ use crate::api::params::QueryFlag;
 use crate::api::temp_db::{self, RebuiltState, TempGuard, TempSource};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
-use crate::engine::db::history::{self, HistoryPage, Listing};
+use crate::engine::db::history::{self, HistoryPage};
 use crate::engine::db::state_pages::StatePages;
 use crate::engine::db::undo_log::{UndoError, UndoPoint, UndoReader};
 use crate::engine::db::upload::Room;
@@ -155,16 +155,7 @@ pub(in crate::api) fn open(
 /// Like `Handle::history_page`, but a leader that reaches the end of its undo log continues with
 /// records copied from a member whose log reaches further back.
 pub(in crate::api) fn history_page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
-    filtered_history_page(api, last, Listing::Writes)
-}
-
-/// Like `history_page`, but `listing` selects which requests are included.
-pub(super) fn filtered_history_page(
-    api: &Api,
-    last: u64,
-    listing: Listing,
-) -> Result<HistoryPage, ApiError> {
-    let read = || api.node.history_page_of(last, listing).map_err(ApiError::InResults);
+    let read = || api.node.history_page(last).map_err(ApiError::InResults);
     let page @ (_, next, has_more) = read()?;
     if has_more || next == 0 || !api.node.is_leader() {
         return Ok(page);

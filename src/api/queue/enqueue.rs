@@ -17,7 +17,7 @@ use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
-use crate::api::sql::sender::read_caller_id;
+use crate::api::sql::sender::remembered_caller_ids;
 use crate::api::sql::statements::check_legacy;
 use crate::api::sql::untyped;
 use crate::common::os;
@@ -152,7 +152,8 @@ fn put(
     if waiter.is_none() {
         os::lock(&call.api.queue.shared.losses).create_marker();
     }
-    let caller_id = read_caller_id(call).map(|id| id.to_string()).unwrap_or_default();
+    let caller_id =
+        remembered_caller_ids(call).filter(|ids| !ids.contains(',')).unwrap_or_default();
     let item = WriteQueueItem { submission, credentials, sender, caller_id, is_alone, waiter };
     let message = QueueMessage::Write(item);
     call.api.queue.messages.send_timeout(message, call.params.timeout()).map_err(|error| {

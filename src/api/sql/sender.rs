@@ -10,15 +10,15 @@ use crate::common::os;
 use crate::node::WriteOptions;
 use crate::recovery::revert::LastWrite;
 use crate::replication::command::sender::{
-    CallerId, JOBS_HEADER, JOBS_MAX, SENDER_HEADER, WriteSender, are_caller_ids,
+    CallerId, SENDER_HEADER, UNFINISHED_HEADER, WriteSender, are_caller_ids,
 };
 
 /// The start of the `User-Agent` of the `quorlite` client. Without a user, its writes are recorded
 /// with an empty name, by which older releases distinguish them from an application's writes.
 const CLIENT_AGENT: &str = "quorlite/";
 
-/// The number of recent caller ids that a node remembers. Few are needed, because a script reverts
-/// very soon after its failed write.
+/// The number of names whose last command a node remembers. Few are needed, because a
+/// script reverts very soon after its failed write.
 const RECENT_MAX: usize = 128;
 
 /// Whether the request comes from the program `quorlite`.
@@ -26,22 +26,13 @@ fn is_own_client(call: &RouteCall<'_, '_>) -> bool {
     call.request.header("User-Agent").is_some_and(|agent| agent.starts_with(CLIENT_AGENT))
 }
 
-/// Returns the sender to store in the log with a write by `user`, and remembers its caller id as
-/// recent.
+/// Returns the sender to store in the log with a write by `user`.
 pub(in crate::api) fn recorded_sender(
     call: &RouteCall<'_, '_>,
     user: Option<String>,
 ) -> Option<WriteSender> {
     let is_client = is_own_client(call);
-    let (name, ids) =
-        (user.or(is_client.then(String::new)), caller_ids_header(call).map(str::to_owned));
-    if let Some(id) = ids.as_ref().filter(|ids| !ids.contains(',')) {
-        let mut recent = os::lock(&call.api.recent_senders);
-        if !recent.contains(id) {
-            recent.truncate(RECENT_MAX - 1);
-            recent.push_front(id.clone());
-        }
-    }
+    let (name, ids) = (user.or(is_client.then(String::new)), remembered_caller_ids(call));
     (name.is_some() || ids.is_some()).then_some(WriteSender { name, caller_ids: ids })
 }
 
@@ -57,21 +48,28 @@ pub(in crate::api) fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
     call.api.verified_user(call.request)
 }
 
-pub(in crate::api) fn read_caller_id(call: &RouteCall<'_, '_>) -> Option<CallerId> {
-    CallerId::parse(caller_ids_header(call)?)
+/// Returns the caller ids of a write, and remembers the last command of each name.
+pub(in crate::api) fn remembered_caller_ids(call: &RouteCall<'_, '_>) -> Option<String> {
+    let ids = caller_ids_header(call)?;
+    for sender in ids.split(',').filter_map(CallerId::parse) {
+        if sender.name.is_some() && sender.command.is_some() {
+            let mut recent = os::lock(&call.api.recent_senders);
+            recent.retain(|known| known.name != sender.name);
+            recent.truncate(RECENT_MAX - 1);
+            recent.push_front(sender);
+        }
+    }
+    Some(ids.to_owned())
 }
 
 /// Prepares the search for the last write by the request's sender.
 pub(in crate::api) fn last_write(call: &RouteCall<'_, '_>) -> LastWrite {
-    let jobs = call.request.header(JOBS_HEADER).unwrap_or_default().split(',').take(JOBS_MAX);
-    let jobs = jobs.filter_map(CallerId::parse).collect();
-    let (user, recent) = (writing_user(call), os::lock(&call.api.recent_senders));
-    LastWrite::new(
-        user,
-        read_caller_id(call),
-        jobs,
-        recent.iter().filter_map(|id| CallerId::parse(id)),
-    )
+    let caller = |header| call.request.header(header).and_then(CallerId::parse).unwrap_or_default();
+    let (sender, recent) = (caller(SENDER_HEADER), os::lock(&call.api.recent_senders));
+    let attempted = recent.iter().find(|known| known.name == sender.name);
+    let attempted = attempted.and_then(|known| known.command);
+    drop(recent);
+    LastWrite::new(writing_user(call), sender, attempted, caller(UNFINISHED_HEADER).command)
 }
 
 fn caller_ids_header<'r>(call: &'r RouteCall<'_, '_>) -> Option<&'r str> {

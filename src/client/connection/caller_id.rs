@@ -1,77 +1,81 @@
-//! Computes the id that the client attaches to its requests, so that `revert last` can find the
-//! caller's most recent command.
+//! Computes the id that the client attaches to its writes, so that `revert last` can find all the
+//! entries of a command. `command::sender` describes the format.
 //!
-//! The id (a `CallerId`) identifies the caller and the command. The caller is a hash of
-//! `QUORLITE_CALLER` if that is set. Otherwise it is the client's session, such as a terminal or
-//! one run of a cron job, plus the chain of processes from the session down to the client.
-//! `command::sender` describes the format.
+//! The cluster never hears of a command that fails early, for example because its input file is
+//! missing. `revert last` would then revert the previous command with the same `QUORLITE_CALLER`.
+//! To prevent that, a command with a name first stores its id in the user's cache directory, and
+//! removes it only after it has sent a write and succeeded.
 
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 use std::sync::{LazyLock, Mutex};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::common::os;
-use crate::common::os::ancestors::{self, SessionProcess};
+use crate::client::point_in_time::cache_dir;
+use crate::common::os::{self, fs};
 use crate::replication::command::sender::{
-    CallerCommand, CallerId, CallerProcess, JOBS_HEADER, JOBS_MAX,
+    CallerCommand, ID_BITS, NAMED_CALLER, UNFINISHED_HEADER,
 };
 
-/// All commands with the same value of this variable count as one caller, on any machine.
-const CALLER_VARIABLE: &str = "QUORLITE_CALLER";
+/// The hash of `QUORLITE_CALLER`. All commands with the same value count as one caller, on any
+/// machine.
+static NAME: LazyLock<Option<u64>> = LazyLock::new(|| {
+    let name = std::env::var_os("QUORLITE_CALLER").filter(|name| !name.is_empty())?;
+    let bytes = Sha256::digest(name.as_bytes()).into_iter().take(ID_BITS as usize / 8);
+    Some(bytes.fold(0, |hash, byte| (hash << 8) | u64::from(byte)) | NAMED_CALLER)
+});
 
-/// The width of a random command id. In a million commands of one caller, the chance that two
-/// consecutive ones share an id is one in a million.
-const RANDOM_ID_BITS: u32 = 40;
-
-/// The caller's id, or `None` if the variable is unset and `/proc` is unavailable.
-static CALLER: LazyLock<Option<CallerId>> =
-    LazyLock::new(|| match std::env::var_os(CALLER_VARIABLE).filter(|name| !name.is_empty()) {
-        Some(name) => Some(CallerId::named(&Sha256::digest(name.as_bytes()))),
-        None => id_for_chain(&ancestors::in_session()),
-    });
-
-/// The id of the current command, and whether it has already sent a request that may write.
-static COMMAND: LazyLock<Mutex<CallerCommand>> = LazyLock::new(|| {
-    // Every write stores the command id, so use a short one if the caller's id already identifies
-    // this process.
-    let is_unique = CALLER.as_ref().is_some_and(CallerId::identifies_process);
-    let id = if is_unique { 0 } else { os::random_u64() >> (u64::BITS - RANDOM_ID_BITS) };
-    Mutex::new(CallerCommand { id, continues: false })
+/// The current command, and whether this process has sent a request that may write.
+static COMMAND: LazyLock<Mutex<(CallerCommand, bool)>> = LazyLock::new(|| {
+    let random = os::random_u64() >> (u64::BITS - ID_BITS);
+    let (caller, id) = NAME.map_or((random, 0), |name| (name, random));
+    Mutex::new((CallerCommand { caller, id, continues: false }, false))
 });
 
 /// Returns the value of the sender header for the next request. After a request that `may_write`,
 /// all further requests are flagged as continuing the same command.
-pub(super) fn next_header(may_write: bool) -> Option<String> {
-    let mut command = os::lock(&COMMAND);
-    let sender = CALLER.clone()?.with_command(*command);
+pub(super) fn next_header(may_write: bool) -> String {
+    let (command, has_written) = &mut *os::lock(&COMMAND);
+    let header = command.to_string();
     command.continues |= may_write;
-    Some(sender.to_string())
+    *has_written |= may_write;
+    header
 }
 
 /// Begins a new command in the same process, as each input of the interactive shell does.
 pub(in crate::client) fn begin_command() {
-    let mut command = os::lock(&COMMAND);
-    *command = CallerCommand { id: command.id + 1, continues: false };
+    let (command, _) = &mut *os::lock(&COMMAND);
+    (command.id, command.continues) = (command.id + 1, false);
 }
 
-/// Returns the name and value of the header that lists the jobs running concurrently with this
-/// command. The list is needed because not every job can detect that it runs in the background.
-pub(in crate::client) fn jobs_header() -> (&'static str, String) {
-    let is_named = CALLER.as_ref().is_some_and(CallerId::is_named);
-    let jobs = if is_named { Vec::new() } else { ancestors::running_jobs() };
-    let ids = jobs.iter().take(JOBS_MAX).filter_map(|job| Some(id_for_chain(job)?.to_string()));
-    (JOBS_HEADER, ids.collect::<Vec<_>>().join(","))
+/// Sends the requests of this process without the caller's name, so that they do not count as the
+/// caller's last command.
+pub(in crate::client) fn omit_caller_name() {
+    os::lock(&COMMAND).0.caller &= !NAMED_CALLER;
 }
 
-/// Builds the id for a chain of processes, whose first element identifies the session.
-fn id_for_chain(chain: &[SessionProcess]) -> Option<CallerId> {
-    let first = chain.first()?;
-    let session = format!("{} {} {}", ancestors::id_space()?, first.id, first.started);
-    let processes = chain.iter().zip(&chain[1..]).map(|(parent, child)| CallerProcess {
-        delay: child.started.saturating_sub(parent.started),
-        id: child.id.to_le_bytes()[0],
-        is_background: child.is_background,
-    });
-    Some(CallerId::new(&Sha256::digest(session), processes))
+/// Records that a command that is meant to write has begun.
+pub(in crate::client) fn record_unfinished() {
+    // A full or read-only home directory must not prevent the write.
+    if let Some(file) = unfinished_file() {
+        fs::write(file, next_header(false)).ok();
+    }
+}
+
+/// Removes that record after the command has succeeded, unless the cluster has not heard of it.
+pub(in crate::client) fn record_success() {
+    if let Some(file) = unfinished_file().filter(|_| os::lock(&COMMAND).1) {
+        fs::remove_file(file).ok();
+    }
+}
+
+/// Returns the header that identifies the caller's unfinished command, if there is one.
+pub(in crate::client) fn unfinished_header() -> Option<(&'static str, String)> {
+    Some((UNFINISHED_HEADER, fs::read_to_string(unfinished_file()?).ok()?))
+}
+
+fn unfinished_file() -> Option<PathBuf> {
+    let name = (*NAME)?;
+    Some(cache_dir("unfinished")?.join(format!("{name:x}")))
 }

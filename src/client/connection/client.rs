@@ -472,9 +472,8 @@ fn head(
     for (name, value) in call.headers {
         request = request.header(*name, value);
     }
-    if call.method == "POST"
-        && let Some(sender_id) = caller_id::next_header(call.effect == SideEffect::Some)
-    {
+    if call.method == "POST" {
+        let sender_id = caller_id::next_header(call.effect == SideEffect::Some);
         request = request.header(SENDER_HEADER, sender_id);
     }
     // Credentials are also sent after a redirect, which normally points to the leader. `redirect`

@@ -18,7 +18,7 @@
 //! | send_failure | classifies transport errors                              |
 //! | send_state   | tracks whether a request was sent                        |
 //! | request      | a request's body, timeout and side effect                |
-//! | caller_id    | identifies the process behind a write, for `revert last` |
+//! | caller_id    | identifies the command behind a write, for `revert last` |
 //! | redirect     | resolves redirects                                       |
 
 mod address;
@@ -39,7 +39,9 @@ mod sources;
 mod tests;
 
 pub(super) use address::{BadAddress, PORT, PasswordScope, host_and_port, read_url, with_query};
-pub(super) use caller_id::{begin_command, jobs_header};
+pub(super) use caller_id::{
+    begin_command, omit_caller_name, record_success, record_unfinished, unfinished_header,
+};
 pub(super) use client::Client;
 pub(super) use password::{first_line, prompt, without_user, without_users};
 pub(super) use request::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};

@@ -29,7 +29,7 @@ use self::row::{LockClaim, LockRow, ObservedRow};
 use super::failure::{Failure, Status};
 use super::session::Session;
 use super::values::read_duration;
-use super::{ctrl_c, terminal};
+use super::{connection, ctrl_c, terminal};
 use crate::common::duration;
 use crate::common::os::process_tree::uptime;
 
@@ -244,6 +244,7 @@ impl HeldLock {
 
 impl LockCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        connection::omit_caller_name();
         let mut held = self.acquire(session)?;
         let variables =
             [("QUORLITE_LOCK", self.name.clone()), ("QUORLITE_FENCE", held.fence.to_string())];

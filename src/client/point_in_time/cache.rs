@@ -29,7 +29,7 @@ impl StateInArchive {
     /// Returns the path of this state in the cache, and builds it there first if needed. A state
     /// from an encrypted archive is not cached, because it would stay on disk unencrypted.
     pub(in crate::client) fn cached(&self) -> Result<(PathBuf, StateGuard), Failure> {
-        let Some(dir) = cache_dir().filter(|_| private_dir::entered().is_none()) else {
+        let Some(dir) = cache_dir("states").filter(|_| private_dir::entered().is_none()) else {
             let (file, temp_dir) = self.build(&inspect::temp_file_dir())?;
             return Ok((file, StateGuard { _directory: temp_dir }));
         };
@@ -51,11 +51,11 @@ impl StateInArchive {
     }
 }
 
-/// Creates and returns the cache directory, if the user has a home or a cache directory.
-fn cache_dir() -> Option<PathBuf> {
+/// Creates and returns a directory in the cache, if the user has a home or a cache directory.
+pub(in crate::client) fn cache_dir(name: &str) -> Option<PathBuf> {
     let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let cache_home = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
-    let dir = cache_home.join("quorlite/states");
+    let dir = cache_home.join("quorlite").join(name);
     DirBuilder::new().recursive(true).mode(DIR_MODE).create(&dir).ok().map(|()| dir)
 }
 

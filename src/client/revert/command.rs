@@ -8,7 +8,6 @@ use std::path::PathBuf;
 
 use super::conflicts_file::ConflictsFile;
 use super::dialogue::{AfterPreview, RevertDialogue};
-use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::point_in_time::ArchiveOptions;
 use crate::client::restore::Confirmations;
@@ -26,7 +25,8 @@ Requires the backup and load permissions.
   quorlite revert 48213
   quorlite revert 48213..48950
 
-In a script, set QUORLITE_CALLER to a name, so that last means the last command with that name.
+last means the last command that ran with the same QUORLITE_CALLER. Without that variable, it lists
+the newest writes and asks on a terminal, and changes nothing in a script.
 
 More: quorlite help revert";
 
@@ -51,7 +51,7 @@ pub(in crate::client) struct RevertCommand {
     dry_run: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
-    yes: bool,
+    pub(super) yes: bool,
     /// Print the preview and the outcome as JSON
     #[arg(long)]
     json: bool,
@@ -91,11 +91,10 @@ pub(in crate::client) struct RevertCommand {
 impl RevertCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let mut dialogue = self.dialogue(session);
-        let result =
-            self.prepare(&mut dialogue).and_then(|()| self.execute(&mut dialogue, session));
-        if result.is_ok() && dialogue.has_several_parts() {
-            return self.revert_parts(dialogue, session);
-        }
+        let result = match (self.prepare(&mut dialogue), self.entry) {
+            (Ok(()), RevertArg::Last) => return self.revert_last(dialogue, session),
+            (prepared, _) => prepared.and_then(|()| self.execute(&mut dialogue, session)),
+        };
         dialogue.finish(result, session)
     }
 
@@ -125,8 +124,7 @@ impl RevertCommand {
         Ok(())
     }
 
-    /// Runs the revert on the leader or in the client. Stops early if `last` turns out to have
-    /// several parts (entries with other callers' writes between them).
+    /// Runs the revert on the leader or in the client.
     pub(super) fn execute(
         &self,
         dialogue: &mut RevertDialogue,
@@ -146,14 +144,8 @@ impl RevertCommand {
             {
                 return result;
             }
-        } else if dialogue.report.target.is_none() {
-            // Only the node can resolve `last`, because it knows which writes came from this
-            // caller.
-            dialogue.request_report(SideEffect::None, session)?;
         }
-        let Some(target) = dialogue.report.target.filter(|_| !dialogue.has_several_parts()) else {
-            return result;
-        };
+        let Some(target) = dialogue.report.target else { return result };
         dialogue.run_from_archive(target, &self.origin, session).map_err(|mut failure| {
             if is_foreign && dialogue.printed.is_none() {
                 failure.text += ". To use the node's undo log, unset QUORLITE_ARCHIVE";

@@ -29,9 +29,6 @@ const KEPT_WARNING: &str = "these later statements set values of the entry again
 const REPEAT_WARNING: &str = "after the revert, repeat those of these statements that were meant for its \
     rows, and only on those rows: they have already run on the others";
 
-const CALLER_ADVICE: &str =
-    "A script can avoid this by setting QUORLITE_CALLER; see: quorlite help revert";
-
 /// What to do after showing the preview.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum AfterPreview {
@@ -54,9 +51,6 @@ pub(super) struct RevertDialogue {
     /// The file of `--conflicts`.
     pub(super) file: Option<ConflictsFile>,
     pub(super) report: RevertReport,
-    /// Whether `last` skipped later commands, so that it may have chosen another write than the
-    /// user meant.
-    pub(super) has_skipped: bool,
     /// The report's fields when it was last printed.
     pub(super) printed: Option<RevertFields>,
 }
@@ -84,7 +78,6 @@ impl RevertDialogue {
         let (Some(target), None) = (self.report.target, &self.report.refusal) else {
             return Ok(false);
         };
-        self.check_ambiguity(session)?;
         if let Some(counts) = self.report.doubts
             && self.next != AfterPreview::Apply
         {
@@ -95,33 +88,6 @@ impl RevertDialogue {
             session::confirm(&format!("This reverts {name} on {node}, as shown above."))?;
         }
         Ok(self.next != AfterPreview::Stop)
-    }
-
-    /// Handles an ambiguous `last`, where the user may mean another write. Fails if the revert
-    /// would be applied without confirmation, and otherwise warns.
-    pub(super) fn check_ambiguity(&mut self, session: &Session) -> Result<(), Failure> {
-        if let (Some(ambiguity), Some(target)) = (self.report.doubt.take(), self.report.target) {
-            // The list of writes already contains commands, unless it comes from an older leader.
-            if self.next == AfterPreview::Apply && !self.report.candidates.is_empty() {
-                return Err(Failure::refused(format!(
-                    "nothing was changed, because {ambiguity}\n{CALLER_ADVICE}"
-                )));
-            }
-            if self.next == AfterPreview::Apply {
-                return Err(Failure::refused(format!(
-                    "nothing was changed, because {ambiguity}\nGive an entry in place of last. For the \
-                     one that is shown: {}",
-                    session.client.settings().with_connection_options(command_for(target))
-                )));
-            }
-            warn(ambiguity);
-        }
-        Ok(())
-    }
-
-    /// Whether `last` has found a command whose entries have other callers' writes between them.
-    pub(super) fn has_several_parts(&self) -> bool {
-        !self.report.earlier_parts.is_empty()
     }
 
     /// Prints the rest of the report, publishes the conflicts file, and returns the result of the
@@ -172,10 +138,6 @@ impl RevertDialogue {
             }
             Some(_) | None => done,
         };
-        let done = done.map_err(|mut failure| {
-            failure.text = self.report.with_ambiguity(&failure.text);
-            failure
-        });
         if self.is_json {
             let RevertReport { fields, is_reverted, doubts, .. } = self.report;
             let mut fields = fields.unwrap_or_default();
@@ -210,17 +172,6 @@ impl RevertDialogue {
             } else {
                 format!("{name} can be reverted; nothing was changed")
             });
-            if self.has_skipped && self.report.is_reverted {
-                let way_back = match self.report.revert_entry {
-                    Some(entry) => command_for(RevertTarget::entry(entry, None))
-                        .and([self.source.clone()])
-                        .to_string(),
-                    None => "revert the entry that quorlite history --grep revert lists".to_owned(),
-                };
-                session.terminal.remark(format_args!(
-                    "if you meant another write, get this one back: {way_back}"
-                ));
-            }
             return Ok(());
         };
         let mut refused = self.report.nothing_changed(reason);
@@ -265,10 +216,7 @@ impl RevertDialogue {
 
     /// Prints the parts of the report that are new.
     fn print(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let RevertReport { choice, preview, fields, refusal, is_reverted, .. } = &mut self.report;
-        if !choice.is_empty() {
-            session.terminal.remark(std::mem::take(choice));
-        }
+        let RevertReport { preview, fields, refusal, is_reverted, .. } = &self.report;
         let printed = std::mem::replace(&mut self.printed, fields.clone());
         let is_first = printed.is_none();
         let goes_ahead = refusal.is_none() || *is_reverted;

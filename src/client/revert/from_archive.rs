@@ -21,7 +21,6 @@ use crate::client::point_in_time::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
 use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
-use crate::client::terminal::warn;
 use crate::common::os;
 use crate::engine::compare::DiffError;
 use crate::engine::db::history::HistoryPage;
@@ -33,9 +32,6 @@ use crate::recovery::revert::{
     RevertTarget,
 };
 use crate::replication::storage::checked_file::CheckedFile;
-
-const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \
-    the revert may undo them. quorlite history --from CONFIG lists them; repeat them afterwards";
 
 /// The client's `RevertHost`, which is how the shared revert code reaches the log and the database.
 /// It provides the local files that a revert needs, and removes them when it is dropped.
@@ -61,7 +57,7 @@ impl RevertDialogue {
             temp_files: Vec::new(),
             conflicts: self.file.take(),
         };
-        // Discard the node's report, except for its choice of the last write.
+        // Discard the node's report, except for the target.
         let report = &mut self.report;
         (report.preview, report.fields, report.refusal, report.doubts) = Default::default();
         report.remedy = None;
@@ -92,9 +88,6 @@ impl LocalRevertFiles<'_> {
             planned.check_unshared()?;
         }
         planned.rehearse(false, source, self, report)?;
-        if !live_cluster::history_page(1, &mut self.session.client)?.lists_unchanged {
-            warn(OLD_LEADER);
-        }
         if !dialogue.confirm(self.session)? {
             return Ok(());
         }

@@ -12,14 +12,14 @@
 //! | from_archive   | runs the steps in the client, with an archive           |
 //! | conflicts_file | the file of `--conflicts`                               |
 //! | dialogue       | prints the report, and asks for confirmation            |
-//! | parts          | `revert last` for a command interleaved with others     |
+//! | last           | `revert last`: chooses a command, and reverts its parts |
 
 mod command;
 mod conflicts_file;
 mod dialogue;
 mod from_archive;
+mod last;
 mod on_node;
-mod parts;
 
 pub(super) use command::RevertCommand;
 pub(super) use conflicts_file::ConflictsFile;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::dialogue::{AfterPreview, RevertDialogue, command_for};
+use super::dialogue::{AfterPreview, RevertDialogue};
 use crate::client::connection::{
     self, CallBody, Client, ClientCall, ConnectionSettings, ServerResponse, SideEffect,
     TimeoutPolicy,
@@ -29,25 +29,17 @@ use crate::recovery::revert::{RefusalKind, RevertReport, RevertStep};
 /// How often the leader's progress is polled. A spinner also appears after this time.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-const NO_CONFLICTS: &str =
-    "the leader's release does not support --conflicts. Upgrade it, or name an archive with --from";
-const OLD_LEADER: &str = "the leader's release keeps no undo log. Upgrade it, or give the entry's \
-    number and name an archive with --from";
+const OLD_LEADER: &str =
+    "the leader's release keeps no undo log. Upgrade it, or name an archive with --from";
 
 impl RevertDialogue {
     /// Requests the preview from the leader and then, if it is to be applied, the revert.
     pub(super) fn run_on_node(&mut self, session: &mut Session) -> Result<(), Failure> {
-        if self.options.conflicts && is_too_old_for_conflicts(session)? {
-            return Err(Failure::refused(self.report.nothing_changed(NO_CONFLICTS)));
-        }
         // Skip the preview request if no decision depends on it. The response to the revert shows
         // what was applied.
-        if self.next != AfterPreview::Apply || self.report.target.is_none() {
+        if self.next != AfterPreview::Apply {
             self.request_report(SideEffect::None, session)?;
-            if self.report.refusal.is_some()
-                || self.has_several_parts()
-                || !self.confirm(session)?
-            {
+            if self.report.refusal.is_some() || !self.confirm(session)? {
                 return Ok(());
             }
         }
@@ -70,10 +62,8 @@ impl RevertDialogue {
         let mut settings = session.client.settings().clone();
         (settings.timeout, settings.terminal.is_quiet) = (PROGRESS_EVERY, true);
         let _waiting = show_steps(session.terminal.spinner(doing), settings);
-        let jobs = self.report.target.is_none().then(connection::jobs_header);
         loop {
-            let call =
-                ClientCall::post(&route, CallBody::Json(b""), effect).with_headers(jobs.as_slice());
+            let call = ClientCall::post(&route, CallBody::Json(b""), effect);
             let response =
                 session.client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)))?;
             // A leader that is old enough to ignore the options does not support `entries` either,
@@ -83,7 +73,6 @@ impl RevertDialogue {
                 return Err(Failure::refused(self.report.nothing_changed(OLD_LEADER)));
             }
             self.receive(response.successful()?, effect)?;
-            add_candidate_commands(&mut self.report, session.client.settings());
             let is_behind = matches!(self.report.refusal, Some((RefusalKind::Behind, _)));
             if !is_behind || os::now() >= deadline {
                 return Ok(());
@@ -97,7 +86,6 @@ impl RevertDialogue {
         let (mut body, mut line) = (BufReader::new(response.reader()), Vec::new());
         body.read_until(b'\n', &mut line).map_err(|error| connection::cut_short(effect, &error))?;
         self.report = read_report(&line, effect)?;
-        self.has_skipped |= self.report.has_skipped;
         let (Some(file), bytes @ 1..) = (&mut self.file, self.report.conflicts_bytes) else {
             return Ok(());
         };
@@ -129,10 +117,8 @@ impl RevertDialogue {
             ("conflicts", options.conflicts),
             ("whole_command", options.whole_command),
         ];
-        let mut params = vec![match target {
-            Some(target) => format!("entries={}", target.numbers()),
-            None => "entries=last".to_owned(),
-        }];
+        let mut params =
+            Vec::from_iter(target.map(|target| format!("entries={}", target.numbers())));
         params.extend(flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (*name).to_owned()));
         params.extend(options.flags().map(str::to_owned));
         params.extend(
@@ -153,12 +139,6 @@ fn request_progress(client: &mut Client) -> Result<ServerResponse, Failure> {
         CallBody::Json(b""),
         SideEffect::None,
     ))
-}
-
-/// Whether the leader is too old for `--conflicts`. Such a leader would ignore that parameter, but
-/// it rejects `progress`.
-fn is_too_old_for_conflicts(session: &mut Session) -> Result<bool, Failure> {
-    Ok(request_progress(&mut session.client)?.status == 400)
 }
 
 /// Starts a thread that owns the spinner and shows the leader's current step next to it.
@@ -190,19 +170,4 @@ fn read_report(body: &[u8], effect: SideEffect) -> Result<RevertReport, Failure>
         SideEffect::None => Failure::not_of_this_api(),
         SideEffect::Some => connection::unknown(&Failure::not_of_this_api().text),
     })
-}
-
-/// If `revert last` is ambiguous, the node lists the writes that the user may mean. This function
-/// adds, below each of them, the command that reverts it.
-///
-/// The node cannot build those commands, because only the client knows its connection options.
-fn add_candidate_commands(report: &mut RevertReport, settings: &ConnectionSettings) {
-    let Some(ambiguity) = &mut report.doubt else { return };
-    let mut lines: Vec<_> = ambiguity.lines().map(str::to_owned).collect();
-    for (line, target) in lines.iter_mut().skip(1).zip(&report.candidates) {
-        line.extend(target.map(|target| {
-            format!("\n    {}", settings.with_connection_options(command_for(target)))
-        }));
-    }
-    *ambiguity = lines.join("\n");
 }

@@ -4,7 +4,6 @@
 //! Platform differences and all clock access are kept here, so that they are easy to find and a
 //! simulation can replace them. This is a bottom layer, which does not depend on nodes or requests.
 
-pub(crate) mod ancestors;
 mod clock;
 mod disk_space;
 mod files;

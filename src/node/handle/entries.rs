@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{Handle, backups};
 use crate::common::os::fs::{File, UnwatchedFile};
-use crate::engine::db::history::{self, HistoryPage, Listing};
+use crate::engine::db::history::{self, HistoryPage};
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::undo_log::UndoError;
 use crate::node::requests::Content;
@@ -153,15 +153,6 @@ impl Handle {
 
     /// Like [`Self::history`], but returns the changes as structs instead of JSON.
     pub(crate) fn history_page(&self, last: Index) -> Result<HistoryPage, String> {
-        self.history_page_of(last, Listing::Writes)
-    }
-
-    /// Like [`Self::history_page`], but `listing` selects which requests are included.
-    pub(crate) fn history_page_of(
-        &self,
-        last: Index,
-        listing: Listing,
-    ) -> Result<HistoryPage, String> {
         let mut next = last.min(self.inner.shared.writer.applied());
         let mut changes = Vec::new();
         let (undo_log, mut older) = (self.undo_log(), None);
@@ -172,12 +163,12 @@ impl Handle {
             }
             match self.inner.log.read(next) {
                 Ok(entry) if entry.kind != EntryKind::Command => {}
-                Ok(entry) => changes.extend(history::list(next, &entry.body, listing)),
+                Ok(entry) => changes.extend(history::newest_first(next, &entry.body)),
                 Err(ReadError::Compacted { .. }) if undo_log.is_unwritten_at(next) => {
                     return Ok((changes, 0, false));
                 }
                 Err(ReadError::Compacted { .. }) => {
-                    match older.get_or_insert_with(|| undo_log.changes(next, listing)).next() {
+                    match older.get_or_insert_with(|| undo_log.changes(next)).next() {
                         Some(Ok(listed)) => changes.extend(listed),
                         Some(Err(error @ UndoError::Unavailable(_))) => {
                             return Err(error.to_string());

@@ -17,18 +17,12 @@
 //! | `rehearsal` | reads the later writes, and dry-runs the script |
 //! | `source` | reads states and statements from the undo log or from an archive |
 //! | `requests` | lists the reverted requests, and decides whether they belong together |
-//! | `last_write` | searches the history for the caller's last write (no I/O) |
-//! | `candidates` | chooses that write from the recorded senders (no I/O) |
-//! | `other_sessions` | finds writes of other terminals that make the choice ambiguous (no I/O) |
-//! | `parts` | collects the entries that one client command has written (no I/O) |
+//! | `last_write` | searches the history for the caller's last command (no I/O) |
 //! | `report` | the result that a node sends and the client prints |
 //! | `refusal` | the reasons why a revert stops early |
 //! | `sql/` | generates the script, for a revert and for a restore of tables |
 
-mod candidates;
 mod last_write;
-mod other_sessions;
-mod parts;
 mod refusal;
 mod rehearsal;
 mod report;
@@ -38,7 +32,7 @@ mod sql;
 mod steps;
 
 pub(crate) use crate::replication::storage::checked_file::CheckedFile;
-pub(crate) use last_write::LastWrite;
+pub(crate) use last_write::{LastWrite, LoggedCommand, NewestCommands};
 pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
 pub(crate) use report::{
     RevertFields, RevertReport, RevertStep, SameRowsRequest, SameRowsResponse,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::parts::PARTS_MAX;
+use super::last_write::PARTS_MAX;
 use super::sql::{RevertError, RevertTarget};
 use crate::common::util::advice::{Advice, advice};
 use crate::engine::db::undo_log::UndoError;

@@ -147,7 +147,7 @@ pub(super) fn is_idle(request: &[LoggedStatement], may_hide_changes: bool) -> bo
 
 /// Returns the client command that sent a request, if the client identified it.
 pub(super) fn command_of(request: &[LoggedStatement]) -> Option<CommandId> {
-    CallerId::parse(request.first()?.sender.as_deref()?)?.command()
+    CallerId::parse(request.first()?.sender.as_deref()?)?.command
 }
 
 pub(super) fn is_lock_request(request: &[LoggedStatement]) -> bool {

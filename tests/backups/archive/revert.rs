@@ -178,7 +178,7 @@ fn the_node_and_the_archive_give_the_same_report() {
         (&[&entry, "--new-ids"], 0),
         (&[&range], 1),
         (&[&range, "--whole-range", "--json"], 0),
-        (&["last"], 0),
+        (&["last"], 1),
     ] {
         let words = [words, &["--dry-run"]].concat();
         let output = quorlite(&server, &[&["revert"], &words[..]].concat()).run();

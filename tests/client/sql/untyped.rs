@@ -260,7 +260,9 @@ fn every_command_chooses_the_types_also_through_a_follower() {
         assert_eq!(leader.value("SELECT count(*) FROM t"), 2);
         let history = quorlite(&follower, &["history", "--json"]).run().expect();
         assert!(history.contains("10.5") && !history.contains("10.50"), "{history}");
-        quorlite(&follower, &["revert", "last", "--yes"]).run().expect();
+        let newest: serde_json::Value =
+            serde_json::from_str(history.lines().next().unwrap()).unwrap();
+        quorlite(&follower, &["revert", &newest["entry"].to_string(), "--yes"]).run().expect();
         assert_eq!(leader.value("SELECT count(*) FROM t"), 3);
     }
     quorlite(&follower, &["execute", "--queue", "CREATE TABLE new(zip TEXT)"]).run().expect();

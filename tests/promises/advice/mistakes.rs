@@ -73,7 +73,8 @@ fn client_revert_with_another_cluster_as_the_default() {
         write(server, "INSERT INTO log VALUES(1)");
     }
     let stderr = enter(&default, &format!("quorlite -H {} revert last", explicit.http())).stderr;
-    enter(&default, &advised(&stderr, "quorlite revert")).expect();
+    let (_, below) = stderr.split_once(": DELETE").expect(&stderr);
+    enter(&default, &advised(below, "quorlite revert")).expect();
     assert_rows(&explicit, "a");
     assert_rows(&default, "");
 }
@@ -94,8 +95,12 @@ fn client_revert_with_a_restore_since() {
 #[test]
 fn client_revert_with_a_revert_since() {
     let server = shop();
-    enter(&server, &format!("quorlite execute '{DELETE}' && quorlite revert last")).expect();
-    let stderr = enter(&server, "quorlite revert last").stderr;
+    enter(
+        &server,
+        &format!("export QUORLITE_CALLER=a; quorlite execute '{DELETE}' && quorlite revert last"),
+    )
+    .expect();
+    let stderr = enter(&server, "QUORLITE_CALLER=a quorlite revert last").stderr;
     enter(&server, &advised(&stderr, "quorlite revert")).expect();
     assert_rows(&server, "");
 }

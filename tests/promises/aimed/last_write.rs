@@ -1,5 +1,5 @@
-//! Tests that `revert last` reverts the caller's own last write or nothing, and never the write of
-//! another program, such as a cron job or a background job of the same script.
+//! Tests that `revert last` reverts the last command with the caller's name or the one that the
+//! user chooses, and never an earlier write or that of another program.
 
 use serde_json::json;
 
@@ -16,6 +16,8 @@ const SETUP: [&str; 3] = [
 ];
 const MISTAKE: &str = "quorlite execute 'DELETE FROM customer'";
 const READING: &str = "quorlite execute 'INSERT INTO reading(v) VALUES(1)'";
+/// Runs the command that follows it without a name.
+const OTHER: &str = "env -u QUORLITE_CALLER";
 const REVERT: &str = "quorlite revert last --yes";
 
 fn shop() -> Server {
@@ -24,11 +26,11 @@ fn shop() -> Server {
     server
 }
 
-/// Runs a script in a new Unix session, as cron, `ssh` and `docker exec` do.
+/// Runs a script whose commands all have the same name.
 fn session(server: &Server, script: &str) -> RunOutput {
     std::fs::write(server.temp_dir().join("script"), script).unwrap();
     let placeholder = "echo text >shop.db; export QUORLITE_PLACEHOLDER=~/shop.db";
-    enter(server, &format!("{placeholder}; setsid -w env --default-signal bash -e script"))
+    enter(server, &format!("{placeholder}; QUORLITE_CALLER=job bash -e script"))
 }
 
 #[track_caller]
@@ -65,83 +67,127 @@ fn client_revert_beside_a_cron_job_at_each_entrance_of_a_follower() {
         "seq -f 'DELETE FROM customer WHERE id = %0200g;' 400 | quorlite execute",
     ];
     for (mistake, readings) in mistakes.into_iter().zip(1..) {
-        let output = session(server, &format!("{mistake}; setsid -w {READING}; {REVERT}"));
+        let output = session(server, &format!("{mistake}; {OTHER} {READING}; {REVERT}"));
         assert_eq!(output.status, Some(0), "{mistake}: {output:?}");
         assert_rows(server, 2, readings);
     }
 }
 
 #[test]
-fn client_revert_through_wrappers_beside_a_cron_job_of_the_same_user() {
-    let mut server = Options::default().login("ann", "secret").build();
-    let file = server.temp_dir().join("users.json");
-    let users = json!([{ "username": "ann", "password": "secret", "perms": ["all"] }]);
-    std::fs::write(&file, users.to_string()).unwrap();
-    server.change_flags(&["-auth", file.to_str().unwrap()]);
-    server.start();
-    server.execute(&SETUP);
-    // Like the real `sudo`, this stand-in runs its command in a new session.
-    let sudo = r#"printf '#!/bin/sh\nsetsid -w "$@"\nexit $?\n' >sudo; chmod +x sudo"#;
-    enter(&server, sudo).expect();
-    let wrappers = ["% | cat", "x=$(%)", "timeout 99 %", "sh -c \"%; exit\"", "./sudo %"];
-    for (wrapper, round) in wrappers.into_iter().zip(1..) {
-        let [mistake, revert] = [MISTAKE, REVERT].map(|command| wrapper.replace('%', command));
-        let script = format!("{READING}; {mistake}; setsid -w {READING}; {revert}");
-        session(&server, &script.replace("quorlite", "quorlite -u ann:secret")).expect();
-        assert_rows(&server, 2, 2 * round);
+fn client_revert_without_a_name_changes_nothing_in_a_script() {
+    let server = shop();
+    let steps = [
+        "quorlite execute 'UPDATE custmer SET id = 0'",
+        "quorlite execute 'DELETE FROM customer WHERE id = 99'",
+        "setsid -w quorlite execute 'UPDATE reading SET v = v + 1'",
+        "true",
+    ];
+    for (step, readings) in steps.into_iter().zip(1..) {
+        for options in ["", "--yes", "--dry-run"] {
+            let write = if options.is_empty() { READING } else { "true" };
+            let refused =
+                enter(&server, &format!("{write}; {step}; quorlite revert last {options}"));
+            assert!(
+                refused.status == Some(1) && refused.stderr.contains("VALUES(1)"),
+                "{refused:?}"
+            );
+            assert_rows(&server, 2, readings);
+        }
+    }
+    let logger = format!("for run in $(seq 10); do {READING}; done");
+    follow_the_list(&server, &enter(&server, &format!("{MISTAKE}; {logger}; {REVERT}")));
+    assert_rows(&server, 2, 14);
+}
+
+#[test]
+fn client_revert_without_a_name_asks_on_a_terminal() {
+    let server = shop();
+    let deletes = ["DELETE FROM customer WHERE id = 1", "DELETE FROM customer WHERE id = 2"];
+    enter(&server, &interleaved(&deletes)).expect();
+    let host = server.http().to_string();
+    for (answer, status, customers) in [("\n", 9, 0), ("9\n", 9, 0), ("2\n", 0, 2)] {
+        let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "revert", "last"]);
+        terminal.expect("2) 2 parts of entries");
+        terminal.expect("Which one");
+        terminal.press(answer);
+        if status == 0 {
+            terminal.expect("Continue?");
+            terminal.press("y\n");
+        }
+        terminal.assert_exits(status);
+        assert_rows(&server, customers, 2);
     }
 }
 
 #[test]
-fn client_revert_beside_a_job_of_the_same_script() {
+fn client_revert_keeps_the_write_before_a_step_that_failed_or_changed_nothing() {
     let server = shop();
-    enter(&server, "mkfifo go wrote").expect();
-    let ended = format!("(cat go; {READING}; :) & {MISTAKE}; : >go; wait; {REVERT}");
-    session(&server, &ended).expect();
-    assert_rows(&server, 2, 1);
-    // This job has no way to detect that it runs in the background.
-    let job = format!("timeout 99 sh -c \"cat go; {READING}; : >wrote; cat go\" &");
-    let running = format!("trap ': >go' EXIT; : >go; cat wrote; {REVERT}");
-    session(&server, &format!("{job} {MISTAKE}; {running}")).expect();
-    assert_rows(&server, 2, 2);
-    for (script, readings) in [
-        (format!("{job} {MISTAKE}; : >go; cat wrote; : >go; wait; {REVERT}"), 3),
-        (format!("{MISTAKE}; {job} {running}"), 4),
-        (format!("{READING}; {MISTAKE} & wait; {REVERT}"), 5),
-    ] {
-        follow_the_list(&server, &session(&server, &script));
+    // Another home directory stands for another machine.
+    let steps = [
+        "quorlite execute 'DELETE FROM custmer'",
+        "HOME=~/elsewhere quorlite execute 'DELETE FROM custmer'",
+        "quorlite execute 'DELETE FROM customer WHERE id = 99'",
+        "quorlite execute --queue 'INSERT INTO customer VALUES(1)'",
+        "quorlite execute VACUUM",
+        r"printf 'BEGIN;\nDELETE FROM customer;\nROLLBACK;\n' | quorlite",
+        "quorlite script missing.sql",
+        "quorlite script --mistyped a.sql",
+        ": >empty.sql; quorlite script empty.sql",
+        "quorlite import missing.csv customer",
+        "quorlite restore missing.db",
+    ];
+    for (step, readings) in steps.into_iter().zip(1..) {
+        let refused = session(&server, &format!("{READING}; {step} || true; {REVERT}"));
+        let has_reason = refused.stderr.contains("failed or changed no data");
+        assert!(refused.status == Some(1) && has_reason, "{step}: {refused:?}");
         assert_rows(&server, 2, readings);
     }
-    let inner = format!("({MISTAKE}; : >wrote; cat go; {REVERT}; :) &");
-    session(&server, &format!("{inner} cat wrote; {READING}; : >go; wait $!")).expect();
-    assert_rows(&server, 2, 6);
 }
 
 #[test]
-fn client_revert_takes_no_good_write_for_a_failed_one_or_for_that_of_an_orphan() {
+fn client_revert_of_a_failed_command_reverts_what_it_has_written() {
     let server = shop();
-    let fails = "quorlite execute 'INSERT INTO customer VALUES(1)'";
-    assert_eq!(
-        session(&server, &format!("{READING}; ({fails} || {REVERT}; exit); exit")).status,
-        Some(1)
-    );
-    let orphan = format!("mkfifo go wrote; ( (cat go; {MISTAKE}; : >wrote) & ); : >go; cat wrote");
-    follow_the_list(
-        &server,
-        &session(&server, &format!("({READING}; {orphan}; {REVERT}; exit); exit")),
-    );
-    assert_rows(&server, 2, 2);
-}
-
-#[test]
-fn client_revert_beside_a_job_of_the_same_terminal() {
-    let server = shop();
-    let start = format!("PATH=${{0%/*}}:$PATH QUORLITE_HOST={} exec bash --norc", server.http());
-    let mut terminal = Pty::start_under(server.temp_dir(), &["sh", "-c", &start], &[]);
-    let job = format!("mkfifo go; (cat go; {READING}; :) &");
-    terminal.press(&format!("{job} {MISTAKE}; : >go; wait; {REVERT}; exit\n"));
-    terminal.assert_exits(0);
+    let file = r"printf 'DELETE FROM customer;\nDELETE FROM custmer;\n' >a.sql";
+    session(&server, &format!("{READING}; {file}; quorlite script a.sql || {REVERT}")).expect();
     assert_rows(&server, 2, 1);
+}
+
+#[test]
+fn client_revert_keeps_the_write_before_a_step_that_did_not_reach_the_node() {
+    let mut server = shop();
+    session(&server, READING).expect();
+    server.kill9();
+    assert_ne!(session(&server, MISTAKE).status, Some(0));
+    server.start();
+    session(&server, REVERT).fails(1, "failed or changed no data");
+    assert_rows(&server, 2, 1);
+}
+
+#[test]
+fn client_revert_after_commands_that_are_not_meant_to_write() {
+    let server = shop();
+    let checks = "quorlite query 'SELECT 1'; quorlite query 'SELECT x' || true; \
+        quorlite lock job -- true; quorlite backup a.db; quorlite restore a.db --dry-run";
+    session(&server, &format!("{READING}; {MISTAKE}; {checks}; {REVERT}")).expect();
+    assert_rows(&server, 2, 1);
+}
+
+#[test]
+fn client_revert_by_a_program_that_uses_the_api() {
+    let server = shop();
+    let post = |route: &str, sender: &str, body: &str| {
+        let url = format!("{}/db/{route}", server.http());
+        let curl = format!("curl -s '{url}' -H 'X-QUORLITE-SENDER: {sender}' -d '{body}'");
+        serde_json::from_str::<serde_json::Value>(&enter(&server, &curl).expect()).unwrap()
+    };
+    let entry = &post("execute?raft_index", "abc", r#"["DELETE FROM customer"]"#)["raft_index"];
+    enter(&server, READING).expect();
+    let own = post("archive/preview?entries=last", "abc", "");
+    assert_eq!((&own["entry"], &own["doubt"]), (entry, &json!(null)));
+    for sender in ["abd", "malformed"] {
+        let other = post("archive/preview?entries=last", sender, "");
+        assert!(other["doubt"].as_str().unwrap().contains("DELETE FROM customer"), "{other}");
+    }
 }
 
 #[test]
@@ -151,38 +197,16 @@ fn client_revert_of_a_write_that_waits_in_the_queue_with_others() {
     server.start();
     server.execute(&SETUP);
     server.post("/db/execute?queue", &json!(["INSERT INTO reading(v) VALUES(1)"]));
-    let script = format!("{READING}; {MISTAKE} --queue; setsid -w {READING} --queue; {REVERT}");
+    let script = format!("{READING}; {MISTAKE} --queue; {OTHER} {READING} --queue; {REVERT}");
     assert!(session(&server, &script).expect().contains("request 2"));
     assert_rows(&server, 2, 3);
 }
 
 #[test]
-fn client_revert_in_a_new_terminal() {
-    let server = Server::fresh();
-    session(&server, &format!("quorlite execute '{}'; {MISTAKE}", SETUP.join(";"))).expect();
-    session(&server, REVERT).expect();
-    assert_rows(&server, 2, 0);
-    session(&server, MISTAKE).expect();
-    session(&server, &format!("for run in $(seq 10); do setsid -w {READING}; done")).expect();
-    follow_the_list(&server, &session(&server, REVERT));
-    assert_rows(&server, 2, 10);
-}
-
-#[test]
-fn client_revert_of_a_mistake_by_another_program() {
-    let server = shop();
-    enter(&server, READING).expect();
-    server.execute(&["DELETE FROM customer"]);
-    session(&server, READING).expect();
-    assert_eq!(session(&server, REVERT).status, Some(1));
-    follow_the_list(&server, &enter(&server, REVERT));
-    assert_rows(&server, 2, 2);
-}
-
-#[test]
 fn client_revert_behind_thousands_of_statements() {
     let server = shop();
-    let logger = "seq -f 'INSERT INTO reading(v) VALUES(%g);' 1000 | setsid -w quorlite execute";
+    let logger =
+        "seq -f 'INSERT INTO reading(v) VALUES(%g);' 1000 | QUORLITE_CALLER= quorlite execute";
     session(&server, &format!("{MISTAKE}; {logger}; {logger}; {logger}; {REVERT}")).expect();
     assert_rows(&server, 2, 3000);
 }
@@ -213,7 +237,7 @@ fn interleaved(statements: &[&str]) -> String {
         let start = sql.trim_end_matches(|letter: char| letter.is_ascii_digit());
         let has_run = format!("quorlite history -n 1 2>/dev/null | grep -F '{start}' >&2");
         let wait = format!("for _ in $(seq 600); do {has_run} && break; sleep 0.1; done");
-        format!("echo '{sql};'; {wait}; setsid -w {READING} >&2;")
+        format!("echo '{sql};'; {wait}; {OTHER} {READING} >&2;")
     };
     format!("({}) | quorlite", statements.iter().map(step).collect::<String>())
 }
@@ -245,7 +269,7 @@ fn client_revert_of_a_command_that_a_logger_has_split() {
 #[test]
 fn client_revert_of_one_input_of_the_interactive_shell() {
     let server = shop();
-    let shell = format!("quorlite; {REVERT}");
+    let shell = format!("export QUORLITE_CALLER=job; quorlite; {REVERT}");
     let start = format!("PATH=${{0%/*}}:$PATH; export QUORLITE_HOST={}; {shell}", server.http());
     let mut terminal = Pty::start_under(server.temp_dir(), &["sh", "-c", &start], &[]);
     terminal.expect("> ");
@@ -261,20 +285,6 @@ fn client_revert_of_one_input_of_the_interactive_shell() {
 }
 
 #[test]
-fn client_revert_of_a_mistake_in_another_login() {
-    let server = shop();
-    follow_the_list(
-        &server,
-        &session(&server, &format!("{READING}; setsid -w {MISTAKE}; {REVERT}")),
-    );
-    assert_rows(&server, 2, 1);
-    let job = "setsid -w quorlite execute 'UPDATE reading SET v = v + 1'";
-    session(&server, &format!("{job}; {MISTAKE}; {job}; {REVERT}")).expect();
-    assert_rows(&server, 2, 1);
-    assert_eq!(server.value("SELECT v FROM reading"), 3);
-}
-
-#[test]
 fn client_revert_by_a_caller_with_a_name() {
     let server = shop();
     let run_as =
@@ -283,26 +293,9 @@ fn client_revert_by_a_caller_with_a_name() {
     run_as("deploy", MISTAKE).expect();
     run_as("logger", "quorlite execute 'UPDATE reading SET v = 2'").expect();
     server.execute(&["INSERT INTO reading(v) VALUES(3)"]);
-    run_as("other", REVERT).fails(1, "no recent write of yours");
-    let output = run_as("deploy", REVERT);
-    assert!(output.status == Some(0) && output.stderr.contains("SET v = 2"), "{output:?}");
+    run_as("other", REVERT).fails(1, "no recent write with this");
+    run_as("deploy", REVERT).expect();
     run_as("deploy", REVERT).fails(1, "already");
     assert_rows(&server, 2, 2);
     assert_eq!(server.value("SELECT sum(v) FROM reading"), 5);
-}
-
-#[test]
-fn client_revert_names_the_failed_command_that_it_skips() {
-    let server = shop();
-    let failures = [
-        ("quorlite execute 'DELETE FROM custmer'", "DELETE FROM custmer (failed"),
-        (r"printf 'BEGIN;\nDELETE FROM customer;\nROLLBACK;\n' | quorlite", "a later command"),
-    ];
-    for ((failure, notice), readings) in failures.into_iter().zip(1..) {
-        let output = session(&server, &format!("{READING}; {failure} || true; {REVERT}"));
-        assert!(output.status == Some(0) && output.stderr.contains(notice), "{output:?}");
-        assert_rows(&server, 2, readings - 1);
-        enter(&server, &advised(&output.stderr, "quorlite revert")).expect();
-        assert_rows(&server, 2, readings);
-    }
 }

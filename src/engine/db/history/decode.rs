@@ -16,15 +16,6 @@ use crate::replication::command::record::{
 use crate::replication::command::sender::{WriteSender, find_record, split_sender};
 use crate::replication::command::{Asked, Command, HEAD_LENGTH, Work, split_json};
 
-/// Selects the requests to list from an entry that changed nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Listing {
-    /// Only requests with a committed write.
-    Writes,
-    /// Also requests that failed, were rolled back or only read.
-    Attempts,
-}
-
 /// The parsed JSON of a request.
 struct RequestTexts {
     /// The SQL of each text, and its parameters.
@@ -37,18 +28,8 @@ struct RequestTexts {
 
 /// Returns the texts of an entry, the last one first. An entry without a write has none.
 pub(crate) fn newest_first(index: u64, body: &[u8]) -> Vec<LoggedStatement> {
-    list(index, body, Listing::Writes)
-}
-
-/// Like [`newest_first`], but `listing` selects the requests.
-pub(crate) fn list(index: u64, body: &[u8], listing: Listing) -> Vec<LoggedStatement> {
-    let texts = decode(index, body, listing).into_iter().flatten().rev();
+    let texts = requests(index, body).into_iter().flatten().rev();
     texts.filter(|text| !text.is_bookkeeping()).collect()
-}
-
-/// Like [`newest_first`], but in the order in which they ran, and with one list for each request.
-pub(crate) fn requests(index: u64, body: &[u8]) -> Vec<Vec<LoggedStatement>> {
-    decode(index, body, Listing::Writes)
 }
 
 /// Whether a page entry holds uploaded SQL text that counts as a restore. All such text does,
@@ -65,7 +46,8 @@ pub(crate) fn is_sql_restore(body: &[u8]) -> bool {
         && !is_revert()
 }
 
-fn decode(index: u64, body: &[u8], listing: Listing) -> Vec<Vec<LoggedStatement>> {
+/// Like [`newest_first`], but in the order in which they ran, and with one list for each request.
+pub(crate) fn requests(index: u64, body: &[u8]) -> Vec<Vec<LoggedStatement>> {
     let Ok(Command { stamp, work }) = Command::decode(body) else { return Vec::new() };
     let is_unchanged = matches!(&work, Work::Pages(pages) if !pages.has_changes);
     let (entry, unix_ms) = (index, stamp.unix_milliseconds);
@@ -92,11 +74,9 @@ fn decode(index: u64, body: &[u8], listing: Listing) -> Vec<Vec<LoggedStatement>
     let mut all: Vec<_> =
         stored.iter().flat_map(|request| decode_request(request, has_records, &common)).collect();
     let mut writes = Vec::new();
-    for (position, request) in all.iter_mut().enumerate() {
+    for request in &mut all {
         if !is_unchanged || has_write(request) {
             writes.push(request);
-        } else if listing == Listing::Attempts {
-            request.iter_mut().for_each(|text| text.attempt = Some(position));
         } else {
             request.clear();
         }

@@ -14,10 +14,12 @@
 //! | `decode` | decodes the requests of an entry, with the writer's record of each |
 //! | `inference` | derives the same facts for entries of releases up to 0.6.0, which have no record |
 //! | `later_writes` | counts the writes that `quorlite undo` would discard |
+//! | `search` | finds a text or the name of a table in a statement |
 
 mod decode;
 mod inference;
 pub(crate) mod later_writes;
+mod search;
 
 use std::collections::BTreeSet;
 use std::ops::Not;
@@ -25,7 +27,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize, de};
 use serde_json::{Map, Value};
 
-pub(crate) use self::decode::{Listing, is_sql_restore, list, newest_first, requests};
+pub(crate) use self::decode::{is_sql_restore, newest_first, requests};
 use super::sql::part;
 use super::sql::splitter::Splitter;
 use crate::replication::command::record::{StatementOutcome, StatementRecord, WriteOrigin};
@@ -59,9 +61,6 @@ pub(crate) struct LoggedStatement {
     /// The number of the request within the entry, from 1, if the entry has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) request: Option<usize>,
-    /// The position of the request in its entry, if it has no number because it is not a write.
-    #[serde(skip)]
-    pub(crate) attempt: Option<usize>,
     pub(crate) unix_ms: i64,
     /// The source of the write, or `None` if the entry has no record.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -130,7 +129,7 @@ impl LoggedStatement {
     }
 
     pub(crate) fn is_in_same_request(&self, other: &Self) -> bool {
-        (self.entry, self.request, self.attempt) == (other.entry, other.request, other.attempt)
+        (self.entry, self.request) == (other.entry, other.request)
     }
 
     /// The parameters as JSON.

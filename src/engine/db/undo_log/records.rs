@@ -163,10 +163,9 @@ impl UndoLog {
     pub(crate) fn changes(
         self: &Arc<Self>,
         last: Index,
-        listing: history::Listing,
     ) -> impl Iterator<Item = Result<Vec<history::LoggedStatement>, UndoError>> + use<> {
         let changes =
-            move |record: UndoRecord| history::list(record.after.id.index, &record.body, listing);
+            move |record: UndoRecord| history::newest_first(record.after.id.index, &record.body);
         self.view().records(0, last).map(move |record| record.map(changes))
     }
 }
