@@ -161,7 +161,12 @@ impl HistoryCommand {
         let (mut is_complete, first) = (true, next);
         while next > 0 {
             let page = match live_cluster::archive_page(next, &mut session.client) {
-                Ok(page) if page.timeline.is_some() && page.locked.is_none() => page,
+                Ok(page) if page.locked.is_some() => {
+                    self.read_encrypted(next, printed, session)?;
+                    next = 0;
+                    continue;
+                }
+                Ok(page) if page.timeline.is_some() => page,
                 Err(failure) if next != first => return Err(failure),
                 Ok(_) | Err(_) => break,
             };
@@ -184,6 +189,32 @@ impl HistoryCommand {
             ));
         }
         if is_complete { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
+    }
+
+    /// Lists the statements from entry `next` backwards, which the leader cannot decrypt. Without a
+    /// key, an empty list is an error, because it would suggest that nothing matches.
+    fn read_encrypted(
+        &self,
+        next: u64,
+        printed: u64,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let text = if session.client.settings().identity_files.is_empty() {
+            format!(
+                "the entries up to {next} are only in the archive, which is encrypted. Specify its \
+                 secret key file with --identity"
+            )
+        } else if let Some(archive) = self.origin.open_live(session)? {
+            return self.read_archive(&archive, Some(next), printed, session);
+        } else {
+            format!("the entries up to {next} are only in the archive; specify it with --from")
+        };
+        if printed == 0 {
+            return Err(Failure::usage(text));
+        }
+        session.output.flush()?;
+        warn(text);
+        Ok(())
     }
 
     /// Prints the matching statements of one response. Returns whether to continue with older ones.
@@ -291,13 +322,12 @@ impl HistoryCommand {
         is_first: bool,
         session: &mut Session,
     ) -> io::Result<bool> {
-        let (sql, text) = (change.sql.as_str(), text_of(change));
-        let contains = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
-        let matches = self.grep.iter().all(contains)
-            && self.table.iter().all(|table| mentions_table(sql, table));
+        let text = text_of(change);
+        let has_table = self.table.iter().all(|table| change.mentions_table(table));
+        let matches = has_table && self.grep.iter().all(|part| change.contains(part));
         if !matches && !change.is_partial() {
             if self.grep.is_some()
-                && self.table.iter().all(|table| mentions_table(sql, table))
+                && has_table
                 && hides_written_values(change)
                 && !self.has_passed_unseen.replace(true)
             {
@@ -392,15 +422,4 @@ fn shorten(text: &str) -> String {
         Some((end, _)) => format!("{}...", &line[..end]),
         None => line,
     }
-}
-
-/// Whether the SQL contains the table's name as a whole word. A load of a file, which replaces the
-/// database, matches every table.
-fn mentions_table(sql: &str, table: &str) -> bool {
-    let (sql, table) = (sql.to_ascii_lowercase(), table.to_ascii_lowercase());
-    let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
-    let is_whole_word = |(start, _): (usize, &str)| {
-        !sql[..start].ends_with(is_word) && !sql[start + table.len()..].starts_with(is_word)
-    };
-    sql.starts_with("-- a file ") || sql.match_indices(&table).any(is_whole_word)
 }

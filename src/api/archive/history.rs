@@ -51,9 +51,10 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         (Ok(None), None) if !call.node.undo_log().limits().is_on() => {
             return Err(ApiError::Text(409, NO_UNDO_LOG.to_owned()).into());
         }
+        (Err(error @ ArchiveError::Locked(_)), _) => (None, Some(error)),
         (Err(error), None) => return Err(error.into()),
         (Ok(archive), _) => (archive, None),
-        (Err(error), Some(_)) => (None, Some(error.to_string())),
+        (Err(error), Some(_)) => (None, Some(error)),
     };
     let mut page =
         ChangesPage { search_words: call.params.grep.to_lowercase(), ..ChangesPage::default() };
@@ -66,14 +67,18 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let mut locked = None;
     let needs_archive = last > 0 && page.next.is_none();
-    if needs_archive && let Some(archive) = &archive {
-        let read = archive.visit_statements(Some(last), &mut |change| match change {
+    if needs_archive {
+        let mut visit = |change| match change {
             Ok(change) => page.offer(change),
             Err(error) => {
                 gaps.push(error);
                 true
             }
-        });
+        };
+        let read = match &archive {
+            Some(archive) => archive.visit_statements(Some(last), &mut visit),
+            None => archive_error.map_or(Ok(()), Err),
+        };
         match read {
             // The response still identifies the timeline, so that a client that has the key can
             // read the archive itself.
@@ -83,8 +88,6 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
             Err(error) if call.node.oldest_undo_point().is_some() => gaps.push(error.to_string()),
             read => read?,
         }
-    } else if needs_archive {
-        gaps.extend(archive_error);
     }
     let local = call.node.oldest_undo_point().map(Point::from);
     let oldest = archive.iter().map(Archive::first).chain(local).min_by_key(|point| point.entry);
@@ -133,11 +136,9 @@ impl ChangesPage {
         if self.repeats.has_seen(&change) {
             return true;
         }
-        let user = change.user.as_deref().unwrap_or_default();
-        let text = [change.sql.as_str(), &change.parameters_text(), user].join(" ").to_lowercase();
-        if self.search_words.split_whitespace().all(|word| text.contains(word))
-            || change.is_partial()
-        {
+        let user = change.user.as_deref().unwrap_or_default().to_lowercase();
+        let mut words = self.search_words.split_whitespace();
+        if words.all(|word| change.contains(word) || user.contains(word)) || change.is_partial() {
             self.changes.push(change);
         }
         true

@@ -13,6 +13,7 @@ use super::{
     backend_commands, client, contents, log_files, restored, restored_after, start_archiving,
 };
 use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
+use crate::client::program::quorlite;
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually, skipping};
 
@@ -113,6 +114,23 @@ fn a_node_with_only_the_public_key_stores_no_data_unencrypted() {
     // The secret key can be removed from the host once the node has restored its data.
     fs::remove_file(key).unwrap();
     empty.restart();
+}
+
+#[test]
+fn the_history_asks_for_the_key_instead_of_finding_nothing() {
+    let target = TestTarget::new();
+    let (public, key) = keygen(&target, "key");
+    let more = json!({ "encrypt": { "recipients": [public] } });
+    let server = start_archiving(&target.config(&archive_fields_with(&more)));
+    server.execute(&["INSERT INTO t(v) VALUES('sought')"]);
+    let history = |words: &[&str]| quorlite(&server, &[&["history"], words].concat()).run();
+    history(&["--forget", "--yes"]).expect();
+    await_archived(&server);
+    history(&["--grep", "sought"]).fails(2, "--identity");
+    assert!(history(&["--grep", "sought", "--identity", &key]).expect().contains("'sought'"));
+    server.execute(&["DELETE FROM t WHERE v = 'sought'"]);
+    let newer = history(&["--grep", "sought"]);
+    assert!(newer.stderr.contains("--identity") && newer.expect().contains("DELETE"));
 }
 
 #[test]
