@@ -16,6 +16,7 @@
 //! | dump        | `--replace`, and why a dump is refused           |
 //! | live        | a summary of the live database                   |
 //! | table       | `restore --table`                                |
+//! | `table_copy` | `restore --table --as`                          |
 //! | `same_rows` | checks with the node whether keys were reused    |
 //! | boot        | the `boot` command                               |
 //! | undo        | the `undo` command                               |
@@ -27,6 +28,7 @@ mod dump;
 mod live;
 mod same_rows;
 mod table;
+mod table_copy;
 mod undo;
 pub(super) mod upload;
 
@@ -124,6 +126,11 @@ pub(super) struct RestoreCommand {
     /// Restore only this table, after showing what changes; may be repeated
     #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
     tables: Vec<String>,
+    /// With --table: leave that table unchanged, and put its old rows into this new, plain table
+    #[arg(long = "as", value_name = "NEW", requires = "tables")]
+    #[arg(conflicts_with_all = ["only_missing", "conflicts", "vouched", "output", "replace", "delta"])]
+    #[arg(conflicts_with_all = ["offline", "no_verify", "no_settings"])]
+    new_name: Option<String>,
     /// With --table: add only the missing rows, and keep newer rows and changes
     #[arg(long, requires = "tables")]
     only_missing: bool,
@@ -173,7 +180,14 @@ struct FinishedUpload {
 }
 
 impl RestoreCommand {
+    pub(super) fn changes_cluster(&self) -> bool {
+        !self.dry_run && self.output.is_none()
+    }
+
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if let Some(name) = &self.new_name {
+            self.check_new_name(name, session)?;
+        }
         if let Some(file) = &self.file {
             if url_in(file).is_some() {
                 return Err(Failure::usage("give a URL with --from: quorlite restore --from URL"));
@@ -284,6 +298,9 @@ impl RestoreCommand {
             let mut local = LocalDatabase::verified(file, self.on_broken_index(), session)?;
             let moment = fetched.as_ref().and_then(|fetched| fetched.moment);
             local.name = fetched.map_or(local.name, |fetched| fetched.name);
+            if let Some(name) = &self.new_name {
+                return self.restore_as(name, &local, session);
+            }
             return self.restore_tables(&local, moment, session);
         }
         let mut source = CheckedInput::from_argument(file, session)?;

@@ -14,6 +14,8 @@ mod invalid_files;
 mod ordinary_input;
 #[cfg(test)]
 mod rows;
+#[cfg(test)]
+mod table_copy;
 mod tables;
 #[cfg(test)]
 mod time_travel;

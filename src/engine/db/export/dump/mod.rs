@@ -23,6 +23,7 @@ mod module;
 mod plan;
 mod rows;
 mod schema_sql;
+mod table_copy;
 
 use std::io::{self, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -42,6 +43,7 @@ pub(crate) use module::ShadowTables;
 pub(crate) use module::{RowStorage, VirtualModule};
 pub(in crate::engine::db) use schema_sql::with_writable_schema;
 pub(crate) use schema_sql::{quote, terminated, terminator};
+pub(crate) use table_copy::TableCopy;
 
 /// The version of the dump format. Increment it whenever the output changes, because the scrub (the
 /// background corruption check) compares digests of the dump only between nodes with the same

@@ -33,7 +33,7 @@ const AUTOMERGE_ROW: i64 = 2;
 pub(super) struct DumpObject {
     kind: String,
     pub(super) name: String,
-    /// The name in the database. It differs from `name` only for the table of idempotency keys.
+    /// The name in the database. It differs from `name` for a copy, and for the idempotency keys.
     pub(super) source: String,
     /// The table or view that the object belongs to (`tbl_name`).
     table: String,
@@ -128,6 +128,12 @@ impl DumpPlan {
 }
 
 impl DumpObject {
+    /// A table that is defined by `sql` and receives the rows of `source`.
+    pub(super) fn copy_of(source: &str, name: &str, sql: String) -> Self {
+        let [kind, source, table, name] = ["table", source, name, name].map(str::to_owned);
+        Self { kind, name, source, table, sql, has_invalid_name: false }
+    }
+
     /// Whether the SQL contains `keyword`, which must be a word that SQLite never accepts as a
     /// name.
     pub(super) fn has_keyword(&self, keyword: &str) -> bool {

@@ -79,6 +79,13 @@ impl InsertFormat {
         Ok(Self { rules: vec![StorageRule::ANY; columns.len()], columns, id, is_virtual: true })
     }
 
+    /// For a plain copy of a table, whose columns are known to store all values unchanged.
+    pub(super) fn for_copy(columns: Vec<DumpColumn>, has_rowid: bool, is_virtual: bool) -> Self {
+        let id = rowid_name(&columns).filter(|_| has_rowid && columns.len() < COLUMNS_MAX);
+        let columns: Vec<_> = columns.into_iter().map(|column| column.name).collect();
+        Self { rules: vec![StorageRule::ANY; columns.len()], columns, id, is_virtual }
+    }
+
     /// The comma-separated column names, preceded by `id` if there is one.
     fn column_list(&self, id: Option<&str>) -> String {
         let columns = self.columns.iter().map(|column| quote_name(column));

@@ -1,0 +1,92 @@
+//! `restore --table NAME --as NEW`: adds the old rows of a table to the live database as a new,
+//! plain table, so that the user can merge them with ordinary SQL.
+//!
+//! The live table is never read, so nothing can conflict. The script runs in one transaction, and
+//! its `CREATE TABLE` fails if the name has been taken in the meantime.
+
+use std::io::{self, Write as _};
+
+use serde_json::json;
+
+use super::{RestoreCommand, upload};
+use crate::client::connection::SideEffect;
+use crate::client::failure::Failure;
+use crate::client::input::CheckedInput;
+use crate::client::inspect;
+use crate::client::local::LocalDatabase;
+use crate::client::results::ResponseBody;
+use crate::client::session::{self, Session};
+use crate::engine::db::dump::TableCopy;
+use crate::engine::db::snapshot::Snapshot;
+
+/// Prefixes of the names that SQLite and Quorlite use for their own tables.
+const RESERVED_PREFIXES: [&str; 2] = ["sqlite_", "quorlite_"];
+
+impl RestoreCommand {
+    /// Refuses a request that cannot succeed, before the old state is fetched.
+    pub(super) fn check_new_name(&self, name: &str, session: &mut Session) -> Result<(), Failure> {
+        if self.tables.len() > 1 {
+            return Err(Failure::usage(
+                "--as needs exactly one --table; run restore for each table",
+            ));
+        }
+        let lower = name.to_ascii_lowercase();
+        if name.is_empty() || RESERVED_PREFIXES.iter().any(|prefix| lower.starts_with(prefix)) {
+            let text = "--as needs a name that does not begin with sqlite_ or quorlite_";
+            return Err(Failure::usage(text));
+        }
+        let find = "SELECT type FROM sqlite_schema WHERE type <> 'trigger' AND lower(name) = ?";
+        let body = json!([[find, lower]]).to_string();
+        let response = session.client.post("db/query", body.as_bytes(), SideEffect::None)?;
+        match response.successful()?.json()?["results"][0]["values"][0][0].as_str() {
+            Some(kind) => Err(Failure::refused(format!(
+                "nothing was changed: the {kind} {name} already exists; give --as another name"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Creates the table `name` with the rows that the table of `--table` has in `file`.
+    pub(super) fn restore_as(
+        &self,
+        name: &str,
+        file: &LocalDatabase,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let table = &self.tables[0];
+        let unreadable = |error: io::Error| Failure::bad_file(format!("{}: {error}", file.name));
+        let snapshot = Snapshot::open_immutable(&file.path, 0).map_err(unreadable)?;
+        let Some(copy) = TableCopy::plan(snapshot, table, name).map_err(unreadable)? else {
+            let text = format!("nothing was changed: {} has no table {table}", file.name);
+            return Err(Failure::refused(text));
+        };
+        let (rows, definition) = (copy.rows, copy.definition());
+        if self.common.json {
+            let line = json!({ "table": table, "as": name, "sql": definition, "rows": rows });
+            writeln!(session.output, "{line}")?;
+        } else {
+            let plural = if rows == 1 { "" } else { "s" };
+            writeln!(session.output, "{definition};\n{rows} row{plural}")?;
+        }
+        session.output.flush()?;
+        if self.dry_run {
+            return Ok(());
+        }
+        let description =
+            format!("{table} from {} as {name} on {}", file.name, session.client.node());
+        if !self.common.yes && session::is_interactive()? {
+            session::confirm(&format!("This restores {description}."))?;
+        }
+        let (mut output, script) = inspect::make_temp_file(&inspect::temp_file_dir())?;
+        let mut sql = copy.into_script().map_err(unreadable)?;
+        io::copy(&mut sql, &mut output).map_err(|error| inspect::unwritable(&script, &error))?;
+        let source = CheckedInput::from_argument(script.path(), session)?;
+        let sent = upload::send(session, "db/load?keep_past", &source)?;
+        let received = ResponseBody::from_success(sent.response, SideEffect::Some)?;
+        if let Some((_, error)) = received.results()?.failure() {
+            return Err(Failure::refused(format!("nothing was changed: {error}")));
+        }
+        session.terminal.remark(format_args!("restored {description}"));
+        Ok(())
+    }
+}
