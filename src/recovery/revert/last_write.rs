@@ -13,6 +13,8 @@
 //! The search reads the history from the newest entry backwards. It skips locks and the writes of
 //! other users, and ends at a load (a replacement of the whole database).
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::refusal::{RevertFailure, RevertRefusal};
@@ -30,7 +32,10 @@ pub(super) const PARTS_MAX: usize = 200;
 const LISTED_MAX: usize = 8;
 
 /// The maximum number of commands to track, including those that cannot be listed.
-const TRACKED_MAX: usize = 64;
+const TRACKED_MAX: usize = 256;
+
+/// The list shows at most this many kinds of request for each command.
+const SHOWN_KINDS_MAX: usize = 3;
 
 /// The maximum number of statements to search, not counting those of the likeliest command.
 /// Searching this many takes about a second.
@@ -61,7 +66,7 @@ pub(crate) struct LoggedCommand {
     parts: Vec<RevertTarget>,
     /// The time of its newest change, in milliseconds since 1970.
     unix_ms: i64,
-    /// The beginning of the request that made this change.
+    /// The beginnings of its last few different requests.
     sql: String,
 }
 
@@ -96,8 +101,8 @@ impl LoggedCommand {
 struct TrackedCommand {
     id: Option<CommandId>,
     logged: LoggedCommand,
-    /// The result of `kind_of` for its newest change.
-    kind: Option<u64>,
+    /// The results of `kind_of` for the requests that changed data.
+    kinds: BTreeSet<u64>,
     is_load: bool,
     /// The target that the command has reverted, if it is itself a revert.
     reverted: Option<RevertTarget>,
@@ -120,9 +125,11 @@ impl TrackedCommand {
         }
         let LoggedCommand { parts, unix_ms, sql } = &mut self.logged;
         if parts.is_empty() {
-            (*unix_ms, *sql) = (request[0].unix_ms, line_of(request));
-            (self.kind, self.is_load) = (Some(kind_of(request)), request[0].is_load());
+            (*unix_ms, self.is_load) = (request[0].unix_ms, request[0].is_load());
             self.reverted = RevertTarget::reverted_by(&request[0]).map(|(target, _)| target);
+        }
+        if self.kinds.insert(kind_of(request)) && self.kinds.len() <= SHOWN_KINDS_MAX {
+            *sql = line_of(request) + if sql.is_empty() { "" } else { "; " } + sql;
         }
         match self.unchanged_end.take() {
             Some(last) if parts.len() <= PARTS_MAX => parts.push(RevertTarget { last, ..target }),
@@ -243,7 +250,7 @@ impl LastWrite {
         command.continues = sender.continues;
         // A VACUUM at the end of a command is not part of what is reverted.
         let is_write = request.iter().any(|text| text.has_outcome(StatementOutcome::is_write));
-        if is_listed_write && (is_write || command.kind.is_some() || may_have_changed(request)) {
+        if is_listed_write && (is_write || !command.kinds.is_empty() || may_have_changed(request)) {
             let whole_entry = Some(position).filter(|_| target.request.is_none());
             command.add(request, target, whole_entry.is_some() && self.open == whole_entry);
             self.open = whole_entry;
@@ -259,16 +266,17 @@ impl LastWrite {
         if let Some(position) = self.commands.iter().position(is_same) {
             return Some(position);
         }
-        let is_new_kind = || {
-            let kind = Some(kind_of(request));
-            self.commands.iter().all(|known| known.kind != kind || self.refusal(known).is_some())
+        // Skip what will not be listed, so that a logger does not fill `commands`.
+        let is_listable = || {
+            let kinds = BTreeSet::from([kind_of(request)]);
+            let hides_it = |known: &TrackedCommand| {
+                known.kinds == kinds && !known.continues && self.refusal(known).is_none()
+            };
+            may_have_changed(request) && !self.commands.iter().any(hides_it)
         };
         if self.own.is_none() && self.name.is_some() && sender.name == self.name {
             self.own = Some(self.commands.len());
-        } else if self.commands.len() >= TRACKED_MAX
-            || !sender.continues && !may_have_changed(request)
-            || !is_new_kind()
-        {
+        } else if self.commands.len() >= TRACKED_MAX || !sender.continues && !is_listable() {
             return None;
         }
         self.commands.push(TrackedCommand { id: sender.command, ..TrackedCommand::default() });
@@ -290,8 +298,10 @@ impl LastWrite {
     }
 
     fn listed(&self) -> impl Iterator<Item = &TrackedCommand> {
-        let changed = self.commands.iter().filter(|command| command.kind.is_some());
-        changed.filter(|command| self.refusal(command).is_none()).take(LISTED_MAX)
+        let mut seen = BTreeSet::new();
+        let changed = self.commands.iter().filter(|command| !command.kinds.is_empty());
+        let revertible = changed.filter(|command| self.refusal(command).is_none());
+        revertible.filter(move |command| seen.insert(&command.kinds)).take(LISTED_MAX)
     }
 
     /// Returns the caller's last command, or the reason why the user must choose.
@@ -302,7 +312,7 @@ impl LastWrite {
         if later.any(|command| own.is_none_or(|own| own.id != Some(*command))) {
             return Err(NO_CHANGE);
         }
-        Some(own.ok_or(NO_WRITE)?).filter(|own| own.kind.is_some()).ok_or(NO_CHANGE)
+        Some(own.ok_or(NO_WRITE)?).filter(|own| !own.kinds.is_empty()).ok_or(NO_CHANGE)
     }
 
     fn conclude(&self) -> Result<NewestCommands, RevertRefusal> {

@@ -100,6 +100,18 @@ fn client_revert_without_a_name_changes_nothing_in_a_script() {
 }
 
 #[test]
+fn client_revert_lists_all_of_a_command_that_ends_like_a_later_one() {
+    let server = shop();
+    let file = r"printf 'DELETE FROM customer;\nINSERT INTO reading(v) VALUES(1);\n' >a.sql";
+    let lock = "quorlite lock job -- true";
+    let refused =
+        enter(&server, &format!("{file}; quorlite script a.sql; {READING}; {lock}; {REVERT}"));
+    assert!(!refused.stderr.contains("quorlite_locks"), "{refused:?}");
+    follow_the_list(&server, &refused);
+    assert_rows(&server, 2, 1);
+}
+
+#[test]
 fn client_revert_without_a_name_asks_on_a_terminal() {
     let server = shop();
     let deletes = ["DELETE FROM customer WHERE id = 1", "DELETE FROM customer WHERE id = 2"];
