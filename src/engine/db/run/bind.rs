@@ -15,7 +15,6 @@ const KEPT_BYTES_MAX: usize = 1024;
 
 /// The parameters of one SQL text. Its statements consume positional values in order. Named values
 /// are available to all of them.
-#[derive(Clone)]
 pub(crate) struct Bindings<'a> {
     parameters: &'a Parameters,
     /// The positions of the named values, sorted by name, because a statement may have 250,000.

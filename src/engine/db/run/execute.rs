@@ -348,6 +348,16 @@ impl Executor<'_> {
         let bound =
             if self.is_exact { values.bind_exactly(compiled) } else { values.bind(compiled) };
         bound.map_err(|unbound| self.bind_error(unbound))?;
+        self.execute_bound(compiled, (sql, class), sink)
+    }
+
+    /// Runs a statement whose parameters have their values.
+    pub(super) fn execute_bound(
+        &self,
+        compiled: &mut rusqlite::Statement<'_>,
+        (sql, class): (&str, StatementClass),
+        sink: &mut dyn RowSink,
+    ) -> Result<StatementResult<()>, ExecError> {
         // The progress handler counts from this counter. Reset it so that a cached statement
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);

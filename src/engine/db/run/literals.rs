@@ -8,13 +8,12 @@
 use rusqlite::config::DbConfig;
 
 use super::authorizer::ConnectionMode;
-use super::bind::Bindings;
 use super::execute::{ExecError, Executor, RowCounts};
 use super::rows::RowBuffer;
 use super::{compile, extensions, raw};
 use crate::common::memory;
 use crate::engine::db::sql::class::StatementClass;
-use crate::engine::db::sql::row::{self, InsertTemplate, LiteralRules};
+use crate::engine::db::sql::row::{self, InsertTemplate, Literal, LiteralRules};
 use crate::replication::command::{Parameters, Statement};
 
 /// The maximum number of values in a joined INSERT. More would hardly be faster.
@@ -77,42 +76,43 @@ impl Executor<'_> {
             return Ok(());
         }
         inserted.bytes = bytes;
-        let mut left = values.len() / shape.columns;
-        let parameters = Parameters::Positional(values);
-        let mut values = Bindings::new(&parameters);
-        let joined = memory::scaled(JOINED_VALUES_MAX) / shape.columns;
-        if joined > 1 && left > JOINS_MIN * joined && self.may_join(shape) {
+        let (mut rest, width) = (&values[..], shape.columns);
+        let joined = memory::scaled(JOINED_VALUES_MAX) / width;
+        if joined > 1 && rest.len() > JOINS_MIN * joined * width && self.may_join(shape) {
             let sql = shape.with_rows(joined);
             // The last row runs alone, because `changes()` may follow.
-            while left > joined {
-                let mut retry = values.clone();
-                if let Err(stop) = self.insert(&sql, 1, &mut values, &mut InsertedRows::default()) {
+            while let Some((rows, after @ [_, ..])) = rest.split_at_checked(joined * width) {
+                if let Err(stop) = self.insert(&sql, rows, rows.len(), &mut InsertedRows::default())
+                {
                     if matches!(stop, ExecError::Failed(_)) {
                         // The script fails in any case. Rerun the rows singly to find the one that
                         // fails.
-                        self.insert(&row.sql, joined, &mut retry, inserted)?;
+                        self.insert(&row.sql, rows, width, inserted)?;
                     }
                     return Err(stop);
                 }
-                left -= joined;
+                rest = after;
                 inserted.counts.resize(inserted.counts.len() + joined, 1);
             }
         }
-        self.insert(&row.sql, left, &mut values, inserted)
+        self.insert(&row.sql, rest, width, inserted)
     }
 
-    /// Runs an INSERT several times.
+    /// Runs an INSERT with this many `parameters` until all `values` are used.
     fn insert(
         &self,
         sql: &str,
-        times: usize,
-        values: &mut Bindings<'_>,
+        values: &[Literal<'_>],
+        parameters: usize,
         inserted: &mut InsertedRows,
     ) -> Result<(), ExecError> {
         let ran = self.connection.with_compiled(sql, |compiled| {
             let mut sink = RowBuffer::default();
-            let ran = (0..times).try_for_each(|_| {
-                self.execute_compiled(compiled, (sql, StatementClass::Insert), values, &mut sink)?;
+            let ran = values.chunks(parameters).try_for_each(|values| {
+                let ran = raw::with_lent_values(compiled, values, |compiled| {
+                    self.execute_bound(compiled, (sql, StatementClass::Insert), &mut sink)
+                });
+                ran.map_err(|error| self.exec_error(&error))??;
                 let RowCounts { last_insert_id, rows_affected } = self.counts.get();
                 inserted.counts.push(rows_affected);
                 if rows_affected > 0 {
@@ -120,7 +120,6 @@ impl Executor<'_> {
                 }
                 Ok(())
             });
-            compiled.clear_bindings();
             (ran, true)
         });
         ran.map_err(|error| self.exec_error(&error))?

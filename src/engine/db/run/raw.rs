@@ -8,8 +8,10 @@ use std::path::Path;
 use std::ptr::{NonNull, null_mut};
 
 use rusqlite::functions::Context;
-use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Result, ffi};
+use rusqlite::types::{Assign, ToSql, ValueRef};
+use rusqlite::{Connection, Result, Statement, ffi};
+
+use crate::engine::db::sql::row::Literal;
 
 /// The heap memory used by the loaded schema.
 pub(in crate::engine::db) fn schema_bytes(connection: &Connection) -> u64 {
@@ -59,6 +61,41 @@ pub(super) fn read_real(number: &[u8]) -> Option<f64> {
     text[..BYTES_MAX].get_mut(..number.len())?.copy_from_slice(number);
     // SAFETY: the text ends with a NUL, and SQLite keeps no pointer.
     Some(unsafe { quorlite_read_real(text.as_ptr().cast()) })
+}
+
+/// Binds `values` to the parameters of `compiled` without copying their texts, calls `run`, and
+/// removes the values again. Returns SQLite's error if it rejects a value.
+pub(super) fn with_lent_values<T>(
+    compiled: &mut Statement<'_>,
+    values: &[Literal<'_>],
+    run: impl FnOnce(&mut Statement<'_>) -> T,
+) -> Result<T> {
+    struct Lent<'v>(&'v Literal<'v>);
+    impl ToSql for Lent<'_> {
+        fn to_sql(&self, parameter: Assign<'_>) -> Result<()> {
+            match self.0 {
+                Literal::Null => parameter.assign_null(),
+                Literal::Integer(integer) => parameter.assign_int(*integer),
+                Literal::Real(real) => parameter.assign_real(*real),
+                // SAFETY: the text outlives `Borrower`, which makes SQLite forget the pointer.
+                Literal::Text(text) => unsafe {
+                    parameter.assign_text_slice(&**text, ffi::SQLITE_STATIC())
+                },
+                Literal::Blob(bytes) => parameter.assign_transient_blob(bytes),
+            }
+        }
+    }
+    struct Borrower<'b, 's>(&'b mut Statement<'s>);
+    impl Drop for Borrower<'_, '_> {
+        fn drop(&mut self) {
+            self.0.clear_bindings();
+        }
+    }
+    let borrower = Borrower(compiled);
+    for (position, value) in (1_usize..).zip(values) {
+        borrower.0.raw_bind_parameter(position, Lent(value))?;
+    }
+    Ok(run(borrower.0))
 }
 
 /// One step in the outline of a statement. See `untyped::uses`.

@@ -6,6 +6,8 @@
 //! count as literals. For any other syntax these functions return `None`, and the statement is left
 //! to SQLite's parser.
 
+use std::borrow::Cow;
+
 use super::class::StatementClass;
 use super::lexer::{self, Kind, Tokens};
 use crate::common::util::hex;
@@ -17,6 +19,33 @@ const READ_VALUES_MAX: usize = 8192;
 
 /// A dump nests one `replace()` for line feeds and one for carriage returns.
 const REPLACEMENTS_MAX: usize = 2;
+
+/// A shorter text is searched for its end byte by byte, which is faster than a call of `memchr`.
+const SHORT_TEXT_BYTES: usize = 8;
+
+/// The value of a literal. A text without escapes borrows from the SQL, because allocating each one
+/// would take longer than inserting it.
+#[derive(Debug, PartialEq)]
+pub(in crate::engine::db) enum Literal<'t> {
+    Null,
+    Integer(i64),
+    Real(f64),
+    /// UTF-8, if the SQL is.
+    Text(Cow<'t, [u8]>),
+    Blob(Vec<u8>),
+}
+
+impl Literal<'_> {
+    fn into_value(self) -> Option<Value> {
+        Some(match self {
+            Self::Null => Value::Null,
+            Self::Integer(integer) => Value::Integer(integer),
+            Self::Real(real) => Value::Real(real),
+            Self::Text(text) => Value::Text(String::from_utf8(text.into_owned()).ok()?),
+            Self::Blob(bytes) => Value::Blob(bytes),
+        })
+    }
+}
 
 /// What the value of a literal depends on.
 #[derive(Clone, Copy)]
@@ -33,6 +62,7 @@ pub(in crate::engine::db) fn with_parameters(sql: &str, rules: LiteralRules) -> 
     let mut values = Vec::with_capacity(8);
     let rest = read_row(row.as_bytes(), rules, &mut values)?;
     let sql = [head, "(", &"?,".repeat(values.len() - 1), "?)"].concat();
+    let values = values.into_iter().map(Literal::into_value).collect::<Option<_>>()?;
     let parameters = Parameters::Positional(values);
     matches!(rest.trim_ascii(), b"" | b";").then_some(Statement { sql, parameters })
 }
@@ -69,17 +99,18 @@ impl<'s> InsertTemplate<'s> {
 
     /// Parses the complete statements at the start of `text` that match this template, and appends
     /// their values to `values`. Returns their length in bytes.
-    pub(in crate::engine::db) fn read_rows(
+    pub(in crate::engine::db) fn read_rows<'t>(
         self,
-        text: &[u8],
+        text: &'t [u8],
         rules: LiteralRules,
-        values: &mut Vec<Value>,
+        values: &mut Vec<Literal<'t>>,
     ) -> usize {
         let (mut rest, mut count) = (text, values.len());
         while count + self.columns <= READ_VALUES_MAX
             && let Some(row) = rest.trim_ascii_start().strip_prefix(self.head.as_bytes())
             && let Some([b';', tail @ ..]) = read_row(row, rules, values)
             && values.len() == count + self.columns
+            && is_utf8(&row[..row.len() - tail.len()])
         {
             (rest, count) = (tail, values.len());
         }
@@ -88,12 +119,19 @@ impl<'s> InsertTemplate<'s> {
     }
 }
 
+fn is_utf8(text: &[u8]) -> bool {
+    text.is_ascii() || str::from_utf8(text).is_ok()
+}
+
 /// Reads literals in parentheses, and returns the text after them.
-fn read_row<'t>(text: &'t [u8], rules: LiteralRules, values: &mut Vec<Value>) -> Option<&'t [u8]> {
+fn read_row<'t>(
+    text: &'t [u8],
+    rules: LiteralRules,
+    values: &mut Vec<Literal<'t>>,
+) -> Option<&'t [u8]> {
     let mut rest = text.trim_ascii_start().strip_prefix(b"(")?;
     loop {
-        let (value, after) = literal(rest.trim_ascii_start(), rules)?;
-        values.push(value);
+        let after = read_literal(rest.trim_ascii_start(), rules, values)?;
         rest = match after.trim_ascii_start() {
             [b',', rest @ ..] => rest,
             [b')', rest @ ..] => return Some(rest),
@@ -129,27 +167,35 @@ pub(in crate::engine::db) fn split_head(sql: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// Reads a literal, and returns it with the text after it.
-fn literal(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
-    let (text, rest) = match sql {
-        [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => return number(sql, rules),
-        [b'\'', ..] => string(sql)?,
-        [b'r', ..] if rules.knows_functions => replaced(sql, REPLACEMENTS_MAX)?,
-        [b'u', ..] if rules.knows_functions => unescaped(sql)?,
+/// Appends a literal to `values`, and returns the text after it.
+#[inline]
+fn read_literal<'t>(
+    sql: &'t [u8],
+    rules: LiteralRules,
+    values: &mut Vec<Literal<'t>>,
+) -> Option<&'t [u8]> {
+    let text = |(text, rest)| (Literal::Text(text), rest);
+    let (value, rest) = match sql {
+        [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => number(sql, rules)?,
+        [b'\'', ..] => text(string(sql)?),
+        [b'r', ..] if rules.knows_functions => text(replaced(sql, REPLACEMENTS_MAX)?),
+        [b'u', ..] if rules.knows_functions => text(unescaped(sql)?),
         [b'x' | b'X', rest @ ..] => {
             let (digits, rest) = quoted(rest)?;
-            return Some((Value::Blob(hex::decode(str::from_utf8(digits).ok()?)?), rest));
+            (Literal::Blob(hex::decode(str::from_utf8(digits).ok()?)?), rest)
         }
         _ => {
             let (word, rest) = sql.split_at_checked("NULL".len())?;
-            return word.eq_ignore_ascii_case(b"NULL").then_some((Value::Null, rest));
+            word.eq_ignore_ascii_case(b"NULL").then_some((Literal::Null, rest))?
         }
     };
-    Some((Value::Text(String::from_utf8(text).ok()?), rest))
+    values.push(value);
+    Some(rest)
 }
 
 /// `sql` begins with a digit, or with a minus and a digit.
-fn number(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
+#[inline]
+fn number(sql: &[u8], rules: LiteralRules) -> Option<(Literal<'_>, &[u8])> {
     let (sign, mut rest) = if let [b'-', rest @ ..] = sql { (-1, rest) } else { (1, sql) };
     let mut integer = Some(0_i64);
     while let [digit @ b'0'..=b'9', tail @ ..] = rest {
@@ -165,8 +211,8 @@ fn number(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
         (integer, rest) = (None, skip_digits(digits));
     }
     let value = match integer {
-        Some(integer) => Value::Integer(integer),
-        None => Value::Real((rules.read_real)(&sql[..sql.len() - rest.len()])?),
+        Some(integer) => Literal::Integer(integer),
+        None => Literal::Real((rules.read_real)(&sql[..sql.len() - rest.len()])?),
     };
     Some((value, rest))
 }
@@ -179,24 +225,35 @@ fn skip_digits(mut text: &[u8]) -> &[u8] {
 }
 
 /// Reads from a quote to the next one. A NUL or a carriage return is left to `decoder`.
+#[inline]
 fn quoted(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = sql.strip_prefix(b"'")?;
-    let (inside, rest) = rest.split_at(memchr::memchr3(b'\'', 0, b'\r', rest)?);
+    let mut start = rest.iter().take(SHORT_TEXT_BYTES);
+    let length = start
+        .position(|byte| matches!(byte, b'\'' | 0 | b'\r'))
+        .or_else(|| memchr::memchr3(b'\'', 0, b'\r', rest))?;
+    let (inside, rest) = rest.split_at(length);
     Some((inside, rest.strip_prefix(b"'")?))
 }
 
-fn string(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+/// The value of a text, and the SQL after it.
+type TextAndRest<'t> = (Cow<'t, [u8]>, &'t [u8]);
+
+#[inline]
+fn string(sql: &[u8]) -> Option<TextAndRest<'_>> {
     let (first, mut rest) = quoted(sql)?;
+    if rest.first() != Some(&b'\'') {
+        return Some((first.into(), rest));
+    }
     while let [b'\'', ..] = rest {
         rest = quoted(rest)?.1;
     }
-    let text = sql[1..sql.len() - rest.len() - 1].to_vec();
-    let has_quotes = text.len() > first.len();
-    Some((if has_quotes { decode(text, b'\'', &|_| Some((b'\'', 2)))? } else { text }, rest))
+    let text = &sql[1..sql.len() - rest.len() - 1];
+    Some((decode(text.into(), b'\'', &|_| Some((b'\'', 2)))?, rest))
 }
 
 /// Reads `replace('a\nb','\n',char(10))`, as `sqlite3` wrote it before version 3.50.
-fn replaced(sql: &[u8], depth_max: usize) -> Option<(Vec<u8>, &[u8])> {
+fn replaced(sql: &[u8], depth_max: usize) -> Option<TextAndRest<'_>> {
     let Some(rest) = sql.strip_prefix(b"replace(") else { return string(sql) };
     let (text, rest) = replaced(rest, depth_max.checked_sub(1)?)?;
     let (pattern, rest) = quoted(rest.strip_prefix(b",")?)?;
@@ -212,7 +269,7 @@ fn replaced(sql: &[u8], depth_max: usize) -> Option<(Vec<u8>, &[u8])> {
 }
 
 /// Reads `unistr('a\u000ab')`, if only control characters and backslashes are escaped.
-fn unescaped(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+fn unescaped(sql: &[u8]) -> Option<TextAndRest<'_>> {
     let (text, rest) = string(sql.strip_prefix(b"unistr(")?)?;
     let read = |at: &[u8]| match *at {
         [_, b'\\', ..] => Some((b'\\', 2)),
@@ -230,8 +287,8 @@ fn unescaped(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 type ReadEscape<'r> = &'r dyn Fn(&[u8]) -> Option<(u8, usize)>;
 
 /// Decodes the escapes in `text`, each of which begins with `marker`.
-fn decode(mut text: Vec<u8>, marker: u8, read: ReadEscape<'_>) -> Option<Vec<u8>> {
-    let (mut from, mut to) = (0, 0);
+fn decode<'t>(text: Cow<'t, [u8]>, marker: u8, read: ReadEscape<'_>) -> Option<Cow<'t, [u8]>> {
+    let (mut text, mut from, mut to) = (text.into_owned(), 0, 0);
     while let Some(plain) = memchr::memchr(marker, &text[from..]) {
         let (byte, length) = read(&text[from + plain..])?;
         text.copy_within(from..from + plain, to);
@@ -239,7 +296,7 @@ fn decode(mut text: Vec<u8>, marker: u8, read: ReadEscape<'_>) -> Option<Vec<u8>
         (from, to) = (from + plain + length, to + plain + 1);
     }
     text.drain(to..from);
-    Some(text)
+    Some(text.into())
 }
 
 #[cfg(test)]
@@ -276,6 +333,7 @@ mod tests {
             let (sql, mut values) = (split("INSERT INTO t VALUES(1,2)").unwrap().sql, Vec::new());
             let length = InsertTemplate::new(&sql).read_rows(text, RULES, &mut values);
             assert_eq!(length == 0, values.is_empty());
+            let values = values.into_iter().map(|value| value.into_value().unwrap()).collect();
             (length > 0)
                 .then_some((length, Statement { sql, parameters: Parameters::Positional(values) }))
         };
