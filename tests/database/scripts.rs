@@ -79,6 +79,8 @@ fn a_script_that_fails_leaves_nothing() {
         load(&mut db, b"PRAGMA writable_schema=ON; INSERT INTO sqlite_schema VALUES(1,2,3,4,5);")
             .unwrap();
     assert!(schema.contains("may not be modified (statement 2)"), "{schema}");
+    let late = load(&mut db, b"SELECT 1;\nSELECT\n\xff;").unwrap();
+    assert_eq!(late, "error: the script is not UTF-8 (line 3)");
     assert_eq!(load(&mut db, b"SELECT \xff;").unwrap(), "error: the script is not UTF-8");
     let literal = load(&mut db, b"SELECT '\xff';").unwrap();
     assert!(literal.starts_with("error: the script is not UTF-8: convert it"), "{literal}");

@@ -38,6 +38,11 @@ const READ_BYTES: usize = 128 << 10;
 /// Bytes of output between checks of free disk space.
 const SPACE_CHECK_BYTES: u64 = 16 << 20;
 
+/// How much of a text is split into statements to check its encoding. Splitting all of it would
+/// take longer than receiving it. `sql::decoder` finds a later invalid byte when the text runs, and
+/// the script is then rolled back.
+const CHECKED_BYTES_MAX: u64 = 1 << 20;
+
 /// The kind of an uploaded file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -245,8 +250,8 @@ impl fmt::Debug for Upload<'_> {
 }
 
 /// Checks incrementally that a stream is SQL text, so that any other file is refused before it is
-/// stored. It has no NUL, and is UTF-8 except where `sql::decoder` may accept other bytes: in
-/// comments, and from the start of a dump on.
+/// stored. It has no NUL, and its start is UTF-8 except where `sql::decoder` may accept other bytes:
+/// in comments and in a dump.
 #[derive(Default)]
 struct TextValidator {
     splitter: Splitter,
@@ -266,7 +271,7 @@ impl TextValidator {
         let bytes = joined.as_deref().unwrap_or(bytes);
         let nul = memchr::memchr(0, bytes);
         let mut rest = &bytes[..nul.unwrap_or(bytes.len())];
-        while !self.decoder.is_in_dump()
+        while !self.accepts_any_byte()
             && let Err(error) = str::from_utf8(rest)
         {
             let (valid, invalid) = rest.split_at(error.valid_up_to());
@@ -283,10 +288,14 @@ impl TextValidator {
         if nul.is_some() { Err(LoadError::Unknown { at: self.checked }) } else { Ok(()) }
     }
 
-    /// Follows the statements until a dump begins, so that its rows cost nothing.
+    fn accepts_any_byte(&self) -> bool {
+        self.decoder.is_in_dump() || self.checked > CHECKED_BYTES_MAX
+    }
+
+    /// Follows the statements for as long as the position of a byte matters.
     fn accept(&mut self, mut bytes: &[u8]) {
         self.checked += bytes.len() as u64;
-        while !bytes.is_empty() && !self.decoder.is_in_dump() {
+        while !bytes.is_empty() && !self.accepts_any_byte() {
             let end = self.splitter.find_end(bytes);
             let (read, rest) = bytes.split_at(end.map_or(bytes.len(), |end| end + 1));
             self.tail.extend_from_slice(&read[read.len().saturating_sub(TAIL_BYTES)..]);
@@ -301,7 +310,7 @@ impl TextValidator {
     /// Fails unless the next byte may be invalid.
     fn check_invalid(&self) -> Result<(), LoadError> {
         let at = self.checked;
-        if self.decoder.is_in_dump() || self.splitter.is_in_comment() {
+        if self.accepts_any_byte() || self.splitter.is_in_comment() {
             Ok(())
         } else if self.splitter.is_in_quotes() {
             Err(LoadError::Text(format!("byte {at} of the text is not UTF-8: {ENCODING_ADVICE}")))
@@ -369,6 +378,21 @@ mod tests {
         assert!(matches!(broken.feed(b"x"), Err(LoadError::Unknown { at: 3 })));
         let mut with_nul = TextValidator::default();
         assert!(matches!(with_nul.feed(b"ab\0"), Err(LoadError::Unknown { at: 2 })));
+    }
+
+    #[test]
+    fn only_the_start_must_be_utf8_but_a_nul_is_refused_anywhere() {
+        let last = usize::try_from(CHECKED_BYTES_MAX).unwrap();
+        for (at, byte, is_accepted) in
+            [(last, 0xe2, false), (last + 1, 0xe2, true), (last + 1, 0, false)]
+        {
+            let text = [&vec![b' '; at][..], &[byte, b';']].concat();
+            for size in [4096, at + 1, text.len()] {
+                let mut check = TextValidator::default();
+                let fed = text.chunks(size).try_for_each(|chunk| check.feed(chunk));
+                assert_eq!(fed.and_then(|()| check.finish()).is_ok(), is_accepted, "{at} {size}");
+            }
+        }
     }
 
     #[test]

@@ -30,6 +30,7 @@ use crate::engine::db::run::query_log::StatementTimer;
 use crate::engine::db::run::{authorizer, schema};
 use crate::engine::db::running;
 use crate::engine::db::sql::class::StatementClass;
+use crate::engine::db::sql::decoder::DecodeError;
 use crate::engine::db::sql::foreign_keys::ForeignKeysTracker;
 use crate::engine::db::sql::nesting::TransactionNesting;
 use crate::engine::db::sql::part::{ScriptStatement, is_generated_script};
@@ -440,7 +441,11 @@ fn defines(name: &str, sql: &str) -> Result<bool, Fault> {
 
 fn next(statements: &mut Statements<'_>) -> Result<Option<String>, ExecError> {
     statements.next().map_err(|error| {
-        let message = error.to_string();
+        let mut message = error.to_string();
+        // The upload reports the position of an invalid byte only near the start of the text.
+        if error.get_ref().is_some_and(|inner| inner.is::<DecodeError>()) && statements.line() > 1 {
+            message += &format!(" (line {})", statements.line());
+        }
         if error.kind() == io::ErrorKind::InvalidData {
             return ExecError::Failed(message);
         }
