@@ -15,9 +15,14 @@ use super::connection::{ServerResponse, SideEffect};
 use super::failure::Failure;
 use super::results::{PartEnd, PartPosition, ResponseBody};
 
-/// The size after which a part ends. Its parsed values need up to eight times as much memory. The
-/// table format sizes its columns from the first part, which holds thousands of ordinary rows.
-const PART_BYTES: usize = 512 << 10;
+/// The size after which a part ends if a result begins in it. Its parsed values need up to eight
+/// times as much memory. The table format sizes its columns from such a part, which holds thousands
+/// of ordinary rows.
+const FIRST_PART_BYTES: usize = 512 << 10;
+
+/// The size of the rows in a part that only continues a result. While the client prints a larger
+/// part, the buffers between the programs fill up, and the server has to wait.
+const LATER_PART_BYTES: usize = 32 << 10;
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 32 << 10;
@@ -58,6 +63,8 @@ pub(super) struct ResponseParts {
 struct JsonScan {
     /// The number of bytes scanned.
     at: usize,
+    /// The part may end from this offset on.
+    full_at: usize,
     depth: usize,
     is_in_string: bool,
     /// The last bracket or quote, or the last comma once the part is full.
@@ -71,7 +78,8 @@ struct JsonScan {
 
 impl ResponseParts {
     pub(super) fn new(source: ResponseSource, effect: SideEffect) -> ResponseParts {
-        let (position, scan) = (PartPosition::default(), JsonScan::default());
+        let scan = JsonScan { full_at: FIRST_PART_BYTES, ..JsonScan::default() };
+        let position = PartPosition::default();
         ResponseParts { source: Some(source), effect, bytes: Vec::new(), position, scan }
     }
 
@@ -85,6 +93,9 @@ impl ResponseParts {
         let JsonScan { at, results, heading: (from, to), .. } = std::mem::take(&mut self.scan);
         let is_continued = end == PartEnd::InRows;
         let heading = if is_continued { &self.bytes[from..to] } else { &[] };
+        // Long headings make the parts longer, because each part repeats them.
+        let continued_bytes = (LATER_PART_BYTES + 8 * heading.len()).min(FIRST_PART_BYTES);
+        self.scan.full_at = if is_continued { continued_bytes } else { FIRST_PART_BYTES };
         let next = [b"{\"results\":[", heading, &self.bytes[at + 1..]].concat();
         let mut bytes = std::mem::replace(&mut self.bytes, next);
         bytes.truncate(at);
@@ -126,7 +137,7 @@ impl JsonScan {
     /// `None` if more input is needed.
     fn find_cut(&mut self, bytes: &[u8]) -> Option<PartEnd> {
         while let Some(rest @ [_, ..]) = bytes.get(self.at..) {
-            let is_full = self.at >= PART_BYTES;
+            let is_full = self.at >= self.full_at;
             let found = if self.is_in_string {
                 memchr::memchr2(b'"', b'\\', rest)
             } else if is_full {
@@ -166,9 +177,41 @@ impl JsonScan {
             }
             b']' | b'}' => {
                 self.depth = self.depth.saturating_sub(1);
-                self.results += usize::from(self.depth == BETWEEN_RESULTS);
+                if self.depth == BETWEEN_RESULTS {
+                    self.results += 1;
+                    self.full_at = FIRST_PART_BYTES;
+                }
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Cursor, Read};
+
+    use super::*;
+
+    #[test]
+    fn only_parts_that_continue_a_result_are_small() {
+        const ROWS: usize = 200_000;
+        let result = format!(r#"{{"columns":["a"],"values":[{}[1]]}}"#, "[1],".repeat(ROWS - 1));
+        let mut response = Cursor::new(format!(r#"{{"results":[{result},{result}]}}"#));
+        let source = Box::new(move |buffer: &mut [u8]| Ok(response.read(buffer)?));
+        let mut total = 0;
+        for part in ResponseParts::new(source, SideEffect::None) {
+            let part = part.unwrap();
+            for rows in part.results().unwrap().rows() {
+                let bytes = rows.values.iter().len() * "[1],".len();
+                if rows.is_continued {
+                    assert!(bytes < 2 * LATER_PART_BYTES, "{bytes}");
+                } else {
+                    assert!(bytes > FIRST_PART_BYTES / 2, "{bytes}");
+                }
+                total += rows.values.iter().len();
+            }
+        }
+        assert_eq!(total, 2 * ROWS);
     }
 }

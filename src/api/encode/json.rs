@@ -60,24 +60,11 @@ const MAY_NEED_ESCAPE: [bool; 256] = {
 };
 
 pub(in crate::api) fn push_integer(out: &mut Vec<u8>, value: i64) {
-    if value < 0 {
-        out.push(b'-');
-    }
-    push_unsigned(out, value.unsigned_abs());
+    serde_json::to_writer(out, &value).expect("a Vec takes everything");
 }
 
-pub(in crate::api) fn push_unsigned(out: &mut Vec<u8>, mut value: u64) {
-    let mut digits = [0; 20];
-    let mut start = digits.len();
-    loop {
-        start -= 1;
-        digits[start] = b"0123456789"[usize::try_from(value % 10).expect("a digit is below 10")];
-        value /= 10;
-        if value == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&digits[start..]);
+pub(in crate::api) fn push_unsigned(out: &mut Vec<u8>, value: u64) {
+    serde_json::to_writer(out, &value).expect("a Vec takes everything");
 }
 
 /// Appends a double. JSON has no infinity, so it becomes the string `"Infinity"` or `"-Infinity"`.

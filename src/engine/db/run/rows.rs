@@ -86,12 +86,11 @@ impl<'r, 's> FetchedRow<'r, 's> {
         // SQLite may allocate a value only now, and rusqlite panics if it cannot.
         let read = catch_unwind(AssertUnwindSafe(|| {
             for column in 0..columns {
-                let value = row.get_ref_unwrap(column);
+                let mut unkept = ValueRef::Null;
+                let value = fetched.kept.get_mut(column).unwrap_or(&mut unkept);
+                *value = row.get_ref_unwrap(column);
                 if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
                     fetched.payload_bytes += bytes.len();
-                }
-                if let Some(kept) = fetched.kept.get_mut(column) {
-                    *kept = value;
                 }
             }
         }));
@@ -118,15 +117,20 @@ impl<'r, 's> FetchedRow<'r, 's> {
         (self.payload_bytes + self.columns * size_of::<u64>()) as u64
     }
 
+    /// Passes a value to `read` by reference, because copying one that was just written stalls the
+    /// processor.
     #[inline]
-    fn value(&self, column: usize) -> ValueRef<'_> {
-        self.kept.get(column).copied().unwrap_or_else(|| self.row.get_ref_unwrap(column))
+    fn read<'v, T>(&'v self, column: usize, read: impl FnOnce(&ValueRef<'v>) -> T) -> T {
+        match self.kept.get(column) {
+            Some(value) => read(value),
+            None => read(&self.row.get_ref_unwrap(column)),
+        }
     }
 }
 
 impl Row for FetchedRow<'_, '_> {
     fn cell(&self, column: usize) -> Cell<'_> {
-        match self.value(column) {
+        self.read(column, |value| match *value {
             ValueRef::Null => Cell::Null,
             ValueRef::Integer(integer) => Cell::Integer(integer),
             ValueRef::Real(real) => Cell::Real(real),
@@ -135,11 +139,14 @@ impl Row for FetchedRow<'_, '_> {
                 str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into),
             ),
             ValueRef::Blob(bytes) => Cell::Blob(bytes),
-        }
+        })
     }
 
     fn text_bytes(&self, column: usize) -> Option<&[u8]> {
-        if let ValueRef::Text(bytes) = self.value(column) { Some(bytes) } else { None }
+        self.read(
+            column,
+            |value| if let ValueRef::Text(bytes) = *value { Some(bytes) } else { None },
+        )
     }
 }
 
