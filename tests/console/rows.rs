@@ -48,8 +48,9 @@ fn text_can_be_kept_from_running_in_a_spreadsheet() {
     let csv = |more: &str| server.post(&format!("/db/query?format=csv{more}"), &select).text();
     assert_eq!(csv(""), "@a,b,c,d,e\n\"=1,2\",-1,-1,a=,+AA=\n");
     assert_eq!(csv("&no_formulas"), "'@a,b,c,d,e\n\"'=1,2\",'-1,-1,a=,'+AA=\n");
-    let inner = server.post("/db/query?format=csv&no_formulas", &json!(["SELECT 'a;=1' a"])).text();
-    assert_eq!(inner, "a\na;'=1\n");
+    let inner = json!(["SELECT 'a;=1' a, 'b\t@2' b"]);
+    let inner = server.post("/db/query?format=csv&no_formulas", &inner).text();
+    assert_eq!(inner, "a,b\na;'=1,b\t'@2\n");
 }
 
 #[test]
