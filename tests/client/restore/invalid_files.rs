@@ -5,6 +5,7 @@ use super::{SCHEMA, digest, file_names, gzip, leave_open, put, put_database, res
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::Random;
+use crate::support::server::Server;
 
 fn noise(length: usize) -> Vec<u8> {
     let mut random = Random(7);
@@ -84,6 +85,26 @@ fn an_invalid_file_is_diagnosed_and_changes_nothing() {
     }
     assert_eq!(digest(&server), before);
     assert_eq!(index(), index_before, "nothing was ever proposed");
+}
+
+#[test]
+fn a_late_byte_that_is_not_utf8_is_refused_with_its_line() {
+    let server = Server::fresh();
+    let before = digest(&server);
+    // An upload checks the encoding of only its first MiB.
+    let rows = format!("INSERT INTO a VALUES('{}');\n", "x".repeat(1000)).repeat(1100);
+    let last = b"INSERT INTO a VALUES('caf\xe9');\n";
+    let text = [b"CREATE TABLE a(b);\n", rows.as_bytes(), last].concat();
+    put(&server, "text", &text);
+    // Without verification, the byte is an error of the script like any other.
+    for (option, status) in [("--yes", 7), ("--dry-run", 7), ("--replace", 7), ("--no-verify", 1)] {
+        let ran = restore(&server, &[option, "text"]);
+        ran.fails(status, "the script is not UTF-8: convert it");
+        assert!(ran.stderr.contains("(line 1102)"), "{option}: {}", ran.stderr);
+    }
+    let refused = server.request("POST", "/db/load", &[], &text).text();
+    assert!(refused.contains("not UTF-8") && refused.contains("(line 1102)"), "{refused}");
+    assert_eq!(digest(&server), before);
 }
 
 #[test]
