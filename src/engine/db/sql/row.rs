@@ -174,7 +174,14 @@ fn read_literal<'t>(
     rules: LiteralRules,
     values: &mut Vec<Literal<'t>>,
 ) -> Option<&'t [u8]> {
-    let text = |(text, rest)| (Literal::Text(text), rest);
+    // Most values are texts without escapes, and the general case would copy them.
+    if let Some((text, rest)) = quoted(sql)
+        && !rest.starts_with(b"'")
+    {
+        values.push(Literal::Text(text.into()));
+        return Some(rest);
+    }
+    let text = |(text, rest)| (Literal::Text(Cow::Owned(text)), rest);
     let (value, rest) = match sql {
         [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => number(sql, rules)?,
         [b'\'', ..] => text(string(sql)?),
@@ -236,24 +243,17 @@ fn quoted(sql: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((inside, rest.strip_prefix(b"'")?))
 }
 
-/// The value of a text, and the SQL after it.
-type TextAndRest<'t> = (Cow<'t, [u8]>, &'t [u8]);
-
-#[inline]
-fn string(sql: &[u8]) -> Option<TextAndRest<'_>> {
-    let (first, mut rest) = quoted(sql)?;
-    if rest.first() != Some(&b'\'') {
-        return Some((first.into(), rest));
-    }
+fn string(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let (_, mut rest) = quoted(sql)?;
     while let [b'\'', ..] = rest {
         rest = quoted(rest)?.1;
     }
     let text = &sql[1..sql.len() - rest.len() - 1];
-    Some((decode(text.into(), b'\'', &|_| Some((b'\'', 2)))?, rest))
+    Some((decode(text.to_vec(), b'\'', &|_| Some((b'\'', 2)))?, rest))
 }
 
 /// Reads `replace('a\nb','\n',char(10))`, as `sqlite3` wrote it before version 3.50.
-fn replaced(sql: &[u8], depth_max: usize) -> Option<TextAndRest<'_>> {
+fn replaced(sql: &[u8], depth_max: usize) -> Option<(Vec<u8>, &[u8])> {
     let Some(rest) = sql.strip_prefix(b"replace(") else { return string(sql) };
     let (text, rest) = replaced(rest, depth_max.checked_sub(1)?)?;
     let (pattern, rest) = quoted(rest.strip_prefix(b",")?)?;
@@ -269,7 +269,7 @@ fn replaced(sql: &[u8], depth_max: usize) -> Option<TextAndRest<'_>> {
 }
 
 /// Reads `unistr('a\u000ab')`, if only control characters and backslashes are escaped.
-fn unescaped(sql: &[u8]) -> Option<TextAndRest<'_>> {
+fn unescaped(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let (text, rest) = string(sql.strip_prefix(b"unistr(")?)?;
     let read = |at: &[u8]| match *at {
         [_, b'\\', ..] => Some((b'\\', 2)),
@@ -287,8 +287,8 @@ fn unescaped(sql: &[u8]) -> Option<TextAndRest<'_>> {
 type ReadEscape<'r> = &'r dyn Fn(&[u8]) -> Option<(u8, usize)>;
 
 /// Decodes the escapes in `text`, each of which begins with `marker`.
-fn decode<'t>(text: Cow<'t, [u8]>, marker: u8, read: ReadEscape<'_>) -> Option<Cow<'t, [u8]>> {
-    let (mut text, mut from, mut to) = (text.into_owned(), 0, 0);
+fn decode(mut text: Vec<u8>, marker: u8, read: ReadEscape<'_>) -> Option<Vec<u8>> {
+    let (mut from, mut to) = (0, 0);
     while let Some(plain) = memchr::memchr(marker, &text[from..]) {
         let (byte, length) = read(&text[from + plain..])?;
         text.copy_within(from..from + plain, to);
@@ -296,7 +296,7 @@ fn decode<'t>(text: Cow<'t, [u8]>, marker: u8, read: ReadEscape<'_>) -> Option<C
         (from, to) = (from + plain + length, to + plain + 1);
     }
     text.drain(to..from);
-    Some(text.into())
+    Some(text)
 }
 
 #[cfg(test)]
