@@ -23,7 +23,7 @@ use ureq::{Agent, Error, RequestBuilder, Timeout};
 
 use crate::common::auth::Credentials;
 use crate::common::os::{self, SendWindow, SpinWait};
-use crate::common::{proxy, tls};
+use crate::common::tls;
 
 /// The stack size of a thread that resolves a name.
 const STACK_BYTES: usize = 512 << 10;
@@ -36,7 +36,7 @@ const UNSENT_BYTES_MAX: usize = 16 << 10;
 /// after a late `100 Continue`, ureq counts all buffered bytes as the head.
 const HEAD_BYTES_MAX: usize = 128 << 10;
 
-/// The common settings. The caller adds timeouts, and the proxy from [`proxy::find`].
+/// The common settings. The caller adds timeouts, and the proxy from [`super::proxy::find`].
 ///
 /// Redirects are not followed, because credentials are meant for one host.
 pub(crate) fn config() -> ConfigBuilder<AgentScope> {
@@ -88,10 +88,7 @@ pub(crate) fn log_in<B>(request: RequestBuilder<B>, url: &Uri) -> RequestBuilder
 
 /// Connects directly or through a proxy.
 pub(crate) fn connector(layer: tls::Layer) -> impl Connector {
-    ().chain(proxy::Forwarding)
-        .chain(ConnectProxyConnector::default())
-        .chain(TcpConnector::default())
-        .chain(layer)
+    ().chain(ConnectProxyConnector::default()).chain(TcpConnector::default()).chain(layer)
 }
 
 /// Resolves `host:port` within `wait_max`. A name is resolved on a separate thread, because the

@@ -3,20 +3,14 @@
 //! `HTTP_PROXY` applies to http and `HTTPS_PROXY` to https, each also in lower case. Hosts in
 //! `NO_PROXY` and loopback addresses are reached directly.
 //!
-//! https is tunnelled with CONNECT. Most proxies allow CONNECT only to port 443, so an http request
-//! is instead sent to the proxy with an absolute URL (RFC 9112, section 3.2.2). ureq cannot do that
-//! by itself, so `Forwarding` rewrites the request.
+//! ureq tunnels https with CONNECT. Most proxies allow CONNECT only to port 443, so it sends an
+//! http request to the proxy with an absolute URL instead (RFC 9112, section 3.2.2).
 
+use std::env;
 use std::net::IpAddr;
-use std::{env, fmt};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ureq::http::Uri;
-use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, Either, NextTimeout, Transport,
-};
-use ureq::{Agent, Error, Proxy, ProxyProtocol};
+use ureq::{Proxy, ProxyProtocol};
 
 /// The proxy for this URL, if any. Fails if the variable is invalid.
 pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
@@ -33,109 +27,6 @@ pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
     match proxy.protocol() {
         ProxyProtocol::Http | ProxyProtocol::Https => Ok(Some(proxy)),
         other => Err(format!("{name} asks for a {other} proxy; only http and https are known")),
-    }
-}
-
-/// A ureq connector that sends plain http through a proxy. It must precede the CONNECT connector.
-#[derive(Debug)]
-pub struct Forwarding;
-
-impl<In: Transport> Connector<In> for Forwarding {
-    type Out = Either<In, Forwarded>;
-
-    fn connect(
-        &self,
-        details: &ConnectionDetails<'_>,
-        chained: Option<In>,
-    ) -> Result<Option<Self::Out>, Error> {
-        if let Some(transport) = chained {
-            return Ok(Some(Either::A(transport)));
-        }
-        if details.needs_tls() {
-            return Ok(None);
-        }
-        let Some(proxy) = details.config.proxy() else { return Ok(None) };
-        let config = Agent::config_builder().proxy(None).build();
-        let inner = (details.run_connector)(&ConnectionDetails {
-            uri: proxy.uri(),
-            addrs: details.resolver.resolve(proxy.uri(), &config, details.timeout)?,
-            config: &config,
-            current_time: details.current_time.clone(),
-            run_connector: details.run_connector.clone(),
-            register_shutdown: details.register_shutdown.clone(),
-            ..*details
-        })?;
-        let proxy_head = ProxyHead::new(details.uri, proxy);
-        Ok(Some(Either::B(Forwarded { inner, proxy_head: Some(proxy_head) })))
-    }
-}
-
-/// The additions that a proxy needs in a request head.
-#[derive(Clone, PartialEq, Eq)]
-struct ProxyHead {
-    /// `http://host:port`, before the path.
-    origin: String,
-    /// The `Proxy-Authorization` header line, or empty.
-    user: String,
-}
-
-impl ProxyHead {
-    fn new(uri: &Uri, proxy: &Proxy) -> Self {
-        let authority = uri.authority().map_or("", |authority| authority.as_str());
-        let names = (proxy.username(), proxy.password());
-        let encoded = STANDARD.encode([names.0, names.1].map(Option::unwrap_or_default).join(":"));
-        let user = format!("Proxy-Authorization: Basic {encoded}\r\n");
-        let user = if names == (None, None) { String::new() } else { user };
-        Self { origin: format!("http://{authority}"), user }
-    }
-
-    /// Rewrites the start of a request for the proxy.
-    fn put_into(&self, head: &[u8]) -> Vec<u8> {
-        let path = head.iter().position(|&byte| byte == b' ').map_or(0, |at| at + 1);
-        let line = head.windows(2).position(|pair| pair == b"\r\n").map_or(path, |at| at + 2);
-        let parts =
-            [&head[..path], self.origin.as_bytes(), &head[path..line], self.user.as_bytes()];
-        [&parts.concat(), &head[line..]].concat()
-    }
-}
-
-/// A connection to a proxy, used for a single request.
-pub struct Forwarded {
-    inner: Box<dyn Transport>,
-    /// Consumed by the first write.
-    proxy_head: Option<ProxyHead>,
-}
-
-impl fmt::Debug for Forwarded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Forwarded").field("inner", &self.inner).finish_non_exhaustive()
-    }
-}
-
-impl Transport for Forwarded {
-    fn buffers(&mut self) -> &mut dyn Buffers {
-        self.inner.buffers()
-    }
-
-    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let Some(proxy_head) = self.proxy_head.take() else {
-            return self.inner.transmit_output(amount, timeout);
-        };
-        let head = proxy_head.put_into(&self.inner.buffers().output()[..amount]);
-        for piece in head.chunks(self.inner.buffers().output().len()) {
-            self.inner.buffers().output()[..piece.len()].copy_from_slice(piece);
-            self.inner.transmit_output(piece.len(), timeout)?;
-        }
-        Ok(())
-    }
-
-    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
-        self.inner.await_input(timeout)
-    }
-
-    /// Prevents reuse, because this layer cannot see where a second request would begin.
-    fn is_open(&mut self) -> bool {
-        false
     }
 }
 
@@ -204,17 +95,6 @@ fn is_within(host: &str, network: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn request_to_proxy_has_absolute_url() {
-        let uri = "http://db.example:4001/status?pretty".parse().unwrap();
-        let proxy = Proxy::new("http://me:se%20same@proxy:3128").unwrap();
-        let head = b"GET /status?pretty HTTP/1.1\r\nhost: db.example:4001\r\n\r\n{}";
-        let sent = String::from_utf8(ProxyHead::new(&uri, &proxy).put_into(head)).unwrap();
-        let expected = "GET http://db.example:4001/status?pretty HTTP/1.1\r\n\
-            Proxy-Authorization: Basic bWU6c2Ugc2FtZQ==\r\nhost: db.example:4001\r\n\r\n{}";
-        assert_eq!(sent, expected);
-    }
 
     #[test]
     fn exceptions_are_names_domains_networks_and_ports() {

@@ -14,8 +14,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::eventually;
 use crate::support::server::free_port;
+use crate::support::{eventually, tls_provider};
 
 /// Name of the server's only bucket.
 pub(crate) const BUCKET: &str = "copies";
@@ -168,9 +168,8 @@ impl FaultProxy {
     pub(crate) fn encrypt(&self) -> String {
         let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
         let certified = certified.expect("a certificate can be made");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let key = rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der());
-        let config = rustls::ServerConfig::builder_with_provider(provider)
+        let config = rustls::ServerConfig::builder_with_provider(tls_provider())
             .with_safe_default_protocol_versions()
             .expect("ring knows the suites")
             .with_no_client_auth()

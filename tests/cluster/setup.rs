@@ -14,11 +14,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::support::eventually;
 use crate::support::faults::{Fault, Faults};
 use crate::support::ports::free_port;
 use crate::support::programs::{client_program, server_program};
 use crate::support::skipping::{skip, skip_if_missing};
+use crate::support::{eventually, tls_provider};
 
 mod changes;
 mod clones;
@@ -210,7 +210,9 @@ fn a_host_that_presents_the_right_ca_without_its_key_gets_no_secret() {
     let pem = impostor.read("setup/node.pem");
     let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+    let builder = rustls::ServerConfig::builder_with_provider(tls_provider());
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let config = builder.with_no_client_auth().with_single_cert(chain, key);
     let (config, listener) = (Arc::new(config.unwrap()), TcpListener::bind(&first.http).unwrap());
     let authority = first.read("setup/ca.pem");
     let received = quorlite::os::spawn("impostor", move || {

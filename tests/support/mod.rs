@@ -107,3 +107,9 @@ pub(crate) fn environment_number(name: &str, default: u64) -> u64 {
     let Ok(text) = std::env::var(name) else { return default };
     text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}"))
 }
+
+/// The cryptography for the tests' own TLS clients and servers.
+#[expect(deprecated, reason = "the programs use `ring`, and no other provider is built")]
+pub(crate) fn tls_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
+}

@@ -5,13 +5,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 
-use crate::support::eventually;
 use crate::support::server::{Options, Server};
+use crate::support::{eventually, tls_provider};
 use crate::tls::certificates::{Authority, Identity};
 
 /// Default read and write timeout.
@@ -41,7 +40,7 @@ impl TestTlsClient {
     pub(crate) fn new(authority: &Authority, identity: Option<&Identity>) -> TestTlsClient {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(authority.der())).expect("it is an authority");
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(tls_provider())
             .with_safe_default_protocol_versions()
             .expect("ring knows them")
             .with_root_certificates(roots);

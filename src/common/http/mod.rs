@@ -3,13 +3,11 @@
 //!
 //! The server has no routing: each connection has a thread, on which a `Handler` processes its
 //! requests. httparse parses request heads. `tiny_http` only supplies the message types and formats
-//! response heads, because its own server (version 0.12) is not safe to expose to a network:
+//! response heads, because its own server (version 0.12.4) is not safe to expose to a network:
 //!
-//! * It has no timeouts and no limits.
-//! * One request with a huge `Content-Length` aborts the process.
-//! * One error from `accept` ends its accept loop.
-//! * The HTTP/2 preface leaks a thread.
-//! * A body that the handler does not read is executed as the next request.
+//! * It has no timeout except for the TLS handshake, so a silent client keeps a thread for ever.
+//! * It does not limit the length of a header line, or the number of headers or connections.
+//! * Any error from `accept` except `ECONNABORTED` ends its accept loop, for example `EMFILE`.
 //!
 //! A relay in front of that server could filter the requests, but was slower in a trial.
 //!

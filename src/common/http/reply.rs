@@ -195,16 +195,9 @@ fn print_fields(out: &mut Vec<u8>, status: u16, headers: &[Header]) -> Option<()
     Some(())
 }
 
-/// Builds a header, rejecting characters that would allow header injection.
+/// Builds a header. `tiny_http` rejects the characters that would allow header injection.
 fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
-    // `fold` has no early exit, unlike `all`, so the compiler can vectorise the check.
-    let all = |text: &str, is_allowed: fn(u8) -> bool| {
-        text.bytes().fold(true, |all, byte| all & is_allowed(byte))
-    };
-    let is_valid = !name.is_empty()
-        && all(name, |byte| byte.is_ascii_graphic() & (byte != b':'))
-        && all(value, |byte| (byte == b'\t') | (b' '..=b'~').contains(&byte));
-    if is_valid { tiny_http::Header::from_bytes(name, value).ok() } else { None }
+    tiny_http::Header::from_bytes(name, value).ok()
 }
 
 /// Copies a body from its source to the client. The head is sent with the first bytes.

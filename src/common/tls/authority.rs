@@ -148,7 +148,9 @@ mod tests {
         let (unconstrained, key) = new_authority().unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(read(&constrained_authority(&key).unwrap())).unwrap();
-        let verifier = WebPkiServerVerifier::builder(Arc::new(roots)).build().unwrap();
+        let provider = crate::common::tls::provider::provider();
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+        let verifier = verifier.build().unwrap();
         let private = ["localhost", "Box.LAN", "a.b.home.arpa"];
         for name in private.into_iter().chain(["milan", "a.lan.com", "10.0.0.1", "::1"]) {
             let (leaf, chain) =

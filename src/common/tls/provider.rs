@@ -4,12 +4,11 @@
 //! post-quantum key exchange. We keep it because the alternative needs AWS-LC, a second and much
 //! larger C library to build for every platform.
 
-#![allow(deprecated, reason = "a build without the lock file may get such a version of rustls")]
-
 use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, ring};
 
+#[expect(deprecated, reason = "see the module comment")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -27,7 +27,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use simple_dns::rdata::{RData, TXT};
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, ParsingOptions, Question, ResourceRecord, TYPE};
 use socket2::{Domain, Socket, Type};
 
 use super::DiscoveryError;
@@ -257,6 +257,11 @@ pub(super) fn interface(
     Ok(preferred.or_else(|| first(&|iface| is_lan(iface) && iface.is_oper_up())))
 }
 
+/// Unlike unicast DNS, multicast DNS allows several questions in a query and flags in the class.
+fn parse_mdns(packet: &[u8]) -> Option<Packet<'_>> {
+    Packet::parse_with(packet, ParsingOptions::new().mdns(true)).ok()
+}
+
 struct LanKey(LessSafeKey);
 
 struct LanQuery {
@@ -286,7 +291,7 @@ impl LanKey {
 
     /// Returns the answer packet if `packet` is a query that was created with this key.
     fn answer(&self, packet: &[u8], address: &str) -> Option<Vec<u8>> {
-        let qname = Packet::parse(packet).ok()?.questions.pop()?.qname;
+        let qname = parse_mdns(packet)?.questions.pop()?.qname;
         let digits = str::from_utf8(qname.as_bytes().next()?).ok()?;
         self.open(SERVICE, hex::decode(digits)?)?;
         let name = format!("{digits}{SERVICE}");
@@ -302,7 +307,7 @@ impl LanKey {
 
     /// Returns the Raft address in `packet` if it is an answer to exactly this query.
     fn address(&self, query: &LanQuery, packet: &[u8]) -> Option<String> {
-        let RData::TXT(text) = Packet::parse(packet).ok()?.answers.pop()?.rdata else {
+        let RData::TXT(text) = parse_mdns(packet)?.answers.pop()?.rdata else {
             return None;
         };
         let sealed = STANDARD.decode(String::try_from(text).ok()?).ok()?;
@@ -343,6 +348,16 @@ mod tests {
             assert_eq!(key.answer(&stranger.query().packet, "board:4002"), None);
             assert_eq!(stranger.address(&query, &answer), None);
         }
+    }
+
+    #[test]
+    fn a_query_may_have_several_questions() {
+        let key = LanKey::new(b"secret", "a");
+        let (other, query) = (key.query(), key.query());
+        let mut merged = parse_mdns(&other.packet).unwrap();
+        merged.questions.extend(parse_mdns(&query.packet).unwrap().questions);
+        let answer = key.answer(&merged.build_bytes_vec().unwrap(), "b:1").unwrap();
+        assert_eq!(key.address(&query, &answer).as_deref(), Some("b:1"));
     }
 
     #[test]

@@ -454,13 +454,15 @@ mod tests {
             ("0 0 3 * 1", [3, 5]),
             ("0 0 1-31/2 * 1", [3, 5]),
             ("0 0 * * 1", [5, 12]),
+            ("0 0 * * SUN-SUN", [4, 11]),
         ] {
             let schedule = CronSchedule::parse(text).unwrap();
             let first = schedule.next(0).unwrap();
             let days = [first, schedule.next(first).unwrap()].map(|at| at / day + 1);
             assert_eq!(days, expected, "{text}");
         }
-        for text in ["", "* * * *", "* * * * * *", "61 * * * *", "0 0 31 2 *", "nightly"] {
+        let malformed = ["", "* * * *", "* * * * * *", "nightly", "0 0 * * JAN", "0 0 5, * *"];
+        for text in malformed.into_iter().chain(["61 * * * *", "0 0 31 2 *"]) {
             let error = CronSchedule::parse(text).unwrap_err().to_string();
             assert!(error.contains("five fields"), "{text}: {error}");
         }

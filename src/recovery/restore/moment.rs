@@ -114,7 +114,7 @@ impl fmt::Display for Point {
 pub fn local_time(unix_milliseconds: i64) -> String {
     let time = Timestamp::from_millisecond(unix_milliseconds).unwrap_or_default();
     let zone = zones::local().unwrap_or(TimeZone::UTC);
-    time.to_zoned(zone).strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
+    time.to_zoned_datetime(zone).strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
 }
 
 /// Parses a time that is not in the future into milliseconds since 1970. A time without a zone is
@@ -135,7 +135,7 @@ fn parse_time_at(
     local: Option<TimeZone>,
 ) -> Result<Timestamp, TimeError> {
     let wrong = || TimeError::NoTime(text.to_owned());
-    let here = now.to_zoned(local.clone().unwrap_or(TimeZone::UTC));
+    let here = now.to_zoned_datetime(local.clone().unwrap_or(TimeZone::UTC));
     // `date` and logs put a space before the zone.
     let joined = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
     let (clock, name) = split_zone(text);
@@ -149,7 +149,7 @@ fn parse_time_at(
         here.checked_sub(span.abs()).map_err(|_| wrong())?.timestamp()
     } else {
         let zone = name.map_or(local, zones::named);
-        let today = now.to_zoned(zone.clone().unwrap_or(TimeZone::UTC)).date();
+        let today = now.to_zoned_datetime(zone.clone().unwrap_or(TimeZone::UTC)).date();
         // A bare number may be meant as an entry, and the parsers would drop an offset or a zone.
         let civil = if clock.contains(['+', '[']) {
             None

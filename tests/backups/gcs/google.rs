@@ -282,7 +282,7 @@ impl Google {
 fn verify(jwt: &str) -> Option<Value> {
     let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
     let (signed, signature) = jwt.rsplit_once('.')?;
-    let all = rustls::crypto::ring::default_provider().signature_verification_algorithms.mapping;
+    let all = crate::support::tls_provider().signature_verification_algorithms.mapping;
     let (_, rs256) = all.iter().find(|(scheme, _)| *scheme == SignatureScheme::RSA_PKCS1_SHA256)?;
     let key = rcgen::KeyPair::from_pem(KEY).expect("it is a key");
     rs256[0].verify_signature(key.public_key_raw(), signed.as_bytes(), &decode(signature)?).ok()?;

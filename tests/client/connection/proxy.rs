@@ -38,6 +38,17 @@ fn a_proxy_is_used_for_remote_hosts_only() {
 }
 
 #[test]
+fn a_proxy_gets_the_decoded_login_of_its_url() {
+    let home = tempfile::tempdir().unwrap();
+    let proxy = fake_leader("far");
+    let url = format!("http://me:se%20same@{}", proxy.address);
+    run(home.path(), &["-H", "db.example", "leader"], &[("HTTP_PROXY", &url)]).expect();
+    let head = &proxy.heads()[0];
+    let logins: Vec<_> = head.lines().filter(|line| line.contains("uthorization:")).collect();
+    assert_eq!(logins, ["proxy-authorization: Basic bWU6c2Ugc2FtZQ=="], "{head}");
+}
+
+#[test]
 fn a_failed_proxy_tunnel_counts_as_not_sent() {
     let home = tempfile::tempdir().unwrap();
     let refusing = Fake::start(|_| reply("403 Forbidden", &[], b""));

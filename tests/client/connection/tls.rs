@@ -10,7 +10,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     date_time_ymd,
 };
-use rustls::crypto::ring;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
@@ -18,6 +17,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use super::{fake_leader, leader, run};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::quorlite_alone;
+use crate::support::tls_provider;
 
 /// A certificate authority that exists only for one test.
 struct Authority {
@@ -70,7 +70,7 @@ struct FakeTlsServer {
 impl FakeTlsServer {
     /// Starts the server. If `clients` is given, it requires a client certificate from that CA.
     fn start(identity: &Identity, clients: Option<&Authority>, answer: Vec<u8>) -> FakeTlsServer {
-        let provider = Arc::new(ring::default_provider());
+        let provider = tls_provider();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .expect("ring knows them");
