@@ -25,6 +25,9 @@ const SCALE: f64 = f64::from_bits((1023 + 128) << 52);
 /// any length limit.
 const LONG_TEXT_BYTES: usize = 4 << 10;
 
+/// From this size on, vector instructions check a text faster than a plain loop does.
+const SHORT_TEXT_BYTES: usize = 24;
+
 pub(crate) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
     let mut text = Vec::new();
     push_value(&mut text, value.into());
@@ -144,7 +147,15 @@ pub(super) fn push_encoded(out: &mut Vec<u8>, units: &[u16], text: &[u8]) {
 
 /// Appends a text literal. NUL and carriage return are encoded with `replace` and `char`.
 pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
-    if is_plain(text) {
+    // Most texts are short and printable, and one pass over them is faster than several.
+    if text.len() < SHORT_TEXT_BYTES
+        && text.iter().all(|byte| matches!(byte, b' '..=b'&' | b'('..=b'~'))
+    {
+        out.reserve(text.len() + 2);
+        out.push(b'\'');
+        out.extend_from_slice(text);
+        return out.push(b'\'');
+    } else if is_plain(text) {
         return push_quoted(out, text, b'\'');
     }
     let Ok(mut text) = String::from_utf8(text.to_vec()) else {
