@@ -196,7 +196,7 @@ struct RequestError {
 pub(super) struct Rows<'a> {
     pub(super) columns: Vec<String>,
     /// The declared type of each column in lower case, or else the type of its first value.
-    types: Vec<String>,
+    pub(super) types: Vec<String>,
     /// The positions of the table columns that have no declared type.
     untyped: Vec<usize>,
     pub(super) values: Values<'a>,

@@ -2,13 +2,14 @@
 //!
 //! PowerShell and Excel save UTF-16, and many Windows editors add a BOM to UTF-8. Read every file
 //! that a person may have saved through [`Utf8`], which yields plain UTF-8.
+//!
+//! UTF-16 is decoded by the standard library, which keeps 160 kB of `encoding_rs` out of the server.
 
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use encoding_rs::{DecoderResult, Encoding};
 use sha2::{Digest as _, Sha256};
 
 /// Size of the decoder's input buffer.
@@ -17,21 +18,11 @@ const INPUT_BYTES: usize = 16 << 10;
 /// Bytes needed to detect the encoding: two UTF-16 code units.
 const START_BYTES: usize = 4;
 
-/// Minimum output buffer size. Characters may grow in UTF-8 and must not be split.
-const OUTPUT_BYTES_MIN: usize = 16;
-
 /// The name of a UTF-16 byte order, and the function that reads a code unit in that order.
 type Utf16 = (&'static str, fn([u8; 2]) -> u16);
 
 const UTF_16LE: Utf16 = ("UTF-16LE", u16::from_le_bytes);
 const UTF_16BE: Utf16 = ("UTF-16BE", u16::from_be_bytes);
-
-/// A decoding function. Its arguments are the input, an empty output buffer, and whether the input
-/// ends here. It returns the number of bytes consumed, or `None` if the input is malformed.
-///
-/// Only [`Utf8::of`] uses `encoding_rs`, which keeps 160 kB of that crate's tables out of the
-/// server.
-type Decoder = Box<dyn FnMut(&[u8], &mut Vec<u8>, bool) -> Option<usize> + Send + Sync>;
 
 /// The BOMs and their encodings. UTF-8 needs no decoder.
 const BOMS: &[(&[u8], Option<Utf16>)] =
@@ -58,121 +49,60 @@ impl FileDigest {
 /// Input that needs no decoding passes through unchanged. The caller must validate it as UTF-8.
 pub struct Utf8<R> {
     source: R,
-    state: DecodeState,
-}
-
-enum DecodeState {
-    /// Nothing was read yet. Holds the encoding to assume if none is detected.
-    New(Option<Box<Decoding>>),
-    Plain(io::Cursor<Vec<u8>>),
-    Decoded(Box<Decoding>),
-}
-
-struct Decoding {
-    decoder: Decoder,
-    encoding: &'static str,
-    /// Read and not decoded yet.
+    /// Whether the first bytes have been read, which determine `utf16`.
+    has_begun: bool,
+    utf16: Option<Utf16>,
+    /// UTF-16 that is read and not decoded yet.
     input: Vec<u8>,
-    /// Decoded and not returned yet.
+    /// Text that is not returned yet.
     output: io::Cursor<Vec<u8>>,
-    is_finished: bool,
 }
 
 impl<R: Read> Utf8<R> {
     /// Detects the encoding from the first bytes.
     pub fn new(source: R) -> Utf8<R> {
-        Utf8 { source, state: DecodeState::New(None) }
-    }
-
-    /// Assumes `encoding`, unless the first bytes indicate another.
-    pub fn of(source: R, encoding: &'static Encoding) -> Utf8<R> {
-        let mut decoder = encoding.new_decoder_without_bom_handling();
-        let decoder: Decoder = Box::new(move |input, output, is_last| {
-            let longest = decoder.max_utf8_buffer_length_without_replacement(input.len())?;
-            output.resize(longest.max(OUTPUT_BYTES_MIN), 0);
-            let (result, read, written) =
-                decoder.decode_to_utf8_without_replacement(input, output, is_last);
-            output.truncate(written);
-            (result == DecoderResult::InputEmpty).then_some(read)
-        });
-        Utf8 { source, state: DecodeState::New(Some(Decoding::new(encoding.name(), decoder))) }
+        let (has_begun, utf16, input, output) = Default::default();
+        Utf8 { source, has_begun, utf16, input, output }
     }
 
     fn begin(&mut self) -> io::Result<()> {
-        let DecodeState::New(expected) = &mut self.state else { return Ok(()) };
         let mut start = read_start(&mut self.source)?;
-        let (bom, decoding) = match encoding_of(&start) {
-            Some((bom, utf16)) => (bom, utf16.map(Decoding::for_utf16)),
-            None => (0, expected.take()),
-        };
+        let (bom, utf16) = encoding_of(&start).unwrap_or_default();
         start.drain(..bom);
-        self.state = match decoding {
-            None => DecodeState::Plain(io::Cursor::new(start)),
-            Some(mut decoding) => {
-                decoding.input = start;
-                DecodeState::Decoded(decoding)
-            }
-        };
+        *if utf16.is_some() { &mut self.input } else { self.output.get_mut() } = start;
+        (self.has_begun, self.utf16) = (true, utf16);
+        Ok(())
+    }
+
+    /// Replaces `output` with the next text, which is empty at the end of the input.
+    fn decode(&mut self, (name, unit): Utf16) -> io::Result<()> {
+        let capacity = INPUT_BYTES - self.input.len();
+        let more = self.source.by_ref().take(capacity as u64).read_to_end(&mut self.input)?;
+        let units = self.input.as_chunks().0.iter().copied().map(unit);
+        let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
+        self.input.drain(..2 * text.encode_utf16().count());
+        // Up to three bytes may be the start of a surrogate pair.
+        if self.input.len() > if more < capacity { 0 } else { 3 } {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, Malformed(name)));
+        }
+        self.output = io::Cursor::new(text.into_bytes());
         Ok(())
     }
 }
 
 impl<R: Read> Read for Utf8<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.begin()?;
-        match &mut self.state {
-            DecodeState::New(_) => Ok(0),
-            DecodeState::Plain(start) => match start.read(buffer)? {
-                0 => self.source.read(buffer),
-                count => Ok(count),
-            },
-            DecodeState::Decoded(decoding) => decoding.read(&mut self.source, buffer),
+        if !self.has_begun {
+            self.begin()?;
         }
-    }
-}
-
-impl Decoding {
-    fn new(encoding: &'static str, decoder: Decoder) -> Box<Self> {
-        let output = io::Cursor::default();
-        Box::new(Self { decoder, encoding, input: Vec::new(), output, is_finished: false })
-    }
-
-    fn for_utf16((name, unit): Utf16) -> Box<Self> {
-        let decoder: Decoder = Box::new(move |input, output, is_last| {
-            let units = input.as_chunks().0.iter().copied().map(unit);
-            let mut read = 0;
-            for letter in char::decode_utf16(units).map_while(Result::ok) {
-                output.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
-                read += 2 * letter.len_utf16();
+        match (self.output.read(buffer)?, self.utf16) {
+            (0, None) => self.source.read(buffer),
+            (0, Some(utf16)) if !buffer.is_empty() => {
+                self.decode(utf16)?;
+                self.output.read(buffer)
             }
-            // Up to three bytes may be the start of a surrogate pair.
-            let left_max = if is_last { 0 } else { 3 };
-            (input.len() - read <= left_max).then_some(read)
-        });
-        Self::new(name, decoder)
-    }
-
-    fn read(&mut self, source: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let count = self.output.read(buffer)?;
-            if count > 0 || buffer.is_empty() || self.is_finished {
-                return Ok(count);
-            }
-            let capacity = INPUT_BYTES - self.input.len();
-            let more = source.by_ref().take(capacity as u64).read_to_end(&mut self.input)?;
-            self.decode(more < capacity)?;
+            (count, _) => Ok(count),
         }
-    }
-
-    fn decode(&mut self, is_last: bool) -> io::Result<()> {
-        let mut output = std::mem::take(&mut self.output).into_inner();
-        output.clear();
-        let read = (self.decoder)(&self.input, &mut output, is_last)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, Malformed(self.encoding)))?;
-        self.output = io::Cursor::new(output);
-        self.input.drain(..read);
-        self.is_finished = is_last;
-        Ok(())
     }
 }
 
@@ -283,11 +213,5 @@ mod tests {
         assert_eq!(error.to_string(), "the text looks like UTF-16LE but is invalid or truncated");
         let alone = [b"a\0".as_slice(), &0xd83d_u16.to_le_bytes(), b"b\0"].concat();
         assert!(io::read_to_string(Utf8::new(&alone[..])).is_err(), "half a letter");
-    }
-
-    #[test]
-    fn a_code_page_is_read_where_it_is_named() {
-        let read = Utf8::of(&b"Z\xfcrich \x80"[..], encoding_rs::WINDOWS_1252);
-        assert_eq!(io::read_to_string(read).unwrap(), "Z\u{fc}rich \u{20ac}");
     }
 }

@@ -234,6 +234,7 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "crc32c",
     "croner",
     "crossbeam-channel",
+    "csv-core",
     "encoding_rs",
     "flate2",
     "httparse",

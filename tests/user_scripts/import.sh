@@ -6,7 +6,7 @@ start_node 1
 sql "CREATE TABLE t(name TEXT UNIQUE, zip TEXT DEFAULT 'none', price REAL)"
 printf 'name,zip,price\r\n"O, Ann",00501,1.5\r\n' >a.csv
 quorlite import a.csv t
-printf 'Name;Price\nbob;1.234,50\n' | quorlite import - t
+printf 'Name;Price\nbob;1.234,50\n' | quorlite import --decimal comma - t
 echo '{"name": "cy", "zip": [1]}' | quorlite import - t
 echo '[{"name": "di", "price": 4.5}]' | quorlite import - t
 echo '5.5:ed' | quorlite import --no-header --columns price,name --separator : - t

@@ -1,5 +1,5 @@
 //! The `schema` and `tables` commands, which print the CREATE statements and the table names from
-//! `sqlite_schema`. Also looks up a table's columns for `import`.
+//! `sqlite_schema`.
 
 use std::io::Write as _;
 
@@ -12,7 +12,7 @@ use crate::client::output::{CellValue, LOSSLESS};
 use crate::client::results::{ResponseBody, StatementReply};
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
-use crate::engine::db::dump::{ShadowTables, literal, terminated};
+use crate::engine::db::dump::{ShadowTables, terminated};
 use crate::engine::db::raw_bytes::definition_text;
 
 /// Lists the schema without SQLite's internal objects.
@@ -76,20 +76,6 @@ impl TablesCommand {
         }
         Ok(())
     }
-}
-
-/// Returns the name and declared type of each column. The list is empty if the table does not
-/// exist.
-pub(super) fn columns(
-    session: &mut Session,
-    table: &str,
-) -> Result<Vec<(String, String)>, Failure> {
-    let sql = format!("SELECT name, type FROM pragma_table_info({})", literal::literal_of(table));
-    let pair = |row: Vec<String>| <[String; 2]>::try_from(row).ok().map(<(String, String)>::from);
-    Ok(query_as_text(session, &sql, &ReadLevelOptions::default())?
-        .into_iter()
-        .filter_map(pair)
-        .collect())
 }
 
 /// Returns the rows of a query about the schema, with all values as text.

@@ -10,6 +10,9 @@ use crate::client::statement_limit::has_memory_for;
 /// The limit if memory is plentiful, so that an unclosed quote in a huge file is reported quickly.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 
+/// SQLite's limit on the columns of a table.
+pub(super) const COLUMNS_MAX: usize = 2000;
+
 /// How much a record may grow between two checks. This is the size of one input buffer.
 pub(super) const CHECK_INTERVAL_BYTES: usize = 64 << 10;
 

@@ -5,18 +5,24 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::imports::COLUMN_N;
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::programs::client_program;
 use crate::support::server::Server;
 
-/// Runs the client against a server that always sends `answer`.
+/// Runs the client against a server that always sends `answer`, except to the query with which
+/// `import` finds the columns.
 fn against(
     answer: &'static [u8],
     arguments: &[&str],
     input: &str,
 ) -> crate::client::program::RunOutput {
-    let fake = Fake::start(move |_| answer.to_vec());
+    let is_import = arguments.contains(&"import");
+    let fake = Fake::start(move |head| match is_import && head.starts_with("POST /db/query") {
+        true => reply("200 OK", &[], COLUMN_N),
+        false => answer.to_vec(),
+    });
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let port = fake.address.port().to_string();
     let arguments = [&["-H", "127.0.0.1", "-p", &port], arguments].concat();
@@ -56,7 +62,7 @@ fn an_unknown_outcome_is_status_6_and_reports_its_lines() {
     let ran = against_json(unknown, header, &["script", "-"], script);
     ran.fails(6, "quorlite: stdin:3: lines 3 to 4: ");
     ran.fails(6, "leadership lost: the write may yet be applied");
-    let csv = "a,b\n1,2\n";
+    let csv = "n\n1\n";
     against_json(unknown, header, &["import", "-", "t"], csv).fails(6, "may yet be applied");
 
     // A truncated response means an unknown outcome for a write and a failure for a read.
@@ -77,7 +83,7 @@ fn a_write_with_an_incomplete_response_is_status_6() {
         let run = |arguments: &[&str], input| against_json(answer, "", arguments, input);
         run(&["execute", "DELETE FROM t"], "").fails(6, "the outcome is unknown, so check");
         run(&["script", "-"], "DELETE FROM t").fails(6, "the outcome is unknown, so check");
-        let ran = run(&["import", "-", "t"], "a\n1\n");
+        let ran = run(&["import", "-", "t"], "n\n1\n");
         ran.fails(6, "the outcome is unknown, so check");
         assert!(!ran.stderr.contains("nothing was imported"), "{}", ran.stderr);
         run(&["query", "SELECT 1"], "").fails(1, "the answer");

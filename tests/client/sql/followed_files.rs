@@ -58,13 +58,12 @@ fn lines_that_may_be_missing_from_a_file_are_reported() {
     let server = server();
     for (script, last, words) in [
         ("rows 0 >m.9; echo n,note >m; rows 1 2 3 >>m", 3, "its rotated files are not read"),
-        ("truncate -s -5 m; rows 4 5 >>m", 5, "m: the lines after line 3 are lost"),
-        ("truncate -s -5 m; truncate -s +99 m; rows 6 7 >>m", 7, "m:5: a line has only"),
+        ("truncate -s +99 m; rows 4 5 6 7 >>m", 7, "m:5: a line has only"),
         ("head -n 5 m >m.3; rows 8 >m", 8, "m.3: this copy ends before"),
-        ("printf 77, >>m; mv m m.2; rows 9 >m", 9, "m.2:2: \"77,\" has no line end"),
-        ("rows 10 >>m; mv m old; rows 11 >m", 11, "m: the file was moved"),
-        ("rm m; rows 12 >m", 12, "is gone or rewritten"),
-        ("echo packed >m.1.xz; rows 13 >>m", 13, "cannot read m.1.xz"),
+        ("printf 9,x >>m; mv m m.2; rows 10 >m", 10, "resuming after"),
+        ("rows 11 >>m; mv m old; rows 12 >m", 12, "m: the file was moved"),
+        ("rm m; rows 13 >m", 13, "is gone, so"),
+        ("echo packed >m.1.xz; rows 14 >>m", 14, "cannot read m.1.xz"),
     ] {
         run_script(server.temp_dir(), script);
         let _client = follow(&server, &["m"]);
@@ -73,23 +72,111 @@ fn lines_that_may_be_missing_from_a_file_are_reported() {
     }
 }
 
+/// Runs an import that must stop, and returns the values of `--resume-at` that it suggests.
+fn resume_points(server: &Server, words: &[&str]) -> Vec<String> {
+    let ran = quorlite(server, &[&["import", "--follow"], words, &["t"]].concat()).run();
+    ran.fails(2, "--resume-at");
+    let value = |rest: &str| rest.split([' ', '.']).next().unwrap_or_default().to_owned();
+    ran.stderr.split("--resume-at ").skip(1).map(value).collect()
+}
+
 #[test]
-fn edits_and_copies_by_hand_repeat_no_row() {
+fn an_edited_or_shrunk_file_stops_the_import_until_a_line_is_named() {
     let server = server();
     run_script(server.temp_dir(), "echo n,note >m; seq -f %.0f,$(printf %0100d 0) 40 >>m");
-    let _client = follow(&server, &["m"]);
+    let mut client = follow(&server, &["m"]);
     await_up_to(&server, 40);
+    run_script(server.temp_dir(), "sed -i 5d m; rows 41 >>m");
+    assert_eq!(client.status(), Some(2));
     for (script, last) in [
-        ("sed -i 5d m; rows 41 >>m", 41),
+        ("", 41),
         ("tail -n 20 m >new; mv new m; rows 42 >>m", 42),
         ("sed -i '$d' m; rows 43 >>m", 43),
-        ("cp m m-20260501; until [ m -nt m-20260501 ]; do sleep .1; touch m; done", 43),
-        ("rows 44 >>m; mv m m.1; rows 45 >m", 45),
+        (": >m; rows 44 45 >>m", 45),
+        ("sed -i s/44/0/ m; rows 46 >>m", 46),
+        ("truncate -s -6 m; rows 47 >>m", 47),
+    ] {
+        run_script(server.temp_dir(), script);
+        let point = resume_points(&server, &["m"]).remove(0);
+        await_up_to(&server, last - if last == 45 { 2 } else { 1 });
+        let _client = follow(&server, &["--resume-at", &point, "m"]);
+        await_up_to(&server, last);
+        // A service may keep the option, which has no effect any more.
+        if last == 47 {
+            let _restarted = follow(&server, &["--resume-at", &point, "m"]);
+            run_script(server.temp_dir(), "rows 48 >>m");
+            await_up_to(&server, 48);
+        }
+    }
+}
+
+#[test]
+fn a_dropped_table_stops_the_import_but_a_deletion_does_not() {
+    let server = server();
+    run_script(server.temp_dir(), "echo n,note >m; rows 1 >>m");
+    let mut client = follow(&server, &["m"]);
+    await_rows(&server, "1");
+    server.execute(&["DELETE FROM t"]);
+    run_script(server.temp_dir(), "rows 2 >>m");
+    await_rows(&server, "2");
+    server.execute(&["DROP TABLE t", "CREATE TABLE t(n, note)"]);
+    run_script(server.temp_dir(), "rows 3 >>m");
+    assert_eq!(client.status(), Some(2));
+    let client = follow(&server, &["--resume-at", &resume_points(&server, &["m"])[1], "m"]);
+    await_rows(&server, "3");
+    drop(client);
+    server.execute(&["DROP TABLE t"]);
+    let start = resume_points(&server, &["--create", "m"]).remove(0);
+    let _client = follow(&server, &["--create", "--resume-at", &start, "m"]);
+    let exists = || server.value("SELECT count(*) FROM pragma_table_info('t')") != 0;
+    eventually("the table", START_MAX, || exists().then_some(()));
+    await_up_to(&server, 3);
+}
+
+#[test]
+fn a_record_of_several_lines_survives_a_restart_within_it() {
+    let server = server();
+    for (script, last) in
+        [(r#"printf 'n,note\n1,"a\nb"\n2,"c\r' >m"#, 1), (r#"printf '\nd"\n' >>m"#, 2)]
+    {
+        run_script(server.temp_dir(), script);
+        let _client = follow(&server, &["m"]);
+        await_up_to(&server, last);
+    }
+    assert_eq!(server.value("SELECT group_concat(note) FROM t"), "a\nb,c\r\nd");
+}
+
+#[test]
+fn a_position_of_release_0_7_is_continued() {
+    let server = server();
+    run_script(server.temp_dir(), r"printf 'note;n\nx;1\nx;2\n' >m");
+    quorlite(&server, &["execute", "--once", "INSERT INTO t(n) VALUES(1)"]).run().expect();
+    let layout = r#"{"header":"note;n","separator":59,"is_spaced":false,"is_json":false,
+        "proofs_missing":0,"sign":"Nothing","skipped":{"checksums":{}}}"#;
+    let points = format!("[[2,11,{}]]", crc32c::crc32c(b"note;n\nx;1\n"));
+    let mark = format!(r#"{{"inode":[1,1],"modified":1,"points":{points},"layout":{layout}}}"#);
+    let position = format!(r#"{{"since":0,"marks":[{mark}],"gone":[],"layout":{layout}}}"#);
+    server.execute(&[&format!(
+        "INSERT INTO quorlite_keys(user, key, at, request, answer) \
+         VALUES('', 'follow t old', 0, x'0102030405060708', '{position}')"
+    )]);
+    let _client = follow(&server, &["--source=old", "m"]);
+    await_up_to(&server, 2);
+}
+
+#[test]
+fn copies_by_hand_repeat_no_row() {
+    let server = server();
+    run_script(server.temp_dir(), "echo n,note >m; rows 1 2 >>m");
+    let _client = follow(&server, &["m"]);
+    await_up_to(&server, 2);
+    for (script, last) in [
+        ("cp m m-20260501; until [ m -nt m-20260501 ]; do sleep .1; touch m; done", 2),
+        ("rows 3 >>m; mv m m.1; rows 4 >m", 4),
     ] {
         run_script(server.temp_dir(), script);
         await_up_to(&server, last);
     }
-    await_message(&server, "m: the file was edited, and the import goes on after line 40");
 }
 
 #[test]
@@ -179,7 +266,7 @@ fn a_new_header_with_an_unknown_name_ends_the_import_until_the_column_is_added()
 }
 
 #[test]
-fn skipped_lines_and_decimal_commas_are_remembered_through_restarts() {
+fn skipped_lines_are_remembered_through_restarts() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(n INTEGER, note TEXT)"]);
     for (script, rows) in [
@@ -189,10 +276,9 @@ fn skipped_lines_and_decimal_commas_are_remembered_through_restarts() {
         ("mv m m.1; printf '%s\n' 'note;n' 'x;6' >m", "1.5,1000,2,3,4,5,6"),
     ] {
         run_script(server.temp_dir(), script);
-        let _client = follow(&server, &["--skip-lines=1,3", "m"]);
+        let _client = follow(&server, &["--skip-lines=1,3", "--decimal=comma", "m"]);
         await_rows(&server, rows);
     }
-    await_message(&server, "m:4: the number \"1.000\" is read as thousands");
 }
 
 #[test]

@@ -5,12 +5,18 @@ use std::fmt::Write as _;
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use serde_json::json;
+
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 /// More rows than fit one request: 5 MB of CSV.
 const ROWS: usize = 50_000;
+
+/// The response to the query about the columns of a table that has the column `n`.
+pub(super) const COLUMN_N: &[u8] = br#"{"results":[{"columns":["a","b","c","d","e","f","g"],
+    "values":[["n","TEXT","",0,0,0,0]]}]}"#;
 
 /// Builds a CSV file in which each row spans two lines.
 fn large() -> String {
@@ -71,7 +77,7 @@ fn a_batch_with_an_unknown_outcome_reports_the_imported_rows() {
     let is_write = |head: &str| head.starts_with("POST /db/execute");
     let write_count = AtomicUsize::new(0);
     let fake = Fake::start(move |head| match head {
-        _ if !is_write(head) => reply("401 Unauthorized", &[], b""),
+        _ if !is_write(head) => reply("200 OK", &[], COLUMN_N),
         _ if write_count.fetch_add(1, Ordering::Relaxed) == 0 => {
             reply("200 OK", &[], br#"{"results":[{"rows_affected":1},{"rows_affected":1}]}"#)
         }
@@ -88,7 +94,10 @@ fn a_batch_with_an_unknown_outcome_reports_the_imported_rows() {
 
 #[test]
 fn a_refusal_during_the_upload_is_reported() {
-    let fake = Fake::start(|_| reply("401 Unauthorized", &[], b""));
+    let fake = Fake::start(|head| match head.starts_with("POST /db/query") {
+        true => reply("200 OK", &[], br#"{"results":[{"columns":["a"]}]}"#),
+        false => reply("401 Unauthorized", &[], b""),
+    });
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     fs::write(home.path().join("l.csv"), large()).expect("it can be written");
     let port = fake.address.port().to_string();
@@ -97,4 +106,98 @@ fn a_refusal_during_the_upload_is_reported() {
     ran.fails(5, "quorlite: ");
     let is_load = |head: &String| head.starts_with("POST /db/load");
     assert_eq!(fake.heads().iter().filter(|head| is_load(head)).count(), 1);
+}
+
+#[test]
+fn a_price_list_can_be_imported_again() {
+    let server = Server::fresh();
+    server.execute(&[
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, sku TEXT UNIQUE, price REAL NOT NULL, note)",
+        "INSERT INTO t VALUES(7, 'a', 1.5, 'kept')",
+    ]);
+    let run = |options: &[&str], input: &str| {
+        quorlite(&server, &[&["import", "-", "t"], options].concat()).input(input).run()
+    };
+    let rows = || server.value("SELECT group_concat(concat_ws(':', id, sku, price, note)) FROM t");
+    run(&[], "sku,price\na,2\n").fails(1, "UNIQUE");
+    run(&["--on-conflict=ignore"], "sku,price\na,2\nb,3\n").expect();
+    assert_eq!(rows(), "7:a:1.5:kept,8:b:3.0");
+    run(&["--on-conflict=update"], "sku,price\na,2\nc,4\n").expect();
+    run(&["--on-conflict=update", "--follow"], "{\"price\":5,\"sku\":\"b\"}\n").expect();
+    // Only conflicts are ignored, and a file without a key would be stored twice.
+    run(&["--on-conflict=ignore"], "sku,price\nd,\n").fails(1, "NOT NULL");
+    run(&["--on-conflict=update"], "note,price\nx,1\n").fails(2, "no unique key");
+    assert_eq!(rows(), "7:a:2.0:kept,8:b:5.0,9:c:4.0");
+}
+
+#[test]
+fn on_conflict_needs_a_value_for_each_column_of_a_key() {
+    let server = Server::fresh();
+    for (definition, is_key) in [
+        ("CREATE TABLE t(a INTEGER PRIMARY KEY, b, v)", true),
+        ("CREATE TABLE t(a, b, v, PRIMARY KEY(a, b))", false),
+        ("CREATE TABLE t(a, b, v, UNIQUE(b, a))", false),
+        ("CREATE TABLE t(a, b DEFAULT 0, v, UNIQUE(b, a))", true),
+        ("CREATE TABLE t(a, b AS (a + 1) UNIQUE, v)", true),
+        ("CREATE TABLE t(a, v); CREATE UNIQUE INDEX i ON t(lower(a))", true),
+        ("CREATE TABLE t(a, v); CREATE INDEX i ON t(a)", false),
+    ] {
+        server.execute(&["DROP TABLE IF EXISTS t", definition]);
+        let import = quorlite(&server, &["import", "--on-conflict=update", "-", "t"]);
+        let ran = import.input("a,v\n1,2\n1,3\n").run();
+        let (status, rows) = if is_key { (0, json!([[1, 3]])) } else { (2, json!([[0, null]])) };
+        assert_eq!(ran.status, Some(status), "{definition}: {}", ran.stderr);
+        assert_eq!(server.query("SELECT count(*), sum(v) FROM t"), rows, "{definition}");
+    }
+}
+
+#[test]
+fn create_adds_a_column_for_each_key_in_every_mode() {
+    let server = Server::fresh();
+    let input = "{}\n{\"a\":1}\n{\"b\":\"x\",\"a\":2}\n{\"c\":3.5}\n";
+    let rows = json!([[null, null, null], [1, null, null], [2, "x", null], [null, null, 3.5]]);
+    for batch in ["--quiet", "--batch=2"] {
+        server.execute(&["DROP TABLE IF EXISTS t"]);
+        quorlite(&server, &["import", "--create", batch, "-", "t"]).input(input).run().expect();
+        assert_eq!(server.query("SELECT * FROM t"), rows);
+    }
+    // This input is streamed, and its new key comes after the upload has begun.
+    let long = format!("{{\"a\":\"{}\"}}\n", "x".repeat(1 << 20)).repeat(5) + "{\"d\":1}\n";
+    quorlite(&server, &["import", "--create", "-", "u"]).input(long).run().fails(0, "6 rows");
+    assert_eq!(server.query("SELECT count(a), count(d) FROM u"), json!([[5, 1]]));
+    // A table that somebody has designed is not altered.
+    server.execute(&["CREATE TABLE v(a INTEGER)"]);
+    let ran = quorlite(&server, &["import", "--create", "-", "v"]).input(input).run();
+    ran.fails(1, "stdin:3: table v has no column named b");
+}
+
+#[test]
+fn the_types_apply_to_a_user_who_may_only_write() {
+    let mut server = Server::fresh();
+    server.execute(&["CREATE TABLE t(n INTEGER)", "CREATE TABLE g(n INTEGER, m AS (n + 1))"]);
+    let users = server.temp_dir().join("users.json");
+    let writer = json!({ "username": "*", "perms": ["execute", "ready", "status"] });
+    fs::write(&users, json!([writer]).to_string()).unwrap();
+    server.change_flags(&["-auth", users.to_str().unwrap()]);
+    server.restart();
+    for (mode, table) in [("--quiet", "t"), ("--follow", "t"), ("--quiet", "g"), ("--create", "t")]
+    {
+        let run = |input| quorlite(&server, &["import", mode, "-", table]).input(input).run();
+        run("n\nfive\n").fails(7, "stdin:2: ");
+        run("n\n5\n").expect();
+    }
+    quorlite(&server, &["import", "--create", "-", "new"]).input("n\nfive\n").run().expect();
+}
+
+#[test]
+fn too_many_columns_are_refused() {
+    let server = Server::fresh();
+    let list = |count: u32, item: fn(u32) -> String| Vec::from_iter((0..count).map(item)).join(",");
+    let header = |count| list(count, |index| format!("c{index}")) + "\n";
+    let object = format!("{{{}}}", list(100_000, |index| format!("\"c{index}\":1")));
+    let create = |input: String| quorlite(&server, &["import", "--create", "-", "t"]).input(input);
+    create(header(2001)).run().fails(7, "at most 2000 columns");
+    create(header(100_000)).run().fails(7, "more than 32768 fields");
+    create(object).run().fails(7, "at most 2000 columns");
+    create(header(2000) + &list(2000, |index| index.to_string())).run().expect();
 }

@@ -43,62 +43,48 @@ fn shell(server: &Server, line: &str) -> Command {
 }
 
 #[test]
-fn other_numbers_decide_the_decimal_sign_in_every_mode() {
+fn a_file_shows_its_decimal_separator_and_a_pipe_needs_the_option() {
     let server = server();
-    for (input, rows) in [
-        ("note;n\na;1.234\nb;987,5\nc;1.002\n", "1234,987.5,1002"),
-        ("note\tn\na\t1,234\nb\t2,5\n", "1.234,2.5"),
-        ("note|n\na|2.5\nb|1,234\n", "2.5,1234"),
-        ("n;x\n1.234;2,5\n", "1234"),
+    for (input, decimal, rows) in [
+        ("note;n\na;1.234\nb;1.987,5\nc;1.002\n", "--decimal=comma", "1234,1987.5,1002"),
+        ("note\tn\na\t1,234\nb\t2,5\n", "--decimal=comma", "1.234,2.5"),
+        ("note|n\na|1,002.5\nb|1,234\n", "--decimal=point", "1002.5,1234"),
+        ("n;x\n1,234;2,5\n", "--decimal=comma", "1.234"),
     ] {
+        fs::write(server.temp_dir().join("file"), input).unwrap();
         for mode in MODES {
-            import(&server, mode, input).expect();
+            import(&server, mode, input).fails(7, "--decimal comma or --decimal point");
+            assert_eq!(server.value("SELECT count(*) FROM t"), 0, "{mode:?}");
+            let line = format!("quorlite import {} - t <file", mode.join(" "));
+            assert!(shell(&server, &line).output().unwrap().status.success(), "{line}");
+            assert_eq!(server.value("SELECT group_concat(n) FROM t"), rows, "{mode:?}");
+            import(&server, &[mode, &[decimal]].concat(), input).expect();
             assert_eq!(server.value("SELECT group_concat(n) FROM t"), rows, "{mode:?}");
         }
     }
-    fs::write(server.temp_dir().join("log"), "note;n\na;2.345\nb;1,5\n").unwrap();
+    fs::write(server.temp_dir().join("log"), "note;n\na;2,345\nb;1,5\n").unwrap();
     let _client = quorlite(&server, &["import", "--follow", "log", "t"]).start();
-    await_rows(&server, "1234,2345,1.5");
+    await_rows(&server, "1.234,2.345,1.5");
     await_message(&server, "waiting for more lines in log");
-}
-
-#[test]
-fn a_stream_without_agreement_or_evidence_is_still_stored() {
-    let server = server();
-    for (input, rows, warning) in [
-        ("note\tn\na\t3.301\nb\t3.302\n", "3.301,3.302", "is read with decimals"),
-        ("note;n\na;1,234\n", "1.234", "is read with decimals"),
-        ("x;n\n1.5;0,987\n1.5;1,234\n", "0.987,1.234", ""),
-        ("x;n\n1799044300.25;1,234\n1799044302.25;2,500\n", "1.234,2.5", "is read with decimals"),
-        ("note;n\na;1,5\na;2,5\na;1.23\na;1.234\n", "1.5,2.5,1.23,1234", "as thousands"),
-    ] {
-        let ran = import(&server, &["--follow"], input);
-        assert!(ran.status == Some(0) && ran.stderr.contains(warning), "{ran:?}");
-        assert_eq!(server.value("SELECT group_concat(n) FROM t"), rows);
-    }
-    import(&server, &["--follow"], "note|n\na|1,234\n").fails(7, "--decimal comma");
-}
-
-#[test]
-fn a_late_decimal_comma_is_stored_and_reports_the_earlier_rows() {
-    let server = server();
-    let mut client = follow(&server, &[]);
-    client.feed("note;n\na;1.234\n");
-    await_rows(&server, "1.234");
-    client.feed("b;987,5\nc;1.002\nd;1,5\ne;2,5\nf;3,5\ng;1.003\n");
-    assert_eq!(client.status(), Some(7));
-    await_rows(&server, "1.234,987.5,1.002,1.5,2.5,3.5,1003");
-    await_message(&server, "stdin:3: the number \"987,5\" has a decimal comma, but numbers");
 }
 
 #[test]
 fn one_garbled_line_does_not_multiply_the_other_readings() {
     let (server, readings) = (server(), "a;3.301\n".repeat(20));
     let input = format!("note;n\n{readings}a;3,3\n{readings}");
-    import(&server, &["--follow"], &input).fails(7, "has a decimal comma");
-    assert_eq!(server.query("SELECT count(*), max(n) FROM t"), json!([[41, 3.301]]));
-    import(&server, &["--follow"], "n;x\n1,234;2.1\n0,235;2.1\n").expect();
-    assert_eq!(server.value("SELECT group_concat(n) FROM t"), "1.234,0.235");
+    fs::write(server.temp_dir().join("file"), &input).unwrap();
+    for mode in MODES {
+        import(&server, mode, &input).fails(7, "stdin:2: the number \"3.301\" may have decimals");
+        let ran = quorlite(&server, &[&["import", "file", "t"], mode].concat()).run();
+        ran.fails(7, "line 22 has another decimal separator");
+        assert_eq!(server.value("SELECT count(*) FROM t"), 0, "{mode:?}");
+    }
+    // Once the separator is given or shown, only the garbled line is left out.
+    let shown = input.replacen("3.301", "3.25", 1);
+    for (options, input) in [(&["--follow", "--decimal=point"][..], &input), (MODES[2], &shown)] {
+        import(&server, options, input).fails(7, "stdin:22: the number \"3,3\"");
+        assert_eq!(server.query("SELECT count(*), max(n) FROM t"), json!([[40, 3.301]]));
+    }
 }
 
 #[test]
@@ -122,7 +108,8 @@ fn a_new_key_costs_no_row_and_is_stored_once_it_has_a_column() {
 
     let input = "{\"a\":1}\n{\"a\":2,\"b\":3}\n";
     let create = quorlite(&server, &["import", "--follow", "--create", "-", "new"]);
-    create.input(input).run().fails(7, "rows that are in new: 2");
+    create.input(input).run().expect();
+    assert_eq!(server.query("SELECT a, b FROM new"), json!([[1, null], [2, 3]]));
 }
 
 #[test]

@@ -21,6 +21,8 @@ mod pipes;
 #[cfg(test)]
 mod placeholder;
 #[cfg(test)]
+mod random_copies;
+#[cfg(test)]
 mod round_trips;
 mod row_ids;
 #[cfg(test)]

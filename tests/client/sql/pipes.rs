@@ -53,7 +53,7 @@ fn a_batch_ends_at_a_pause_also_within_a_row() {
 #[test]
 fn bad_lines_are_reported_and_the_rest_are_imported() {
     let server = server();
-    let csv = "n,note\n1,a\n2,\"open\n3,\"a\"b\nERR\nx,a\n100,a\n\n4,Total\r\n5,cu";
+    let csv = "n,note\n1,a\n2,\"open\n3,\"a\"b\nERR\nx,a\n100,a\n\n4,Total\r\n5,\"cu";
     let json =
         "7}\n{\"n\":1}\n{\"n\":\n{\"y\":1}\n{\"at\":1}\n{\"n\":\"x\"}\n{\"n\":100}\n{\"n\":4}";
     for (input, lines) in [(csv, [3, 4, 5, 6, 7, 10]), (json, [1, 3, 4, 5, 6, 7])] {
@@ -67,8 +67,13 @@ fn bad_lines_are_reported_and_the_rest_are_imported() {
         }
         await_rows(&server, "1,4");
     }
-    for (table, input, reason) in [("u", "n\n1\n", "no such table"), ("t", "y\n1\n", "no column")] {
-        quorlite(&server, &["import", "--follow", "-", table]).input(input).run().fails(1, reason);
+    for (table, input, status, reason) in [
+        ("u", "n\n1\n", 1, "no such table"),
+        ("t", "n,y\n1,2\n", 1, "no column named y"),
+        ("t", "y\n1\n", 7, "no column named y"),
+    ] {
+        let follow = quorlite(&server, &["import", "--follow", "-", table]);
+        follow.input(input).run().fails(status, reason);
     }
 }
 
@@ -79,7 +84,7 @@ fn a_bad_first_line_does_not_decide_the_separator() {
     for (first, rest) in [
         ("Sensor v1; ready\n", "a,1.5\nb,2\n"),
         ("Hello, v1; ready\n", "a\t1.5\nb\t2\n"),
-        ("8\n", "\n\"a\";1,5\nb;2\n"),
+        ("8\n", "\n\"a\";1.5\nb;2\n"),
     ] {
         server.execute(&["DELETE FROM t"]);
         let mut client = import(&server, &options);
@@ -92,22 +97,72 @@ fn a_bad_first_line_does_not_decide_the_separator() {
     let arguments = [&["import", "-", "t"], &options[..]].concat();
     quorlite(&server, &arguments).input("ready\na;1,5\n").run().fails(2, "--separator");
     await_rows(&server, "1.5,2");
+
+    // The end of the line `attic;18,5` looks like two fields.
+    let mut client = import(&server, &options);
+    client.feed("8,5\n");
+    await_rows(&server, "1.5,2,5");
+    client.feed("attic;18,5\n");
+    assert_eq!(client.status(), Some(2));
+    await_rows(&server, "1.5,2,5");
 }
 
 #[test]
-fn csv_and_json_get_the_same_warnings() {
+fn a_quoted_line_break_and_a_last_line_without_an_end_are_stored() {
+    let server = server();
+    let mut client = import(&server, &["--follow"]);
+    client.feed("n,note\r\n1,a\r\n2,\"b\r");
+    await_rows(&server, "1");
+    client.feed("\n\r\n3,c\"\r\n4,d");
+    assert_eq!(client.status(), Some(0));
+    let rows = json!([[1, "a"], [2, "b\r\n\r\n3,c"], [4, "d"]]);
+    assert_eq!(server.query("SELECT n, note FROM t"), rows);
+}
+
+#[test]
+fn a_stray_quote_costs_only_its_own_line() {
+    let server = server();
+    let input = format!("n,note\n1,\"open\n{}3,\"a\"\n4,\"open\n5,a\n", "2,a\n".repeat(1500));
+    let ran = quorlite(&server, &["import", "--follow", "-", "t"]).input(input).run();
+    ran.fails(7, "rows that are in t: 1502; bad lines: 2\n");
+}
+
+#[test]
+fn headings_units_and_totals_never_become_rows() {
+    let server = Server::fresh();
+    for (input, line) in [
+        ("Where,,Values,\nid,place,temp,rain\n1,attic,18.5,2\n2,shed,11.5,3\n", 1),
+        ("id,place,temp,rain\n,,degC,mm\n1,attic,18.5,2\n2,shed,11.5,3\n", 2),
+        ("id,place,temp,rain\nno,text,degC,l/m2\n1,attic,18.5,2\n2,shed,11.5,3\n", 2),
+        ("id,place,temp,rain\n1,attic,18.5,2\n2,shed,11.5,3\nTotal,,30,5\n", 4),
+    ] {
+        let run = |options: &[&str]| {
+            server.execute(&["DROP TABLE IF EXISTS t"]);
+            let words = [&["import", "--create", "-", "t"], options].concat();
+            quorlite(&server, &words).input(input).run()
+        };
+        let is_clean = || server.query("SELECT count(*), sum(temp) = 30 FROM t") == json!([[2, 1]]);
+        run(&[]).fails(7, &format!("stdin:{line}: "));
+        run(&["--follow"]).fails(7, &format!("stdin:{line}: "));
+        assert!(is_clean(), "{input}");
+        run(&["--skip-lines", &line.to_string()]).expect();
+        assert!(is_clean(), "{input}");
+    }
+}
+
+#[test]
+fn csv_and_json_get_the_same_refusals() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(d DATE, b BOOLEAN, n INT)"]);
     let run = |input: &str| quorlite(&server, &["import", "-", "t"]).input(input).run();
     for (name, value, words) in [
-        ("d", "\"31.12.2026\"", "does not fit"),
-        ("d", "43952", "does not fit"),
-        ("b", "\"yes\"", "does not fit"),
+        ("d", "\"31.12.2026\"", "write it like 2024-11-23"),
+        ("d", "43952", "count of days"),
+        ("b", "\"yes\"", "write it like 1 or 0"),
         ("n", "\"12345678901234567890123\"", "would lose digits"),
     ] {
-        let csv = run(&format!("{name}\n{value}\n"));
-        run(&format!("{{\"{name}\":{value}}}\n")).fails(csv.status.unwrap(), words);
-        assert!(csv.stderr.contains(words), "{csv:?}");
+        run(&format!("{name}\n{value}\n")).fails(7, words);
+        run(&format!("{{\"{name}\":{value}}}\n")).fails(7, words);
     }
 }
 
@@ -140,8 +195,8 @@ fn a_signal_stores_what_was_read_or_reports_what_is_lost() {
     let mut server = server();
     for (option, is_up, words) in [
         ("--batch=9", true, "rows that are in t: 2; lines that are lost: 1 (4-4)\n"),
-        ("--follow", true, "rows that are in t: 2; bad lines: 1\n"),
-        ("--follow", false, "rows that are in t: 1; bad lines: 1; lines that are lost: 1 (3-3)\n"),
+        ("--follow", true, "rows that are in t: 2; lines that are lost: 1 (4-4)\n"),
+        ("--follow", false, "rows that are in t: 1; lines that are lost: 2 (3-4)\n"),
     ] {
         server.execute(&["DELETE FROM t"]);
         let mut client = import(&server, &[option]);
@@ -224,7 +279,7 @@ fn a_lost_answer_is_settled_by_the_database_or_reported_as_unknown() {
         let actual = (client.status(), server.value("SELECT group_concat(n) FROM t"));
         assert_eq!(actual, (Some(status), json!(rows)), "{meanwhile}");
     }
-    await_message(&server, "VALUES('2'); -- stdin:3\n");
+    await_message(&server, "VALUES(2); -- stdin:3\n");
 }
 
 #[test]
@@ -270,20 +325,15 @@ fn an_import_rereads_its_password_file() {
 fn each_line_is_read_by_itself_as_it_comes() {
     let server = server();
     let bare: &[&str] = &["--no-header", "--columns=note,n"];
-    let cases: [(&[&str], &[u8], &str, i32); 19] = [
-        (bare, b"a\t3.301\na\t3,3\na\t3.302\n", "3301,3.3,3302", 0),
-        (bare, b"a;1\na;3,3\na;3.301\na;3,302\n", "1,3.3,3301,3.302", 0),
-        (bare, b"a;1.000\na;9,5\na;8,5\na;2.000\n", "1000,9.5,8.5,2000", 0),
-        (bare, b"a;1\na;3,3\na;3.3\na;3.301\n", "1,3.3,3.3,3.301", 0),
-        (&[], b"n;at\n1.000;2,5\n2;2,5\n", "1000,2", 0),
+    let cases: [(&[&str], &[u8], &str, i32); 14] = [
         (&[], b"n,note,at\n1,a,9\nn,note,a\n7,an,note,at\n2,at,9\n", "1,2", 7),
         (&[], b"n,note,at\n1,a,9\nnote,n\na,2\n", "1,2", 0),
-        (bare, b"5,1\na;2\na;3\na;4,5\n", "1,3,4.5", 7),
-        (bare, b"a;1\nb;<0,5\na;2,5\na;3,5\n", "1,2.5,3.5", 7),
+        (bare, b"a;1\nb;<0,5\na;2.5\na;3.5\n", "1,2.5,3.5", 7),
+        (&["--encoding=utf-16be"], b"\0n\0\n\x001\0\n", "1", 0),
         (bare, b"a;1\na;2\na;3\n5,4\na;5\n", "1,2,3,5", 7),
         (&["--misfits=keep"], b"n,note,at\n1,note,at\n2,a,9\n", "1,2", 0),
         (&[], b"n,note,at\n1,a,9\nx,n,note\n7,8,9\n", "1", 1),
-        (bare, b"\xff\xfeboot\n\0a,1\r\n", "1", 7),
+        (bare, b"\xfe\xfeboot\n\0a,1\r\n", "1", 7),
         (&["--encoding=windows-1252"], b"n,note\n1,\xb0C\n", "1", 0),
         (&["--encoding=shift_jis"], b"n,note\n1,\x81\n2,a\n", "2", 7),
         (&[], b"\xff\xfen\0\r\0\n\x001\0\r\0\n\0", "1", 0),
@@ -306,9 +356,12 @@ fn an_id_may_be_left_out_and_a_logger_ends_if_no_line_fits() {
     server.execute(&["CREATE TABLE t(n INTEGER PRIMARY KEY, at INT, sensor TEXT, value REAL)"]);
     let options = ["--follow", "--stamp=at", "--no-header"];
     let mut client = import(&server, &options);
-    client.feed("attic,18.5\n7,attic,19\n");
-    await_rows(&server, "1,7");
-    await_message(&server, "stdin:2: only some lines have a field for \"n\"");
+    client.feed("attic,18.5\n7,attic,19\nshed,3\n");
+    await_rows(&server, "1,2");
+    await_message(&server, "stdin:2: a row of 3 fields among rows of 2");
+    let mut client = import(&server, &options);
+    client.feed("7,attic,19\n");
+    await_rows(&server, "1,2,7");
     let mut client = import(&server, &options);
     client.feed(&"attic 18.5\n".repeat(100));
     let _open = client.0.stdin.take();

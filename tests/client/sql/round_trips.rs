@@ -224,7 +224,12 @@ fn dates_and_booleans_round_trip() {
         let query = [&["query", "-f", format, "SELECT * FROM t"], table].concat();
         let text = quorlite(&server, &query).run().expect();
         server.execute(&[&create("u")]);
-        quorlite(&server, import).input(text).run().expect();
+        let mut import = import.to_vec();
+        if format != "insert" {
+            quorlite(&server, &import).input(text.clone()).run().fails(7, "\"soon\" is not one");
+            import.push("--misfits=keep");
+        }
+        quorlite(&server, &import).input(text).run().expect();
         assert_eq!(exact_rows("u"), wanted, "{format}");
         server.execute(&["DROP TABLE u"]);
     }

@@ -2,83 +2,70 @@
 //! array of any size.
 //!
 //! The splitter tracks only brackets, quotes and the commas between elements. The rest of the
-//! syntax is checked when each element is parsed.
+//! syntax is checked when each element is parsed. `serde_json` cannot find the end of an element,
+//! because that may contain `NaN`.
 
-use std::io::{self, BufRead};
+use super::context::{Halt, bad_line};
+use super::options::ImportCommand;
+use super::text::{Flow, Lines};
 
-use super::options::LineRanges;
-use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES, RecordTooLarge};
+const OUTSIDE: &str = "there is text outside the JSON array: remove it";
 
-/// The splitter's position in the file, and the element that it is reading.
+const UNTERMINATED: &str =
+    "the JSON array has no end: the file is cut short, or lacks a quote or a bracket";
+
 #[derive(Default)]
 pub(super) struct ArraySplitter {
-    /// The number of open brackets and braces, including the array's own bracket.
-    depth: usize,
-    /// The number of newlines read so far.
-    lines_ended: u64,
-    /// The bytes of the current element. They are kept between calls because the input may pause in
-    /// the middle of an element.
-    text: Vec<u8>,
-    is_quoted: bool,
-    is_escaped: bool,
-    /// The line on which the latest element begins, or on which an error was found.
-    pub(super) line: u64,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum BadArray {
-    #[error(transparent)]
-    File(#[from] io::Error),
-    #[error("there is text outside the JSON array: remove it")]
-    Outside,
-    #[error("the JSON array has no end: the file is cut short, or lacks a quote or a bracket")]
-    Unterminated,
-    #[error(transparent)]
-    TooLarge(#[from] RecordTooLarge),
+    is_inside: bool,
 }
 
 impl ArraySplitter {
-    /// Returns the number of the last line before the next element.
-    pub(super) fn lines_done(&self) -> u64 {
-        if self.text.is_empty() { self.lines_ended } else { self.line - 1 }
-    }
-
-    /// Returns the text of the next element, or `None` at the end of the input. Ignores the lines
-    /// in `skipped`.
-    pub(super) fn next(
+    /// Consumes an element, and returns its text and its first line. Returns `None` after consuming
+    /// something else.
+    pub(super) fn next<'t>(
         &mut self,
-        source: impl BufRead,
-        skipped: &LineRanges,
-    ) -> Result<Option<Vec<u8>>, BadArray> {
-        for byte in source.bytes() {
-            let (byte, line) = (byte?, self.lines_ended + 1);
-            self.lines_ended += u64::from(byte == b'\n');
-            if skipped.has(line) || self.text.is_empty() && byte.is_ascii_whitespace() {
-                continue;
-            } else if self.text.is_empty() {
-                self.line = line;
-            } else if self.text.len().is_multiple_of(CHECK_INTERVAL_BYTES) {
-                record_limit::check(self.text.len())?;
+        import: &ImportCommand,
+        lines: &mut Lines<'t>,
+    ) -> Result<Option<(&'t [u8], u64)>, Halt> {
+        let (rest, line) = (lines.rest, lines.number + 1);
+        let length = match (rest.first(), self.is_inside) {
+            (Some(first), _) if import.skips(line) || b"\r\n".contains(first) => {
+                return lines.next().map(|_| None).ok_or(Halt::NeedsText);
             }
-            match (byte, self.depth) {
-                _ if self.is_quoted => {
-                    self.is_quoted = self.is_escaped || byte != b'"';
-                    self.is_escaped = !self.is_escaped && byte == b'\\';
-                }
-                (b'[', 0) | (b',' | b']', 1) => {
-                    self.depth = usize::from(byte != b']');
-                    if self.text.is_empty() {
-                        continue;
-                    }
-                    return Ok(Some(std::mem::take(&mut self.text)));
-                }
-                (_, 0) => return Err(BadArray::Outside),
-                (b'[' | b'{', _) => self.depth += 1,
-                (b']' | b'}', 2..) => self.depth -= 1,
-                _ => self.is_quoted = byte == b'"',
+            (Some(b' ' | b'\t'), _) | (Some(b','), true) => Some(0),
+            (Some(b'['), false) | (Some(b']'), true) => {
+                self.is_inside = !self.is_inside;
+                Some(0)
             }
-            self.text.push(byte);
-        }
-        if self.depth == 0 { Ok(None) } else { Err(BadArray::Unterminated) }
+            (Some(_), false) => return Err(bad_line(line, OUTSIDE)),
+            (None, false) => return Err(Halt::NeedsText),
+            (_, true) => element_length(rest),
+        };
+        let Some(length) = length else {
+            let has_ended = lines.flow == Flow::Ended;
+            return Err(if has_ended { bad_line(line, UNTERMINATED) } else { Halt::NeedsText });
+        };
+        let element = &rest[..length];
+        lines.number += Lines { rest: element, number: 0, flow: Flow::Paused }.count() as u64;
+        lines.rest = &rest[length.max(1)..];
+        Ok((length > 0).then_some((element, line)))
     }
+}
+
+/// Returns the offset of the comma or the bracket after the element at the start of `text`.
+fn element_length(text: &[u8]) -> Option<usize> {
+    let (mut depth, mut is_quoted, mut is_escaped) = (0_usize, false, false);
+    text.iter().position(|byte| {
+        match byte {
+            _ if is_quoted => {
+                is_quoted = is_escaped || *byte != b'"';
+                is_escaped = !is_escaped && *byte == b'\\';
+            }
+            b',' | b']' if depth == 0 => return true,
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth = depth.saturating_sub(1),
+            _ => is_quoted = *byte == b'"',
+        }
+        false
+    })
 }

@@ -1,420 +1,304 @@
-//! A streaming CSV parser (RFC 4180) for `import`.
+//! Splits lines into the fields of a CSV record (RFC 4180).
 //!
-//! It is handwritten so that it can report each record's line number and whether a field was
-//! quoted. Quoting distinguishes empty text from NULL.
-//!
-//! The parser is a state machine that consumes one byte at a time. When a pipe has no more data for
-//! now, its read returns `WouldBlock` (a *pause*). The parser then keeps the partial record, and
-//! resumes it on the next call.
+//! `csv_core` handles the quoting. It accepts any input and does not report which fields were
+//! quoted, so this module adds both: quoting distinguishes empty text from NULL, and a quote that
+//! is unclosed or followed by text is an error.
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::ops::Range;
 
-use super::options::LineRanges;
-use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES, RecordTooLarge};
+use csv_core::{ReadFieldResult, ReaderBuilder, Terminator};
 
-const OPEN_QUOTE: &str = "a quote that begins here has no end";
+use super::options::ImportCommand;
+use super::text::{Flow, Line, Lines, MALFORMED};
 
-/// The fields of one CSV record, which may span several lines.
+/// With `--follow`, a longer line or record is skipped, so that noise does not end the import.
+pub(super) const FOLLOWED_BYTES_MAX: usize = 1 << 20;
+
+/// With `--follow`, a quote that is open for more lines is an error, because later rows wait for it.
+const FOLLOWED_LINES_MAX: u64 = 1000;
+
+/// Spreadsheets save up to 16,384 columns, even if most are empty.
+const FIELDS_MAX: usize = 1 << 15;
+
+/// The fields of one record, which may span several lines.
 #[derive(Debug, Default)]
 pub(super) struct CsvRecord {
-    /// All fields, concatenated.
-    bytes: Vec<u8>,
-    /// The end offset of each field, and whether it was quoted.
-    ends: Vec<(usize, bool)>,
-    /// The line on which the record begins, counted from 1.
+    text: String,
+    /// The position of each field in `text`, and whether it was quoted.
+    fields: Vec<(Range<usize>, bool)>,
+    /// The line on which the record begins.
     pub(super) line: u64,
 }
 
-/// Why a record could not be read.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CsvError {
-    /// A syntax error and its line.
-    #[error("{1}")]
-    Syntax(u64, &'static str),
-    /// A record that exceeds the size limit, and its first line.
-    #[error("{1}")]
-    TooLarge(u64, RecordTooLarge),
-    /// The file cannot be read.
-    #[error("{0}")]
-    File(io::Error),
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadRecord {
+    #[error("a quote that begins here has no end")]
+    OpenQuote,
+    #[error("something follows the quote that ends a field; quotes inside are doubled")]
+    AfterQuote,
+    #[error("the row has more than {FIELDS_MAX} fields: check --separator")]
+    TooWide,
+    #[error("field {0} is {MALFORMED}")]
+    Malformed(usize),
 }
 
-/// The CSV dialect of a file.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CsvDialect {
+/// Reads records with one separator.
+pub(super) struct CsvSplitter {
     pub(super) separator: u8,
-    /// Whether quotes are ordinary characters, as in `query --format tsv`.
-    pub(super) is_tsv: bool,
-    /// Whether a carriage return alone ends a line.
-    pub(super) ends_in_return: bool,
-    /// The line number of the first record.
-    pub(super) first_line: u64,
+    /// False with `--tsv`, where quotes are ordinary characters.
+    has_quoting: bool,
+    /// Built when it is first needed, because that takes far longer than splitting a line.
+    reader: Option<Box<csv_core::Reader>>,
+    is_followed: bool,
 }
 
-/// Reads the records of a CSV file one at a time.
-pub(super) struct CsvReader<R> {
-    source: BufReader<R>,
-    pub(super) dialect: CsvDialect,
-    /// The lines to skip.
-    skipped: LineRanges,
-    /// The line that is read next.
-    pub(super) line: u64,
-    /// The partial record and the parser's state, if the input paused in the middle of a record.
-    unfinished: Option<(CsvRecord, FieldState)>,
-}
-
-/// Where in a field the parser is.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FieldState {
-    /// At the first byte of a field.
-    Start,
-    /// After leading blanks. They belong to the field unless a quote follows.
-    Blank,
-    /// Inside an unquoted field.
-    Bare,
-    Quoted,
-    /// After a closing quote, or the first quote of an escaped pair.
-    Quote,
-    /// After blanks that follow a closing quote.
-    After,
-    /// After a carriage return that may be part of the line ending.
-    Return,
-}
-
-impl<R: Read> CsvReader<R> {
-    /// Creates a reader. `source` must have no byte order mark.
-    pub(super) fn new(source: R, dialect: CsvDialect) -> CsvReader<R> {
-        let source = BufReader::with_capacity(CHECK_INTERVAL_BYTES, source);
-        CsvReader {
-            source,
-            dialect,
-            skipped: LineRanges::default(),
-            line: dialect.first_line,
-            unfinished: None,
-        }
+impl CsvSplitter {
+    pub(super) fn new(import: &ImportCommand, separator: u8) -> Self {
+        Self { separator, has_quoting: !import.tsv, reader: None, is_followed: import.follow }
     }
 
-    /// Makes the reader skip these lines, which need not be valid CSV.
-    pub(super) fn without(self, skipped: &LineRanges) -> CsvReader<R> {
-        CsvReader { skipped: skipped.clone(), ..self }
-    }
-
-    /// Whether the whole input has been read. Waits through pauses to find out.
-    pub(super) fn is_at_end(&mut self) -> bool {
-        loop {
-            match self.source.fill_buf() {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                rest => return rest.is_ok_and(<[u8]>::is_empty),
+    /// Reads the record that begins with `first`, taking further lines from `more` while a quote is
+    /// open. Returns false if those lines have not arrived yet.
+    pub(super) fn read(
+        &mut self,
+        first: Line<'_>,
+        more: &mut Lines<'_>,
+        record: &mut CsvRecord,
+    ) -> Result<bool, BadRecord> {
+        let mut bytes = std::mem::take(&mut record.text).into_bytes();
+        bytes.clear();
+        record.fields.clear();
+        record.line = first.number;
+        let (separator, available) = (self.separator, more.rest.len());
+        if self.find_plain_fields(first.text, &mut record.fields).is_some() {
+            bytes.extend_from_slice(first.text);
+        } else {
+            record.fields.clear();
+            let reader = self.reader.get_or_insert_with(|| {
+                let mut builder = ReaderBuilder::new();
+                Box::new(builder.delimiter(separator).terminator(Terminator::Any(b'\n')).build())
+            });
+            let mut fields = QuotedFields { reader, separator, line: first, bytes: &mut bytes };
+            let is_complete = fields.read_all(more, &mut record.fields)?;
+            let is_too_long = more.number - first.number > FOLLOWED_LINES_MAX
+                || available - more.rest.len() > FOLLOWED_BYTES_MAX;
+            if (self.is_followed && is_too_long) || (!is_complete && more.flow == Flow::Ended) {
+                return Err(BadRecord::OpenQuote);
+            } else if !is_complete {
+                return Ok(false);
             }
         }
-    }
-
-    /// Returns the number of the last line before the next record.
-    pub(super) fn lines_done(&self) -> u64 {
-        self.unfinished.as_ref().map_or(self.line, |(record, _)| record.line) - 1
-    }
-
-    /// Reads the next record into `record`. Returns false at the end of the input, and when the
-    /// input pauses.
-    pub(super) fn next(&mut self, record: &mut CsvRecord) -> Result<bool, CsvError> {
-        match self.parse(record) {
-            Err(CsvError::File(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-            parsed => parsed,
+        if record.fields.len() > FIELDS_MAX {
+            return Err(BadRecord::TooWide);
         }
+        record.text = String::from_utf8(bytes).map_err(|error| {
+            let at = error.utf8_error().valid_up_to();
+            BadRecord::Malformed(1 + record.fields.partition_point(|(span, _)| span.end <= at))
+        })?;
+        Ok(true)
     }
 
-    fn skip_lines(&mut self) -> io::Result<()> {
-        let line_end = if self.dialect.ends_in_return { b'\r' } else { b'\n' };
-        while self.skipped.has(self.line) && self.source.skip_until(line_end)? > 0 {
-            self.line += 1;
-        }
-        Ok(())
-    }
-
-    /// Resumes the unfinished record, or else begins a new record. Returns the state to continue
-    /// in.
-    fn begin(&mut self, record: &mut CsvRecord) -> io::Result<FieldState> {
-        if let Some((unfinished, state)) = self.unfinished.take() {
-            *record = unfinished;
-            return Ok(state);
-        }
-        record.bytes.clear();
-        record.ends.clear();
-        self.skip_lines()?;
-        record.line = self.line;
-        Ok(FieldState::Start)
-    }
-
-    fn parse(&mut self, record: &mut CsvRecord) -> Result<bool, CsvError> {
-        let mut state = self.begin(record).map_err(CsvError::File)?;
+    /// Finds the fields of a line in which each is a slice, without the copying that
+    /// `csv_core` does. Returns `None` if a quote does anything but enclose a whole field.
+    fn find_plain_fields(&self, line: &[u8], fields: &mut Vec<(Range<usize>, bool)>) -> Option<()> {
+        let stop = if self.has_quoting { b'"' } else { self.separator };
+        let mut start = 0;
         loop {
-            let chunk = match self.source.fill_buf() {
-                Ok(chunk) => chunk,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => {
-                    self.unfinished = Some((std::mem::take(record), state));
-                    return Err(CsvError::File(error));
+            let (span, is_quoted) = match &line[start..] {
+                [b'"', rest @ ..] if self.has_quoting => {
+                    (start + 1..start + 1 + memchr::memchr(b'"', rest)?, true)
+                }
+                rest => {
+                    let end = rest.iter().position(|byte| *byte == self.separator || *byte == stop);
+                    (start..start + end.unwrap_or(rest.len()), false)
                 }
             };
-            if chunk.is_empty() {
-                return end(record, state);
+            let end = span.end + usize::from(is_quoted);
+            fields.push((span, is_quoted));
+            if end == line.len() || fields.len() > FIELDS_MAX {
+                return Some(());
             }
-            let length = chunk.len();
-            for (at, &read) in chunk.iter().enumerate() {
-                let is_end =
-                    self.dialect.ends_in_return && read == b'\r' && state != FieldState::Quoted;
-                let byte = if is_end { b'\n' } else { read };
-                self.line += u64::from(byte == b'\n');
-                state = if self.dialect.is_tsv {
-                    step_tsv(record, state, byte)
-                } else {
-                    step(record, state, byte, self.dialect.separator)?
-                };
-                if byte == b'\n' && state == FieldState::Start {
-                    self.source.consume(at + 1);
-                    return Ok(true);
+            start = (line[end] == self.separator).then_some(end + 1)?;
+        }
+    }
+
+    /// Returns the record that consists of `line` alone, if that is valid.
+    pub(super) fn read_line(&mut self, line: Line<'_>) -> Option<CsvRecord> {
+        let mut nothing = Lines { rest: b"", number: line.number, flow: Flow::Ended };
+        let mut record = CsvRecord::default();
+        self.read(line, &mut nothing, &mut record).ok().map(|_| record)
+    }
+}
+
+/// Unquotes the fields of one record into `bytes`.
+struct QuotedFields<'r, 't> {
+    reader: &'r mut csv_core::Reader,
+    separator: u8,
+    /// The unread part of the current line.
+    line: Line<'t>,
+    bytes: &'r mut Vec<u8>,
+}
+
+impl<'t> QuotedFields<'_, 't> {
+    /// Returns false if `more` ends within quotes.
+    fn read_all<'m: 't>(
+        &mut self,
+        more: &mut Lines<'m>,
+        fields: &mut Vec<(Range<usize>, bool)>,
+    ) -> Result<bool, BadRecord> {
+        self.reader.reset();
+        // The reader would drop U+FEFF from its first input, so that input is an empty line.
+        self.feed(b"\n");
+        while fields.len() <= FIELDS_MAX {
+            let is_padding = |byte: &&u8| b" \t".contains(byte) && **byte != self.separator;
+            let unpadded = &self.line.text[self.line.text.iter().take_while(is_padding).count()..];
+            let is_quoted = unpadded.starts_with(b"\"");
+            if is_quoted {
+                self.line.text = unpadded;
+            }
+            let (start, mut earlier_bytes) = (self.bytes.len(), 0);
+            // `raw` is the part of the field that is on its last line.
+            let (raw, is_last) = loop {
+                let Line { text, ending, .. } = self.line;
+                if let Some(read) = self.feed(text) {
+                    self.line.text = &text[read..];
+                    break (&text[..read - 1], false);
+                } else if self.feed(b"\n").is_some() {
+                    break (text, true);
+                }
+                // The line ends within quotes, so its real ending is part of the field.
+                self.bytes.pop();
+                self.bytes.extend_from_slice(ending);
+                earlier_bytes += text.len() + ending.len();
+                let Some(next) = more.next() else { return Ok(false) };
+                self.line = next;
+            };
+            if is_quoted {
+                let closed = raw.trim_ascii_end();
+                self.bytes.truncate(self.bytes.len() - (raw.len() - closed.len()));
+                // In a valid field, only the outer quotes and one of each inner pair are removed.
+                let field = &self.bytes[start..];
+                let removed = 2 + memchr::memchr_iter(b'"', field).count();
+                if !closed.ends_with(b"\"") || earlier_bytes + closed.len() != field.len() + removed
+                {
+                    return Err(BadRecord::AfterQuote);
                 }
             }
-            self.source.consume(length);
-            record_limit::check(record.size())
-                .map_err(|error| CsvError::TooLarge(record.line, error))?;
+            fields.push((start..self.bytes.len(), is_quoted));
+            if is_last {
+                break;
+            }
         }
+        Ok(true)
     }
-}
 
-/// Consumes one byte. `Start` after a newline means that the record is complete.
-fn step(
-    record: &mut CsvRecord,
-    state: FieldState,
-    byte: u8,
-    separator: u8,
-) -> Result<FieldState, CsvError> {
-    let next = match (state, byte) {
-        (FieldState::Start, b'"') => FieldState::Quoted,
-        (FieldState::Blank, b'"') => {
-            record.bytes.truncate(record.ends.last().map_or(0, |(end, _)| *end));
-            FieldState::Quoted
+    /// Appends the unquoted text of `input`. If a field ends in it, stops there and returns the
+    /// number of bytes read, including the separator.
+    fn feed(&mut self, input: &[u8]) -> Option<usize> {
+        let (mut output, mut total) = ([0; 128], 0);
+        while total < input.len() {
+            let (result, read, written) = self.reader.read_field(&input[total..], &mut output);
+            self.bytes.extend_from_slice(&output[..written]);
+            total += read;
+            if matches!(result, ReadFieldResult::Field { .. }) {
+                return Some(total);
+            }
         }
-        (FieldState::Quoted, b'"') => FieldState::Quote,
-        (FieldState::Quoted, _) | (FieldState::Quote, b'"') => {
-            record.bytes.push(byte);
-            FieldState::Quoted
-        }
-        (_, b'\n') => {
-            record.end_field(state);
-            FieldState::Start
-        }
-        (FieldState::Start | FieldState::Blank | FieldState::Bare, b'\r') => FieldState::Return,
-        (
-            FieldState::Start
-            | FieldState::Blank
-            | FieldState::Bare
-            | FieldState::Quote
-            | FieldState::After,
-            _,
-        ) if byte == separator => {
-            record.end_field(state);
-            // A newline directly after the separator ends an empty field.
-            return Ok(FieldState::Start);
-        }
-        (FieldState::Quote | FieldState::After, b'\r' | b' ' | b'\t') => FieldState::After,
-        (FieldState::Quote | FieldState::After, _) => {
-            let reason = "something follows the quote that ends a field; quotes inside are doubled";
-            return Err(CsvError::Syntax(record.line, reason));
-        }
-        (FieldState::Return, _) => {
-            // The carriage return was data.
-            record.bytes.push(b'\r');
-            return step(record, FieldState::Bare, byte, separator);
-        }
-        (FieldState::Start | FieldState::Blank, b' ' | b'\t') => {
-            record.bytes.push(byte);
-            FieldState::Blank
-        }
-        (FieldState::Start | FieldState::Blank | FieldState::Bare, _) => {
-            record.bytes.push(byte);
-            FieldState::Bare
-        }
-    };
-    Ok(next)
-}
-
-/// Like `step` for TSV, where fields contain no raw tabs or newlines.
-fn step_tsv(record: &mut CsvRecord, state: FieldState, byte: u8) -> FieldState {
-    match byte {
-        b'\t' | b'\n' => {
-            record.end_field(state);
-            return FieldState::Start;
-        }
-        // Part of a CRLF line ending.
-        b'\r' => return state,
-        _ => record.bytes.push(byte),
-    }
-    FieldState::Bare
-}
-
-/// Handles the end of the input. Returns whether that completes a last record.
-fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
-    match state {
-        FieldState::Quoted => Err(CsvError::Syntax(record.line, OPEN_QUOTE)),
-        FieldState::Start if record.ends.is_empty() => Ok(false),
-        FieldState::Start
-        | FieldState::Blank
-        | FieldState::Bare
-        | FieldState::Quote
-        | FieldState::After
-        | FieldState::Return => {
-            record.end_field(state);
-            Ok(true)
-        }
+        None
     }
 }
 
 impl CsvRecord {
-    /// Parses a single line, given without its line ending, so that a stray quote cannot affect
-    /// other lines.
-    pub(super) fn from_line(text: &[u8], dialect: CsvDialect) -> Result<Self, CsvError> {
-        let mut record = Self { line: dialect.first_line, ..Self::default() };
-        let mut state = FieldState::Start;
-        for &byte in text.iter().chain(b"\n") {
-            state = if dialect.is_tsv {
-                step_tsv(&mut record, state, byte)
-            } else {
-                step(&mut record, state, byte, dialect.separator)?
-            };
-        }
-        if state == FieldState::Quoted {
-            return Err(CsvError::Syntax(record.line, OPEN_QUOTE));
-        }
-        Ok(record)
-    }
-
-    fn end_field(&mut self, state: FieldState) {
-        let is_quoted = matches!(state, FieldState::Quote | FieldState::After);
-        self.ends.push((self.bytes.len(), is_quoted));
-    }
-
-    /// Memory used, including the field offsets, which can outweigh short fields.
-    fn size(&self) -> usize {
-        self.bytes.len() + size_of_val(self.ends.as_slice())
-    }
-
-    /// Number of fields.
+    /// Returns the number of fields.
     pub(super) fn len(&self) -> usize {
-        self.ends.len()
+        self.fields.len()
+    }
+
+    /// Whether the record has no value, like a cleared spreadsheet row.
+    pub(super) fn is_empty(&self) -> bool {
+        self.fields.iter().all(|(span, is_quoted)| span.is_empty() && !is_quoted)
     }
 
     /// Whether the line is empty or only whitespace.
     pub(super) fn is_blank(&self) -> bool {
-        matches!(self.ends[..], [(_, false)]) && self.bytes.trim_ascii().is_empty()
-    }
-
-    /// Whether the line has only separators, like a cleared spreadsheet row.
-    pub(super) fn is_empty(&self) -> bool {
-        self.ends.len() > 1 && self.ends.iter().all(|end| *end == (0, false))
-    }
-
-    /// Yields the fields that are not blank, with surrounding whitespace trimmed.
-    pub(super) fn filled(&self) -> impl Iterator<Item = &[u8]> {
-        self.fields().map(|(field, _)| field.trim_ascii()).filter(|field| !field.is_empty())
+        matches!(self.fields[..], [(_, false)]) && self.text.trim_ascii().is_empty()
     }
 
     /// Whether a space follows every separator.
     pub(super) fn is_spaced(&self) -> bool {
-        self.fields().skip(1).all(|(field, is_quoted)| is_quoted || field.starts_with(b" "))
+        self.fields().skip(1).all(|(field, is_quoted)| is_quoted || field.starts_with(' '))
     }
 
-    /// Yields the fields that are UTF-8, each with its index.
-    pub(super) fn texts(&self) -> impl Iterator<Item = (usize, &str)> {
-        let fields = self.fields().enumerate();
-        fields.filter_map(|(index, (field, _))| Some((index, std::str::from_utf8(field).ok()?)))
+    pub(super) fn has_nul(&self) -> bool {
+        memchr::memchr(0, self.text.as_bytes()).is_some()
     }
 
     /// Yields each field and whether it was quoted.
-    pub(super) fn fields(&self) -> impl Iterator<Item = (&[u8], bool)> {
-        let mut start = 0;
-        self.ends.iter().map(move |&(end, is_quoted)| {
-            let field = &self.bytes[start..end];
-            start = end;
-            (field, is_quoted)
-        })
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.fields.iter().map(|(span, is_quoted)| (&self.text[span.clone()], *is_quoted))
+    }
+
+    /// Yields each field without surrounding whitespace.
+    pub(super) fn trimmed(&self) -> impl Iterator<Item = &str> {
+        self.fields().map(|(field, _)| field.trim_ascii())
+    }
+
+    /// Yields the fields that are not blank, without surrounding whitespace.
+    pub(super) fn filled(&self) -> impl Iterator<Item = &str> {
+        self.trimmed().filter(|field| !field.is_empty())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::sql::record_limit::RECORD_BYTES_MAX;
 
-    fn dialect(separator: u8) -> CsvDialect {
-        CsvDialect { separator, is_tsv: false, ends_in_return: false, first_line: 1 }
-    }
-
-    /// Parses `text`, and formats each record as `line: field|'quoted field'`.
-    fn read(text: &str, separator: u8) -> Result<Vec<String>, CsvError> {
-        read_dialect(text, dialect(separator))
-    }
-
-    fn read_dialect(text: &str, dialect: CsvDialect) -> Result<Vec<String>, CsvError> {
-        let mut reader = CsvReader::new(text.as_bytes(), dialect);
+    /// Returns the fields of the first record, with quoted ones in angle brackets.
+    fn first_record(text: &str, flow: Flow) -> Result<Option<String>, BadRecord> {
+        let mut splitter =
+            CsvSplitter { separator: b',', has_quoting: true, reader: None, is_followed: false };
+        let mut lines = Lines { rest: text.as_bytes(), number: 0, flow };
         let mut record = CsvRecord::default();
-        let mut records = Vec::new();
-        while reader.next(&mut record)? {
-            let field = |(bytes, is_quoted): (&[u8], bool)| {
-                let text = String::from_utf8_lossy(bytes).into_owned();
-                if is_quoted { format!("'{text}'") } else { text }
-            };
-            let fields: Vec<String> = record.fields().map(field).collect();
-            records.push(format!("{}: {}", record.line, fields.join("|")));
-        }
-        Ok(records)
+        let is_complete = splitter.read(lines.next().unwrap(), &mut lines, &mut record)?;
+        let show = |(field, is_quoted): (&str, bool)| {
+            if is_quoted { format!("<{field}>") } else { field.to_owned() }
+        };
+        Ok(is_complete.then(|| record.fields().map(show).collect::<Vec<_>>().join("|")))
     }
 
     #[test]
-    fn records_are_read_with_their_quotes_and_lines() {
-        let text = "a,b\r\n1,\"x \"\"y\"\",\r\nz\"\r\n,\"\"\n\n\"q\",r\rs\n2,";
-        let expected = ["1: a|b", "2: 1|'x \"y\",\r\nz'", "4: |''", "5: ", "6: 'q'|r\rs", "7: 2|"];
-        assert_eq!(read(text, b',').unwrap(), expected);
-        assert_eq!(read("a;b\t;c", b';').unwrap(), ["1: a|b\t|c"]);
-        assert_eq!(read("", b',').unwrap(), Vec::<String>::new());
-        assert_eq!(read("a\r", b',').unwrap(), ["1: a"]);
-    }
-
-    #[test]
-    fn blanks_around_quotes_do_not_belong_to_the_field() {
-        let text = "1, \"Smith, John\" ,x\n  , a \"b\" ,\t\"\"\n";
-        assert_eq!(read(text, b',').unwrap(), ["1: 1|'Smith, John'|x", "2:   | a \"b\" |''"]);
-        assert!(read("\"a\" b\n", b',').is_err());
-    }
-
-    #[test]
-    fn a_carriage_return_alone_can_end_lines() {
-        let format = CsvDialect { ends_in_return: true, ..dialect(b',') };
-        let records = read_dialect("a,b\r1,\"x\ry\nz\"\r\r2,", format).unwrap();
-        assert_eq!(records, ["1: a|b", "2: 1|'x\ry\nz'", "4: ", "5: 2|"]);
-    }
-
-    #[test]
-    fn tsv_treats_quotes_as_data() {
-        let format = CsvDialect { is_tsv: true, ..dialect(b'\t') };
-        let records = read_dialect("\"a\"\t \"b\r\n\t\\N\n", format).unwrap();
-        assert_eq!(records, ["1: \"a\"| \"b", "2: |\\N"]);
-    }
-
-    #[test]
-    fn a_record_is_bounded_in_bytes_and_in_fields() {
-        for (byte, count) in [(b',', RECORD_BYTES_MAX / 8), (b'x', RECORD_BYTES_MAX * 2)] {
-            let source = io::repeat(byte).take(count as u64);
-            let result = CsvReader::new(source, dialect(b',')).next(&mut CsvRecord::default());
-            assert!(matches!(result, Err(CsvError::TooLarge(1, _))), "{byte}");
+    fn quotes_are_removed_and_remembered() {
+        for (text, fields) in [
+            ("a,,b,", "a||b|"),
+            ("\"\",,\"a\"\"b\",", "<>||<a\"b>|"),
+            ("a, \"b,c\" , d", "a|<b,c>| d"),
+            ("\"a\r\n\nb\r\",c\nd", "<a\r\n\nb\r>|c"),
+            ("\u{feff}5\" disk,\"\"\"\"", "\u{feff}5\" disk|<\">"),
+        ] {
+            assert_eq!(first_record(text, Flow::Ended), Ok(Some(fields.to_owned())));
         }
     }
 
     #[test]
-    fn syntax_errors_report_their_line() {
-        for (text, line) in [("a\n\"b\nc\n", 2), ("a\nb\n\"c\"d\n", 3)] {
-            let Err(CsvError::Syntax(error_line, _)) = read(text, b',') else { panic!("{text}") };
-            assert_eq!(error_line, line, "{text}");
+    fn plain_fields_are_those_of_csv_core() {
+        // The doubled quote makes `csv_core` read the whole line.
+        for number in 0..4_usize.pow(6) {
+            let letter = |place: u32| ["a", ",", "\"", ""][(number >> (2 * place)) % 4];
+            let line: String = (0..6).map(letter).chain(["\n"]).collect();
+            let plain = first_record(&line, Flow::Ended);
+            let prefixed = plain.map(|fields| fields.map(|fields| format!("<\">|{fields}")));
+            assert_eq!(first_record(&format!("\"\"\"\",{line}"), Flow::Ended), prefixed, "{line}");
         }
+    }
+
+    #[test]
+    fn wrong_quoting_is_an_error() {
+        for text in ["\"a\"b", "\"a\"b\"", "\"a\" \"", "\"a\nb\"c,d", "\"\"a\"\""] {
+            assert_eq!(first_record(text, Flow::Ended), Err(BadRecord::AfterQuote), "{text}");
+        }
+        for text in ["\"", "a,\"b\nc\n", "\"a\"\""] {
+            assert_eq!(first_record(text, Flow::Ended), Err(BadRecord::OpenQuote), "{text}");
+        }
+        assert_eq!(first_record("a,\"b\nc\n", Flow::Paused), Ok(None));
     }
 }

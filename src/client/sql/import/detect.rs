@@ -1,335 +1,349 @@
-//! Detects the format (CSV or JSON), the separator and the line endings of an imported file from
-//! its first bytes, which are called the sample.
+//! Determines the format of the input (CSV or JSON), the separator and the header from its first
+//! lines, which are called the *sample*.
 //!
-//! Spreadsheets write different CSV dialects in different locales. Each candidate separator is
-//! tried on the sample, and the one that gives all records the same number of fields (at least two)
-//! is chosen. If several do, the user must specify `--separator`.
+//! A header whose names are all columns of the table decides the separator. Otherwise it is the one
+//! that gives all records the same number of fields, and if several do, the user must choose.
 
-use std::io::{self, Chain, Cursor, Read};
+use super::context::{Context, Halt, bad_line};
+use super::csv::{CsvRecord, CsvSplitter};
+use super::csv_rows::CsvRows;
+use super::json_rows::JsonRows;
+use super::layout;
+use super::options::{ImportCommand, RowPolicy};
+use super::parser::Format;
+use super::text::{CHUNK_BYTES, Flow, Line, Lines};
+use super::values::shortened;
+use super::wire::Rows;
+use crate::client::failure::{Failure, Status};
 
-use super::array::ArraySplitter;
-use super::csv::{CsvDialect, CsvError, CsvReader, CsvRecord};
-use super::options::{ImportCommand, LineRanges};
-use crate::client::failure::Failure;
-use crate::client::sql::source;
-use crate::client::sql_text::ENCRYPTED;
-use crate::common::encrypt::is_encrypted;
-
-/// Maximum size of the sample. More bytes rarely help.
-pub(super) const SAMPLE_BYTES: usize = 64 << 10;
-
-/// Candidate separators and their names.
+/// Candidate separators and their names. The first is the default.
 pub(super) const SEPARATORS: [(u8, &str); 4] =
     [(b',', "commas"), (b';', "semicolons"), (b'\t', "tabs"), (b'|', "bars")];
 
-/// The error when two separators fit the file equally well. Holds their names.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its fields may be separated by {0} or by {1}: say which with --separator")]
-pub(super) struct AmbiguousSeparator(pub(super) &'static str, pub(super) &'static str);
+/// More records rarely help.
+const SAMPLE_RECORDS_MAX: usize = 200;
 
-/// Magic bytes of formats that are often mistaken for CSV, each with a description for the user.
-const BINARY_FORMATS: [(&[u8], &str); 4] = [
-    (b"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV"),
-    (b"\xd0\xcf\x11\xe0", "an old workbook: save the sheet as CSV"),
-    (b"\x1f\x8b", "compressed: unpack it with gunzip"),
-    (b"SQLite format 3\0", "a database: \"quorlite restore FILE\" reads it"),
-];
+/// A decision does not wait for more text than this, because a quote may be open to the end.
+pub(super) const AWAITED_BYTES_MAX: usize = 1 << 20;
 
-/// The text of a file, as UTF-8.
-pub(super) type DecodedText = Chain<Cursor<Vec<u8>>, Box<dyn Read>>;
+/// The lines that may precede JSON in a file that was copied from documentation.
+const COMMENT_STARTS: [&[u8]; 3] = [b"# ", b"//", b"```"];
 
-/// The first bytes of a file and the detected dialect.
-pub(super) struct FileSample {
-    bytes: Vec<u8>,
-    pub(super) dialect: CsvDialect,
-    skipped: LineRanges,
-    /// Whether the sample is the whole file.
-    pub(super) is_whole: bool,
+/// The sample as it reads with one separator.
+pub(super) struct Reading {
+    pub(super) separator: u8,
+    /// The records that are not blank, up to any invalid one.
+    pub(super) records: Vec<CsvRecord>,
+    is_valid: bool,
 }
 
-/// A file whose format is known.
-pub(super) enum DetectedFile {
-    Csv(CsvReader<DecodedText>, FileSample),
-    /// A JSON array if there is a splitter, and JSON Lines otherwise.
-    Json(DecodedText, Option<ArraySplitter>),
-}
-
-/// Detects the format and the dialect. Fails if the separator is ambiguous.
-pub(super) fn open(
-    import: &ImportCommand,
-    mut text: Box<dyn Read>,
-) -> Result<DetectedFile, Failure> {
-    let name = import.input_name();
-    let (mut bytes, is_whole) =
-        read_sample(import, &mut text).map_err(|error| source::unreadable(name, &error))?;
-    refuse_other_format(name, &bytes)?;
-    if import.separator.is_none() && !import.tsv {
-        let prefix = first_significant_bytes(&bytes, &import.skipped());
-        let is_json = match &prefix[..] {
-            b"{\"" | b"{}" | b"[{" | b"[]" | b"[[" | b"[\"" => true,
-            [b'[', ..] => name.ends_with(".json"),
-            prefix => prefix.is_empty() && name.ends_with(".jsonl"),
-        };
-        if is_json {
-            let array = prefix.starts_with(b"[").then(ArraySplitter::default);
-            return Ok(DetectedFile::Json(Cursor::new(bytes).chain(text), array));
-        }
+/// Returns the format if it is known without a complete line: from the stored layout of a followed
+/// file, or because the input begins like JSON. An array may be one line of any length.
+pub(super) fn known_format(
+    context: &mut Context,
+    lines: &Lines<'_>,
+    rows: &mut Rows,
+) -> Result<Option<Format>, Halt> {
+    let (import, layout) = (&context.import, &context.layout);
+    if let Some(header) = layout.header.clone() {
+        let text = Lines { rest: header.as_bytes(), number: 0, flow: Flow::Ended };
+        let read = |separator| Reading::from_sample(import, separator, text.clone(), false);
+        let readings = separators(context).into_iter().rev().map(read);
+        let width = |reading: &Reading| reading.records.first().map_or(0, CsvRecord::len);
+        let Reading { separator, records, .. } =
+            readings.max_by_key(width).expect("there is a separator");
+        let (record, line) = (records.into_iter().next().unwrap_or_default(), lines.number + 1);
+        let records = CsvRows::with_header(context, separator, &record, line, rows)?;
+        return Ok(Some(Format::Csv(Box::new(records))));
     }
-    let ends_in_return = !import.tsv && ends_in_return(&bytes);
-    let declared = if import.tsv { None } else { declared_separator(&bytes, ends_in_return) };
-    let first_line = 1 + u64::from(declared.is_some());
-    if let Some((_, length)) = declared {
-        bytes.drain(..length);
-    }
-    let dialect = CsvDialect { separator: b',', is_tsv: import.tsv, ends_in_return, first_line };
-    let mut sample = FileSample { bytes, dialect, skipped: import.skipped(), is_whole };
-    sample.dialect.separator = match (import.separator, declared) {
-        (None, None) if import.tsv => b'\t',
-        (Some(separator), _) | (None, Some((separator, _))) => separator,
-        (None, None) => sample
-            .separator(import.columns.len())
-            .map_err(|error| Failure::bad_file(format!("{name}: {error}")))?,
+    let is_csv = import.separator.is_some() || import.tsv || layout.separator.is_some();
+    let is_array = match &significant_start(import, lines)[..] {
+        _ if layout.is_json => false,
+        _ if is_csv => return Ok(None),
+        b"{\"" | b"{}" => false,
+        b"[{" | b"[]" | b"[[" | b"[\"" => true,
+        [b'[', _] if context.name.ends_with(".json") => true,
+        b"[" | b"{" if lines.flow != Flow::Ended => return Err(Halt::NeedsText),
+        _ => return Ok(None),
     };
-    let start = Cursor::new(sample.bytes.clone());
-    let reader = CsvReader::new(start.chain(text), sample.dialect).without(&sample.skipped);
-    Ok(DetectedFile::Csv(reader, sample))
-}
-
-/// Fails if `bytes`, the start of the file, show a binary format such as a workbook or an encrypted
-/// file.
-pub(super) fn refuse_other_format(name: &str, bytes: &[u8]) -> Result<(), Failure> {
-    let other =
-        BINARY_FORMATS.iter().find(|(start, _)| bytes.starts_with(start)).map(|(_, what)| *what);
-    if let Some(what) = other.or(is_encrypted(bytes).then_some(ENCRYPTED)) {
-        return Err(Failure::bad_file(format!("{name} is {what}")));
+    // A device's greeting may look like an array.
+    if is_array && import.follow && lines.number > 0 {
+        return Ok(None);
     }
-    Ok(())
+    json(context, is_array).map(Some)
 }
 
-/// Returns the sample, and whether it is the whole input. If a pipe pauses (`WouldBlock`), the
-/// sample ends early provided that it contains a row.
-fn read_sample(import: &ImportCommand, text: &mut dyn Read) -> io::Result<(Vec<u8>, bool)> {
-    let (mut bytes, mut limited) = (Vec::new(), text.take(SAMPLE_BYTES as u64));
-    loop {
-        match limited.read_to_end(&mut bytes) {
-            Ok(_) => return Ok((bytes, limited.limit() > 0)),
-            // A pipe that was stopped returns its error again after these rows have been read.
-            Err(error)
-                if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Other)
-                    && has_row(import, &bytes) =>
-            {
-                return Ok((bytes, false));
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
+fn json(context: &mut Context, is_array: bool) -> Result<Format, Halt> {
+    let (name, what) = (&context.name, if is_array { "a JSON array" } else { "JSON Lines" });
+    if let Some(option) = context.import.csv_option() {
+        return Err(Halt::Failed(Failure::usage(format!(
+            "{name} is {what}, and {option} is for CSV: leave it out, or read the file as CSV with \
+             --separator"
+        ))));
+    } else if is_array && context.import.follow {
+        let text = format!("{name} is {what}, and --follow takes one object a line: use --batch");
+        return Err(Halt::Failed(Failure::usage(text)));
     }
-}
-
-/// Whether the sample contains a complete line of data, in addition to any header.
-fn has_row(import: &ImportCommand, sample: &[u8]) -> bool {
-    let skipped = import.skipped();
-    let end = if ends_in_return(sample.trim_ascii_end()) { b'\r' } else { b'\n' };
-    let is_filled = |(line, number): &(&[u8], u64)| {
-        line.ends_with(&[end]) && !line.trim_ascii().is_empty() && !skipped.has(*number)
-    };
-    let lines = sample.split_inclusive(|byte| *byte == end).zip(1..).filter(is_filled).count();
-    let is_json = matches!(&first_significant_bytes(sample, &skipped)[..], b"{\"" | b"{}" | b"[{");
-    lines > usize::from(!import.no_header && !is_json)
+    context.layout.is_json = true;
+    Ok(Format::Json(Box::new(JsonRows::new(&context.import, is_array))))
 }
 
 /// Returns the first two bytes that are not whitespace, ignoring comments and skipped lines.
-fn first_significant_bytes(sample: &[u8], skipped: &LineRanges) -> Vec<u8> {
-    let is_comment =
-        |line: &[u8]| [&b"# "[..], b"//", b"```"].iter().any(|marker| line.starts_with(marker));
-    let lines = sample.split(|byte| *byte == b'\n').zip(1..);
-    let lines = lines.filter(|(line, number)| !skipped.has(*number) && !is_comment(line));
-    let bytes = lines.flat_map(|(line, _)| line).copied();
-    bytes.filter(|byte| !byte.is_ascii_whitespace()).take(2).collect()
+fn significant_start(import: &ImportCommand, lines: &Lines<'_>) -> Vec<u8> {
+    let rest = &lines.rest[..lines.rest.len().min(CHUNK_BYTES)];
+    let is_significant = |line: &Line<'_>| {
+        !import.skips(line.number)
+            && !COMMENT_STARTS.iter().any(|start| line.text.starts_with(start))
+    };
+    let lines = Lines { rest, number: lines.number, flow: Flow::Ended }.filter(is_significant);
+    lines
+        .flat_map(|line| line.text)
+        .filter(|byte| !byte.is_ascii_whitespace())
+        .take(2)
+        .copied()
+        .collect()
 }
 
-/// Whether lines end with a lone carriage return, as on classic Mac OS. Ignores quoted text.
-fn ends_in_return(sample: &[u8]) -> bool {
-    let mut is_quoted = false;
-    let mut has_return = false;
-    for &byte in sample {
-        match byte {
-            b'"' => is_quoted = !is_quoted,
-            b'\n' if !is_quoted => return false,
-            b'\r' if !is_quoted => has_return = true,
-            _ => {}
-        }
+/// Whether `line`, which precedes the header or the first row, is certainly neither.
+pub(super) fn is_padding(import: &ImportCommand, line: Line<'_>) -> bool {
+    let is_separator = |byte: &u8| SEPARATORS.iter().any(|(separator, _)| separator == byte);
+    if import.no_header {
+        line.is_blank() && import.follow && import.empty_rows != Some(RowPolicy::Keep)
+    } else {
+        line.is_blank() || (import.columns.is_empty() && line.text.iter().all(is_separator))
     }
-    has_return
 }
 
-/// Parses Excel's `sep=;` first line. Returns the separator and the line's length.
-pub(super) fn declared_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)> {
-    let end = if ends_in_return { b'\r' } else { b'\n' };
-    let line = sample.split_inclusive(|byte| *byte == end).next()?;
-    let declared = line.trim_ascii_end();
-    let inner = declared.strip_prefix(b"\"").and_then(|declared| declared.strip_suffix(b"\""));
-    let declared = inner.unwrap_or(declared);
-    match declared {
-        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', separator] => Some((*separator, line.len())),
-        // Trimming removed the tab.
-        b"sep=" if line.starts_with(b"sep=\t") => Some((b'\t', line.len())),
+/// Parses Excel's first line `sep=;`.
+pub(super) fn declared_separator(import: &ImportCommand, line: Line<'_>) -> Option<u8> {
+    if line.number != 1 || import.tsv {
+        return None;
+    }
+    let inner = line.text.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\""));
+    match inner.unwrap_or(line.text) {
+        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', separator] if separator.is_ascii() => {
+            Some(*separator)
+        }
         _ => None,
     }
 }
 
-impl FileSample {
-    /// Returns the complete records in the sample, and whether it parsed without error.
-    fn records(&self, separator: u8) -> (Vec<CsvRecord>, bool) {
-        let mut reader = CsvReader::new(&self.bytes[..], CsvDialect { separator, ..self.dialect })
-            .without(&self.skipped);
-        let mut records = Vec::new();
-        let is_valid = loop {
-            let mut record = CsvRecord::default();
-            match reader.next(&mut record) {
-                Ok(true) => records.push(record),
-                Ok(false) => break true,
-                // The sample may end in the middle of a quoted field, which is not an error.
-                Err(CsvError::Syntax(..)) => break !self.is_whole && reader.is_at_end(),
-                Err(CsvError::TooLarge(..) | CsvError::File(_)) => break false,
-            }
-        };
-        let is_cut = !self.is_whole && !self.bytes.ends_with(b"\n");
-        if is_cut && is_valid && records.len() > 1 {
-            records.pop();
+/// Returns the separator that is known, or else all candidates.
+fn separators(context: &Context) -> Vec<u8> {
+    let known = context.import.given_separator().or(context.layout.separator);
+    known.map_or_else(|| SEPARATORS.map(|(separator, _)| separator).to_vec(), |known| vec![known])
+}
+
+/// Determines the format from the sample that begins at `lines`, and consumes the header.
+pub(super) fn format(
+    context: &mut Context,
+    lines: &mut Lines<'_>,
+    rows: &mut Rows,
+) -> Result<Format, Halt> {
+    let import = &context.import;
+    if lines.flow == Flow::Continues && lines.rest.len() < CHUNK_BYTES {
+        return Err(Halt::NeedsText);
+    }
+    let mut after_first = lines.clone();
+    after_first.next();
+    // A stream may begin in the middle of an object.
+    if import.follow
+        && separators(context).len() > 1
+        && !context.table.exists()
+        && significant_start(import, &after_first) == b"{\""
+    {
+        return json(context, false);
+    }
+    let read = |separator| Reading::from_sample(import, separator, lines.clone(), true);
+    let readings: Vec<Reading> = separators(context).into_iter().map(read).collect();
+    // In a stream, the names of the table identify a header without the rows below it.
+    let is_named = import.follow && context.table.exists() && import.columns.is_empty();
+    let needed = if import.no_header || is_named { 1 } else { 2 };
+    let is_short = |reading: &Reading| reading.is_valid && reading.records.len() < needed;
+    let may_wait = lines.flow != Flow::Ended && lines.rest.len() <= AWAITED_BYTES_MAX;
+    if may_wait && readings.iter().any(is_short) {
+        return Err(Halt::NeedsText);
+    }
+    let records = if import.no_header {
+        without_header(context, &readings, lines.number + 1, rows)?
+    } else {
+        with_header(context, &readings, lines, rows)?
+    };
+    Ok(Format::Csv(Box::new(records)))
+}
+
+fn with_header(
+    context: &mut Context,
+    readings: &[Reading],
+    lines: &mut Lines<'_>,
+    rows: &mut Rows,
+) -> Result<CsvRows, Halt> {
+    let (import, table, line) = (&context.import, &context.table, lines.number + 1);
+    let known_names = |reading: &Reading| {
+        let header = reading.records.first().filter(|_| import.columns.is_empty())?;
+        let known = header.filled().filter(|name| table.has(name)).count();
+        (known > 0).then(|| (known == header.filled().count(), known))
+    };
+    let most = readings.iter().filter_map(known_names).max();
+    let is_named = |reading: &&Reading| most.is_some() && known_names(reading) == most;
+    let named: Vec<_> = readings.iter().filter(is_named).collect();
+    let reading = match named.first() {
+        Some(_) if named.len() > 1 && matches!(most, Some((false, _))) => {
+            most_even(context, named, &|_| true, &|_| false)?
         }
-        (records, is_valid)
-    }
-
-    /// Returns the sample's non-blank records, without the first `header_lines` of them.
-    pub(super) fn rows(&self, header_lines: usize) -> impl Iterator<Item = CsvRecord> {
-        let (records, _) = self.records(self.dialect.separator);
-        records.into_iter().filter(|record| !record.is_blank()).skip(header_lines)
-    }
-
-    /// Parses the sample with each candidate separator, starting with the detected one, and yields
-    /// the non-empty records of each attempt. The others are included because a title may have
-    /// misled the detection.
-    pub(super) fn parse_with_each_separator(&self) -> impl Iterator<Item = Vec<CsvRecord>> {
-        let detected = self.dialect.separator;
-        let others =
-            SEPARATORS.into_iter().map(|(other, _)| other).filter(move |other| *other != detected);
-        [detected].into_iter().chain(others).map(|separator| {
-            let (mut records, _) = self.records(separator);
-            records.retain(|record| record.filled().next().is_some());
-            records
-        })
-    }
-
-    /// Whether the dialect implies decimal points. Locales with a decimal comma use other
-    /// separators.
-    pub(super) fn has_points(&self) -> bool {
-        self.dialect.is_tsv || self.dialect.separator == b','
-    }
-
-    /// Whether a space follows every separator, including the header's. Such spaces are not data.
-    pub(super) fn is_spaced(&self) -> bool {
-        let (records, _) = self.records(self.dialect.separator);
-        let mut wide = records.iter().filter(|record| record.len() > 1).peekable();
-        !self.dialect.is_tsv && wide.peek().is_some() && wide.all(CsvRecord::is_spaced)
-    }
-
-    /// Detects the separator. `wanted` is the expected field count, or 0 for any.
-    fn separator(&self, wanted: usize) -> Result<u8, AmbiguousSeparator> {
-        let mut consistent = Vec::new();
-        // More than one record must match, because the first line of a one-column file may contain
-        // a semicolon.
-        let mut likeliest = (b',', 1);
-        for (separator, name) in SEPARATORS {
-            let (mut records, is_valid) = self.records(separator);
-            records.retain(|record| !record.is_blank());
-            let fits = |width: &usize| *width > 1 && (wanted == 0 || *width == wanted);
-            let Some(width) = records.first().map(CsvRecord::len).filter(fits) else { continue };
-            let same = records.iter().filter(|record| record.len() == width).count();
-            if same > likeliest.1 {
-                likeliest = (separator, same);
-            }
-            if is_valid && same == records.len() {
-                consistent.push((separator, name));
-            }
+        Some(reading) => reading,
+        None if import.follow && table.exists() && import.columns.is_empty() => {
+            let text = lines.clone().next().map(|line| String::from_utf8_lossy(line.text));
+            let unknown = context.no_column(&shortened(&text.unwrap_or_default()));
+            let reason = "so this is not a header: if none comes, give --no-header";
+            return Err(bad_line(line, format!("{unknown}, {reason}")));
         }
-        match consistent[..] {
-            // A single column, or a malformed file whose bad line is reported later.
-            [] => Ok(likeliest.0),
-            [(separator, _)] => Ok(separator),
-            [(_, first), (_, second), ..] => Err(AmbiguousSeparator(first, second)),
+        None => {
+            let is_wanted = |width| import.columns.is_empty() || width == import.columns.len();
+            most_even(context, readings.iter().collect(), &is_wanted, &|_| false)?
+        }
+    };
+    if let Some(title) = layout::title(import, table, reading, readings) {
+        return Err(bad_line(line, title));
+    }
+    let (separator, start, mut header) = (reading.separator, lines.clone(), CsvRecord::default());
+    let mut after = lines.clone();
+    let first = after.next().ok_or(Halt::NeedsText)?;
+    let read = CsvSplitter::new(import, separator).read(first, &mut after, &mut header);
+    if !read.map_err(|error| bad_line(line, error))? {
+        return Err(Halt::NeedsText);
+    }
+    let is_spaced = !import.tsv && header.len() > 1 && reading.is_spaced();
+    let mut records = CsvRows::with_header(context, separator, &header, line, rows)?;
+    records.expect_first_row(context, &header);
+    let text = String::from_utf8_lossy(&start.rest[..start.rest.len() - after.rest.len()]);
+    // With `--columns`, the line may have been a row, and then an equal line is no header.
+    let may_be_row = header.filled().any(layout::begins_with_digit);
+    let text = if may_be_row && !context.import.columns.is_empty() { "" } else { &text };
+    let layout = &mut context.layout;
+    layout.header = Some(text.trim_end_matches(['\r', '\n']).to_owned());
+    (layout.separator, layout.is_spaced, *lines) = (Some(separator), is_spaced, after);
+    Ok(records)
+}
+
+fn without_header(
+    context: &mut Context,
+    readings: &[Reading],
+    line: u64,
+    rows: &mut Rows,
+) -> Result<CsvRows, Halt> {
+    let (import, table) = (&context.import, &context.table);
+    let mut lists = match &import.columns[..] {
+        [] if table.exists() => table.headerless_names(import),
+        [] => {
+            let text = "--create needs the names of the columns: a header line, or --columns";
+            return Err(Halt::Failed(Failure::usage(text)));
+        }
+        names => vec![names.to_vec()],
+    };
+    if let Some(known) = lists.iter().position(|names| Some(names.len()) == context.layout.width) {
+        lists = vec![lists.swap_remove(known)];
+    }
+    let names_of = |record: &CsvRecord| lists.iter().find(|names| names.len() == record.len());
+    let fits = |record: &CsvRecord| {
+        names_of(record).is_some_and(|names| CsvRows::would_fit(context, names, record))
+    };
+    let mut candidates: Vec<&Reading> = readings.iter().collect();
+    // A stream may begin with a greeting or with part of a line, which must not decide anything.
+    if import.follow && (lists.len() > 1 || (candidates.len() > 1 && lists[0].len() > 1)) {
+        candidates.retain(|reading| reading.records.first().is_some_and(fits));
+        if candidates.is_empty() {
+            return Err(bad_line(
+                line,
+                format!("the line has no values for {}", lists[0].join(", ")),
+            ));
+        }
+    }
+    let is_wanted = |width| lists.iter().any(|names| names.len() == width);
+    let reading = most_even(context, candidates, &is_wanted, &fits)?;
+    let names = reading.records.first().and_then(names_of).unwrap_or(&lists[0]).clone();
+    let is_spaced = !import.tsv && names.len() > 1 && reading.is_spaced();
+    let mut records = CsvRows::new(context, reading.separator, &names, line, rows)?;
+    if context.import.follow && readings.len() > 1 {
+        records.doubt_separator();
+    }
+    let layout = &mut context.layout;
+    if layout.width.is_none() {
+        (layout.width, layout.is_spaced) = (Some(names.len()), is_spaced);
+    }
+    layout.separator = Some(reading.separator);
+    Ok(records)
+}
+
+/// Returns the reading whose records all have the same number of fields, which `is_wanted` accepts.
+/// Among several, `fits` decides.
+fn most_even<'r>(
+    context: &Context,
+    readings: Vec<&'r Reading>,
+    is_wanted: &dyn Fn(usize) -> bool,
+    fits: &dyn Fn(&CsvRecord) -> bool,
+) -> Result<&'r Reading, Halt> {
+    let even_count = |reading: &Reading| {
+        let width = reading.records.first().map(CsvRecord::len);
+        let width = width.filter(|width| *width > 1 && is_wanted(*width));
+        reading.records.iter().filter(|record| Some(record.len()) == width).count()
+    };
+    // A single column, or a malformed file whose bad line is reported later. More than one record
+    // must match, because the first line of a one-column file may contain a semicolon.
+    let likeliest = readings.iter().rev().copied().max_by_key(|reading| even_count(reading).max(1));
+    let mut even = readings;
+    even.retain(|reading| reading.is_valid && even_count(reading) == reading.records.len().max(1));
+    if even.iter().any(|reading| reading.records.iter().all(fits)) {
+        even.retain(|reading| reading.records.iter().all(fits));
+    }
+    match even[..] {
+        [] => Ok(likeliest.expect("there is a separator")),
+        [reading] => Ok(reading),
+        [first, second, ..] => {
+            Err(ambiguous(context, first.records[0].line, [first.separator, second.separator]))
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Returns the failure for a line that fits two separators.
+pub(super) fn ambiguous(context: &Context, line: u64, separators: [u8; 2]) -> Halt {
+    let [first, second] = separators.map(|separator| {
+        SEPARATORS.iter().find(|(other, _)| *other == separator).map_or("", |(_, name)| *name)
+    });
+    let status = if context.import.follow { Status::Usage } else { Status::BadFile };
+    let reason = format!("the fields may be separated by {first} or by {second}");
+    context.stop(status, line, format!("{reason}: say which with --separator"))
+}
 
-    fn sample(text: &str) -> FileSample {
-        let bytes = text.as_bytes().to_vec();
-        let ends_in_return = ends_in_return(&bytes);
-        let dialect = CsvDialect { separator: b',', is_tsv: false, ends_in_return, first_line: 1 };
-        FileSample { bytes, dialect, skipped: LineRanges::default(), is_whole: true }
-    }
-
-    #[test]
-    fn detects_the_separator_unless_ambiguous() {
-        for (text, wanted, separator) in [
-            ("id,name\n1,a;b\n2,c\n", 0, b','),
-            ("id;name;price\r\n1;Ann;2,50\r\n2;Bob;3\r\n", 0, b';'),
-            ("id\tname\r1\ta, b\r", 0, b'\t'),
-            ("a|b\n1|2\n", 0, b'|'),
-            ("note\nhello; you\n", 0, b','),
-            ("hello; you\nand me\n", 0, b','),
-            ("hello; you\nand; me\n", 1, b','),
-            ("a;b,c\n1;2,5\n", 2, b';'),
-            ("\"a;b\",c\n1,2\n", 0, b','),
-            ("a;b\n1;2,5\nTotal\n", 0, b';'),
-            ("", 0, b','),
-        ] {
-            let result = sample(text).separator(wanted);
-            if text.starts_with("a;b,c") {
-                let message = result.unwrap_err().to_string();
-                assert!(
-                    message.contains("commas or by semicolons: say which with --separator"),
-                    "{message}"
-                );
-            } else {
-                assert_eq!(result, Ok(separator), "{text}");
+impl Reading {
+    /// Reads the first records of `lines`. With `skips`, `--skip-lines` applies.
+    pub(super) fn from_sample(
+        import: &ImportCommand,
+        separator: u8,
+        mut lines: Lines<'_>,
+        skips: bool,
+    ) -> Self {
+        let (mut splitter, available) = (CsvSplitter::new(import, separator), lines.rest.len());
+        let mut reading = Self { separator, records: Vec::new(), is_valid: true };
+        while reading.records.len() < SAMPLE_RECORDS_MAX
+            && (reading.records.len() < 3 || available - lines.rest.len() < CHUNK_BYTES)
+            && let Some(line) = lines.next()
+        {
+            if line.is_blank() || (skips && import.skips(line.number)) {
+                continue;
             }
+            let mut record = CsvRecord::default();
+            let read = splitter.read(line, &mut lines, &mut record);
+            if read != Ok(true) {
+                reading.is_valid = read.is_ok();
+                break;
+            }
+            reading.records.push(record);
         }
+        reading
     }
 
-    #[test]
-    fn spaces_after_all_separators_are_part_of_the_dialect() {
-        assert!(sample("id, name\n1, Ann\n2, \"b\"\n").is_spaced());
-        for text in ["id,name\n1, Ann\n", "id, name\n1,Ann\n", "id\n Ann\n", ""] {
-            assert!(!sample(text).is_spaced(), "{text}");
-        }
-    }
-
-    #[test]
-    fn parses_the_sep_line_of_excel() {
-        for (text, separator) in [
-            ("sep=;\r\na;b\r\n", Some((b';', 7))),
-            ("\"sep=,\"\na,b\n", Some((b',', 8))),
-            ("sep=\t\r\na\tb\r\n", Some((b'\t', 7))),
-            ("SEP=|\ra|b\r", Some((b'|', 6))),
-            ("sep,b\n", None),
-            ("", None),
-        ] {
-            assert_eq!(
-                declared_separator(text.as_bytes(), ends_in_return(text.as_bytes())),
-                separator
-            );
-        }
-    }
-
-    #[test]
-    fn line_ending_detection_ignores_quoted_text() {
-        assert!(ends_in_return(b"a,b\r1,\"x\ny\"\r"));
-        assert!(!ends_in_return(b"a,b\r\n1,\"x\ry\"\r\n"));
-        assert!(!ends_in_return(b"a,b"));
+    fn is_spaced(&self) -> bool {
+        self.records.iter().all(CsvRecord::is_spaced)
     }
 }

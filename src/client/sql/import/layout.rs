@@ -1,14 +1,14 @@
-//! Recognises the lines that reports and spreadsheets add around the data in an imported CSV file:
-//! a title above the header, and totals below the rows.
+//! Recognises the lines that reports and spreadsheets add around the data in a CSV file: a title
+//! above the header, units below it, and totals below the rows.
 //!
 //! A title is found by looking for a later record that resembles the header. A total is recognised
 //! by a label such as `Total`, and by comparing its fields with running sums of the columns. These
-//! are heuristics, so a row is never skipped unless an option requests it.
+//! are heuristics, so such a line is reported unless an option says what to do with it.
 
-use super::columns::find_column;
 use super::csv::CsvRecord;
-use super::detect::FileSample;
-use super::options::{ImportCommand, LineRanges};
+use super::detect::Reading;
+use super::options::ImportCommand;
+use super::table::Table;
 
 /// The number of records that are searched for the header. Reports rarely have a longer preamble.
 const TITLE_RECORDS_MAX: usize = 30;
@@ -29,108 +29,116 @@ const TOTAL_WORDS: [&str; 12] = [
     "summa",
 ];
 
+/// Words that stand for a missing number, and are not units.
+const MISSING_WORDS: [&str; 9] = ["", "-", "?", "n/a", "na", "nan", "none", "null", "\\N"];
+
 /// The relative tolerance between a total and the computed sum, because the rows may show rounded
 /// numbers.
 const ROUNDING: f64 = 1e-4;
 
-/// Lines above the header.
-pub(super) struct Title {
-    /// The first line of the title.
-    pub(super) line: u64,
-    header_line: u64,
-    /// Whether the file would also be valid with a single column.
-    may_be_column: bool,
-}
-
-/// Detects a title above the header. `columns` are the table's column names, or empty if they are
-/// unknown.
+/// Returns the message for a title above the header, if there is one. `chosen` is the likeliest of
+/// `readings`, but the title may have misled that choice.
 pub(super) fn title(
     import: &ImportCommand,
-    sample: &FileSample,
-    columns: &[&str],
-) -> Option<Title> {
-    if import.no_header || import.tsv {
+    table: &Table,
+    chosen: &Reading,
+    readings: &[Reading],
+) -> Option<String> {
+    let is_header = |record: &CsvRecord| record.filled().all(|name| table.has(name));
+    let first = *filled_records(chosen).first()?;
+    if import.tsv || is_header(first) {
         return None;
     }
-    let is_column = |field: &[u8]| find_column(&String::from_utf8_lossy(field), columns).is_some();
-    let is_header = |record: &CsvRecord| record.filled().all(is_column);
-    let mut readings = sample.parse_with_each_separator();
-    let detected = readings.next()?;
-    if is_header(detected.first()?) {
-        return None;
-    }
-    let has_equal_widths = detected.iter().all(|record| record.len() == detected[0].len());
-    let is_settled = import.separator.is_some() || (has_equal_widths && detected[0].len() > 1);
-    let may_be_column = has_equal_widths && detected[0].len() == 1 && columns.is_empty();
-    let others = if is_settled { None } else { Some(readings) };
-    [detected].into_iter().chain(others.into_iter().flatten()).find_map(|records| {
-        let is_header_at = |index: &usize| match (columns, &import.columns[..]) {
-            ([], []) => has_header_shape(&records, *index),
+    let is_even = filled_records(chosen).iter().all(|record| record.len() == first.len());
+    let others = if is_even && first.len() > 1 { &[] } else { readings };
+    let header_line = [chosen].into_iter().chain(others).find_map(|reading| {
+        let records = filled_records(reading);
+        let is_header_at = |index: &usize| match (table.exists(), &import.columns[..]) {
+            (false, []) => has_header_shape(&records, *index),
             // With `--columns` the first line may be anything, and a single word below it may be a
             // value, so the header must have at least two names.
             (_, given) => {
-                is_header(&records[*index])
-                    && (given.is_empty() || records[*index].filled().count() > 1)
+                let record = records[*index];
+                is_header(record) && (given.is_empty() || record.filled().count() > 1)
             }
         };
-        let index = (1..records.len().min(TITLE_RECORDS_MAX)).find(is_header_at)?;
-        Some(Title { line: records[0].line, header_line: records[index].line, may_be_column })
-    })
+        (1..records.len().min(TITLE_RECORDS_MAX)).find(is_header_at).map(|at| records[at].line)
+    })?;
+    let skip = import.skip_option(first.line..=header_line - 1);
+    let may_be_column = is_even && first.len() == 1 && !table.exists();
+    let other = if may_be_column { ", and --separator , reads a single column" } else { "" };
+    Some(format!(
+        "this looks like a title, and the names of the columns are on line {header_line}: {skip} \
+         leaves it out{other}"
+    ))
+}
+
+fn filled_records(reading: &Reading) -> Vec<&CsvRecord> {
+    reading.records.iter().filter(|record| record.filled().next().is_some()).collect()
 }
 
 /// Whether the record at `index` looks like a header: it has no numbers, has more filled fields
 /// than any record above it, and has as many fields as nearly all records below it.
-fn has_header_shape(records: &[CsvRecord], index: usize) -> bool {
-    let (above, header, below) = (&records[..index], &records[index], &records[index + 1..]);
+fn has_header_shape(records: &[&CsvRecord], index: usize) -> bool {
+    let (above, header, below) = (&records[..index], records[index], &records[index + 1..]);
     let names = header.filled().count();
-    let is_word = |field: &[u8]| number(field, b'.').is_none();
-    let is_title = |record: &CsvRecord| {
-        record.filled().count() < names
-            && (record.len() < header.len() || record.filled().count() == 1)
+    let is_title = |record: &&CsvRecord| {
+        let count = record.filled().count();
+        // The upper line of a heading has gaps under the cells that span several columns.
+        let has_gap = record.trimmed().skip_while(|name| !name.is_empty()).any(|n| !n.is_empty());
+        count < names && (record.len() < header.len() || count == 1 || has_gap)
     };
     let same_width = below.iter().filter(|record| record.len() == header.len()).count();
     // The last record may be a total or a note.
-    header.filled().all(is_word)
+    header.filled().all(|field| numbers(field).is_none())
         && above.iter().all(is_title)
         && same_width > 0
         && same_width + 1 >= below.len()
 }
 
-impl Title {
-    /// Returns the message that suggests how to skip the title.
-    pub(super) fn explain(&self, skipped: &LineRanges) -> String {
-        let Title { line, header_line, may_be_column } = *self;
-        let skip = skipped.option_with(line..=header_line - 1);
-        let other = if may_be_column { ", and --separator , reads a single column" } else { "" };
-        format!(
-            "this looks like a title, and the names of the columns are on line {header_line}: \
-             {skip} leaves it out{other}"
-        )
+/// Whether a field begins like a number, a date or a time.
+pub(super) fn begins_with_digit(field: &str) -> bool {
+    field.trim_start_matches(['-', '+']).starts_with(|first: char| first.is_ascii_digit())
+}
+
+/// Whether `first`, which has no number, is a line of units: it has a word above a column of
+/// numbers. Returns `None` if that is possible, but `below` has too few rows to tell.
+pub(super) fn holds_units(first: &CsvRecord, below: &[CsvRecord]) -> Option<bool> {
+    let is_missing =
+        |field: &str| MISSING_WORDS.iter().any(|word| word.eq_ignore_ascii_case(field));
+    // For each field that may be a unit, the count of the numbers below it.
+    let mut counts: Vec<_> =
+        first.trimmed().map(|field| (!is_missing(field)).then_some(0)).collect();
+    for record in below.iter().filter(|record| record.len() == first.len()) {
+        for (count, field) in counts.iter_mut().zip(record.trimmed()) {
+            if !is_missing(field) {
+                *count = count.filter(|_| numbers(field).is_some()).map(|count| count + 1);
+            }
+        }
+    }
+    // Columns of names have no unit, so a gap is evidence too.
+    let needed = if first.trimmed().any(is_missing) { 1 } else { 2 };
+    match counts.into_iter().flatten().max() {
+        Some(count) if count >= needed => Some(true),
+        Some(_) if below.len() < needed => None,
+        Some(_) | None => Some(false),
     }
 }
 
-/// Whether the first non-blank field is the label of a total.
-pub(super) fn has_total_label(record: &CsvRecord) -> bool {
-    record.filled().next().is_some_and(is_total_label)
-}
-
 /// Whether a field is like `Total:`, `Grand total` or `Total (12 rows)`.
-pub(super) fn is_total_label(field: &[u8]) -> bool {
-    let words = field.split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric());
+pub(super) fn is_total_label(field: &str) -> bool {
+    let words = field.as_bytes().split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric());
     let is_total =
         |word: &[u8]| TOTAL_WORDS.iter().any(|label| label.as_bytes().eq_ignore_ascii_case(word));
     words.filter(|word| !word.is_empty()).take(2).any(is_total)
 }
 
-/// The possible decimal separators. A file may not reveal which it uses, so both are tried.
-const DECIMAL_SIGNS: [u8; 2] = *b".,";
-
 /// Running sums of the columns, against which a suspected total is compared.
 #[derive(Debug, Default)]
 pub(super) struct ColumnSums {
-    /// For each column, a sum for each of `DECIMAL_SIGNS`.
+    /// For each column, a sum for each result of `numbers`.
     columns: Vec<[ColumnSum; 2]>,
-    rows: u64,
+    pub(super) rows: u64,
     /// Whether the first field of some row was empty.
     has_gap: bool,
 }
@@ -144,17 +152,13 @@ struct ColumnSum {
 }
 
 impl ColumnSums {
-    pub(super) fn is_empty(&self) -> bool {
-        self.rows == 0
-    }
-
     pub(super) fn add(&mut self, record: &CsvRecord) {
         self.rows += 1;
         self.has_gap |= begins_empty(record);
         self.columns.resize(record.len(), Default::default());
         for (sums, (field, _)) in self.columns.iter_mut().zip(record.fields()) {
-            for (sum, sign) in sums.iter_mut().zip(DECIMAL_SIGNS) {
-                let Some(number) = number(field, sign) else { continue };
+            let Some(numbers) = numbers(field) else { continue };
+            for (sum, number) in sums.iter_mut().zip(numbers) {
                 *sum = ColumnSum { all: sum.all + number, group: sum.group + number };
             }
         }
@@ -167,13 +171,11 @@ impl ColumnSums {
     /// Counts the fields that hold the sum of their column.
     pub(super) fn count_in(&self, record: &CsvRecord) -> usize {
         let is_near = |number: f64, sum: f64| (number - sum).abs() < sum.abs() * ROUNDING;
-        let is_sum = |(sums, (field, _)): &(&[ColumnSum; 2], (&[u8], bool))| {
-            sums.iter().zip(DECIMAL_SIGNS).any(|(sum, sign)| {
-                number(field, sign)
-                    .is_some_and(|value| is_near(value, sum.all) || is_near(value, sum.group))
-            })
+        let is_sum = |(sums, field): &(&[ColumnSum; 2], &str)| {
+            let mut pairs = numbers(field).into_iter().flatten().zip(*sums);
+            pairs.any(|(value, sum)| is_near(value, sum.all) || is_near(value, sum.group))
         };
-        self.columns.iter().zip(record.fields()).filter(is_sum).count()
+        self.columns.iter().zip(record.trimmed()).filter(is_sum).count()
     }
 
     /// Whether the record is a total without a label: it holds nothing but sums, and is the first
@@ -189,20 +191,26 @@ fn begins_empty(record: &CsvRecord) -> bool {
     record.fields().next().is_some_and(|(field, _)| field.is_empty())
 }
 
-/// Parses a number leniently, ignoring currency signs and thousands separators.
-fn number(field: &[u8], decimal_sign: u8) -> Option<f64> {
-    let (mut digits, mut divisor, mut sign) = (None, None, 1.0);
-    for &byte in field {
+/// Parses a number leniently, ignoring currency signs and thousands separators. Returns its value
+/// with a decimal point and with a decimal comma, because a file may not reveal which it uses.
+fn numbers(field: &str) -> Option<[f64; 2]> {
+    const SCALES: [f64; 10] = [1.0, 1e-1, 1e-2, 1e-3, 1e-4, 1e-5, 1e-6, 1e-7, 1e-8, 1e-9];
+    let (mut digits, mut count, mut sign, mut signs) = (0_i64, 0, 1.0, [None; 2]);
+    for byte in field.bytes() {
         match byte {
-            b'0'..=b'9' => {
-                digits = Some(digits.unwrap_or(0.0) * 10.0 + f64::from(byte - b'0'));
-                divisor = divisor.map(|divisor| divisor * 10.0);
-            }
-            b'-' if digits.is_none() => sign = -1.0,
-            _ if byte == decimal_sign => divisor = Some(1.0),
-            _ if byte.is_ascii_alphabetic() || b"-:/".contains(&byte) => return None,
+            // Further digits would overflow, and are not significant.
+            b'0'..=b'9' if count == 18 => {}
+            b'0'..=b'9' => (digits, count) = (digits * 10 + i64::from(byte - b'0'), count + 1),
+            b'-' if count == 0 => sign = -1.0,
+            b'.' => signs[0] = Some(count),
+            b',' => signs[1] = Some(count),
+            b'-' | b':' | b'/' | b'a'..=b'z' | b'A'..=b'Z' => return None,
             _ => {}
         }
     }
-    Some(sign * digits? / divisor.unwrap_or(1.0))
+    let value = |before: Option<usize>| {
+        let places = count - before.unwrap_or(count);
+        sign * digits as f64 * SCALES[places / 2] * SCALES[places - places / 2]
+    };
+    (count > 0).then(|| [value(signs[0]), value(signs[1])])
 }

@@ -1,14 +1,12 @@
 //! The command-line options and help text of `import`, and the parsers for their values.
 
-use std::io::Read;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::Encoding;
 
-use super::numbers::Decimal;
+use super::values::ValueOptions;
 use crate::client::values::BadValue;
-use crate::common::text::Utf8;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -25,27 +23,25 @@ read from a pipe, or print the lines that it could not store.
 With --follow, a FILE is read as it grows. Its position is stored with the rows, so the import
 resumes at the right line after a restart or a rotation. This also requires the `query` permission.
 
-Values are sent as text, which numeric columns convert. An empty unquoted field is NULL, and \"\" is
-empty text, as in the output of `query --format csv`. With --null TEXT, unquoted TEXT is NULL
-instead. In a numeric column, an empty field is NULL even if quoted, except with --tsv. Blobs in a
-CSV file are base64 text and are not decoded; to preserve blobs, use `query --format insert`.
+VALUES_HELP
 
-CSV files saved by a spreadsheet need no conversion: UTF-16, semicolons, tabs, and decimal commas in
-numeric columns are detected. Ambiguous input is refused, and the error suggests the option that
-resolves it. Text in a numeric column, a title above the header and a total row are also refused.
+CSV files saved by a spreadsheet need no conversion: semicolons, tabs and a byte order mark are
+recognised. Ambiguous input is refused, and the error suggests the option that resolves it. A title
+above the header, a line of units and a total row are also refused.
 
 JSON input is an array of objects, or JSON Lines with one object per line. Keys are column names,
-and values keep their types. The output of `query --format jsonl --stored` is imported exactly.
+and values keep their types. The output of `query --format jsonl` is imported exactly.
 
 Column names are matched ignoring case, and spaces, - and _ are equivalent: \"Sold On\" matches
 sold_on.
 
 Example: quorlite import --create sales.csv sales
+         quorlite import --on-conflict update prices.csv prices
          sensor | quorlite import --follow --stamp at - readings
          quorlite import --follow /var/log/meter.csv meter";
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(after_help = DETAILS)]
+#[command(after_help = DETAILS.replace("VALUES_HELP", super::values::HELP))]
 pub(in crate::client) struct ImportCommand {
     /// The file; - is standard input
     #[arg(value_name = "FILE")]
@@ -59,9 +55,13 @@ pub(in crate::client) struct ImportCommand {
     /// The first line is data; without --columns, fields follow the table's column order
     #[arg(long)]
     pub(super) no_header: bool,
-    /// Create the table if it does not exist, with TEXT columns (untyped columns for JSON)
+    /// Create the table if it does not exist, with TEXT columns, or an untyped column for each JSON
+    /// key
     #[arg(long)]
     pub(super) create: bool,
+    /// How to treat a row whose primary or unique key is already in the table [default: refuse it]
+    #[arg(long, value_name = "WHAT")]
+    pub(super) on_conflict: Option<ConflictPolicy>,
     /// The field separator; tab or \t for a tab [default: detected, else a comma]
     #[arg(long, value_name = "CHARACTER", value_parser = read_separator)]
     pub(super) separator: Option<u8>,
@@ -69,28 +69,21 @@ pub(in crate::client) struct ImportCommand {
     /// \n, \r and \\
     #[arg(long, conflicts_with = "separator")]
     pub(super) tsv: bool,
-    /// The encoding, such as windows-1252 [default: UTF-8, or UTF-16 if detected]
-    #[arg(long, value_name = "NAME", value_parser = read_encoding)]
-    pub(super) encoding: Option<&'static Encoding>,
-    /// The decimal separator [default: detected]
-    #[arg(long, value_name = "SIGN")]
-    pub(super) decimal: Option<Decimal>,
+    /// The encoding of a file without a byte order mark, such as windows-1252 or utf-16le
+    #[arg(long, value_name = "NAME", value_parser = read_encoding, default_value = "utf-8")]
+    pub(super) encoding: &'static Encoding,
+    #[command(flatten)]
+    pub(super) values: ValueOptions,
     /// How to treat rows whose fields are all empty, such as cleared spreadsheet rows, or empty
     /// lines in a one-column file
     #[arg(long, value_name = "WHAT")]
-    pub(super) empty_rows: Option<EmptyRows>,
+    pub(super) empty_rows: Option<RowPolicy>,
     /// How to treat rows that look like a total of the rows above
     #[arg(long, value_name = "WHAT")]
-    pub(super) total_rows: Option<TotalRows>,
+    pub(super) total_rows: Option<RowPolicy>,
     /// Skip these lines of the file, such as a title or units: 1-3,5
     #[arg(long, value_name = "LINES")]
-    pub(super) skip_lines: Option<LineRanges>,
-    /// How to treat text in a numeric column, such as n/a or $5 [default: refuse it]
-    #[arg(long, value_name = "WHAT")]
-    pub(super) misfits: Option<MismatchPolicy>,
-    /// The unquoted text that stands for NULL
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    pub(super) null: String,
+    skip_lines: Option<LineRanges>,
     /// Commit this many rows per transaction, or fewer when a pipe pauses
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) batch: Option<u32>,
@@ -105,18 +98,14 @@ pub(in crate::client) struct ImportCommand {
     /// this machine and the path]
     #[arg(long, value_name = "NAME", requires = "follow")]
     pub(super) source: Option<String>,
+    /// With --follow: the line at which to continue after an error about a changed FILE or table.
+    /// The error shows the VERSION, and the option has no effect once the position has moved on
+    #[arg(long, value_name = "LINE@VERSION", requires = "follow")]
+    pub(super) resume_at: Option<ResumePoint>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum EmptyRows {
-    /// Skip the row
-    Skip,
-    /// Insert a row of NULLs
-    Keep,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum TotalRows {
+pub(super) enum RowPolicy {
     /// Skip the row
     Skip,
     /// Insert it like any other row
@@ -124,17 +113,31 @@ pub(super) enum TotalRows {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum MismatchPolicy {
-    /// Store NULL
-    Null,
-    /// Store the value as text
-    Keep,
+pub(super) enum ConflictPolicy {
+    /// Set the imported columns of the stored row, and keep its other columns
+    Update,
+    /// Keep the stored row
+    Ignore,
 }
 
-/// Returns the error message for invalid UTF-8. `what` is the subject and verb, such as "the line
-/// is".
-pub(super) fn not_utf8(what: &str) -> String {
-    format!("{what} not UTF-8: name the encoding of the file, as with --encoding windows-1252")
+/// The value of `--resume-at`.
+#[derive(Clone, Debug)]
+pub(super) struct ResumePoint {
+    pub(super) line: u64,
+    pub(super) version: String,
+}
+
+impl FromStr for ResumePoint {
+    type Err = BadValue;
+
+    fn from_str(text: &str) -> Result<Self, BadValue> {
+        let point = text.split_once('@').and_then(|(line, version)| {
+            let line = line.parse().ok().filter(|line| *line > 0)?;
+            Some(Self { line, version: version.to_owned() })
+        });
+        point
+            .ok_or(BadValue::Not("a line and a version from an error message, such as 41@5f3a9c01"))
+    }
 }
 
 fn read_separator(text: &str) -> Result<u8, BadValue> {
@@ -147,7 +150,7 @@ fn read_separator(text: &str) -> Result<u8, BadValue> {
 
 /// Looks up an encoding by its WHATWG label (<https://encoding.spec.whatwg.org>).
 fn read_encoding(text: &str) -> Result<&'static Encoding, BadValue> {
-    Encoding::for_label(text.as_bytes()).ok_or(BadValue::Encoding)
+    Encoding::for_label_no_replacement(text.as_bytes()).ok_or(BadValue::Encoding)
 }
 
 impl ImportCommand {
@@ -161,17 +164,27 @@ impl ImportCommand {
         self.follow || self.batch.is_some()
     }
 
-    /// Returns the text of `source` as UTF-8.
-    pub(super) fn decoded(&self, source: Box<dyn Read>) -> Box<dyn Read> {
-        Box::new(match self.encoding {
-            Some(encoding) if encoding != UTF_8 => Utf8::of(source, encoding),
-            Some(_) | None => Utf8::new(source),
-        })
+    pub(super) fn given_separator(&self) -> Option<u8> {
+        self.separator.or(self.tsv.then_some(b'\t'))
     }
 
-    /// Returns the lines of `--skip-lines`.
-    pub(super) fn skipped(&self) -> LineRanges {
-        self.skip_lines.clone().unwrap_or_default()
+    /// Whether `--skip-lines` includes this line.
+    pub(super) fn skips(&self, line: u64) -> bool {
+        self.skipped().iter().any(|range| range.contains(&line))
+    }
+
+    fn skipped(&self) -> &[RangeInclusive<u64>] {
+        self.skip_lines.as_ref().map_or(&[], |ranges| &ranges.0)
+    }
+
+    /// Returns the `--skip-lines` option that also skips `more`, for use in a hint.
+    pub(super) fn skip_option(&self, more: RangeInclusive<u64>) -> String {
+        let written = |range: &RangeInclusive<u64>| match (range.start(), range.end()) {
+            (first, last) if first >= last => first.to_string(),
+            (first, last) => format!("{first}-{last}"),
+        };
+        let all: Vec<String> = self.skipped().iter().chain([&more]).map(written).collect();
+        format!("--skip-lines {}", all.join(","))
     }
 
     /// Returns the name of an option that was given and applies only to CSV, if there is one.
@@ -179,34 +192,17 @@ impl ImportCommand {
         let options = [
             (!self.columns.is_empty(), "--columns"),
             (self.no_header, "--no-header"),
-            (self.decimal.is_some(), "--decimal"),
             (self.empty_rows.is_some(), "--empty-rows"),
             (self.total_rows.is_some(), "--total-rows"),
-            (!self.null.is_empty(), "--null"),
         ];
-        options.into_iter().find_map(|(is_given, name)| is_given.then_some(name))
+        let given = options.into_iter().find_map(|(is_given, name)| is_given.then_some(name));
+        given.or(self.values.csv_option())
     }
 }
 
 /// Line numbers, written as in `1-3,5`. The first line is 1.
-#[derive(Clone, Debug, Default)]
-pub(super) struct LineRanges(Vec<RangeInclusive<u64>>);
-
-impl LineRanges {
-    pub(super) fn has(&self, line: u64) -> bool {
-        self.0.iter().any(|range| range.contains(&line))
-    }
-
-    /// Returns the `--skip-lines` option that skips these lines and `more`, for use in a hint.
-    pub(super) fn option_with(&self, more: RangeInclusive<u64>) -> String {
-        let written = |range: &RangeInclusive<u64>| match (range.start(), range.end()) {
-            (first, last) if first >= last => first.to_string(),
-            (first, last) => format!("{first}-{last}"),
-        };
-        let all: Vec<String> = self.0.iter().chain([&more]).map(written).collect();
-        format!("--skip-lines {}", all.join(","))
-    }
-}
+#[derive(Clone, Debug)]
+struct LineRanges(Vec<RangeInclusive<u64>>);
 
 impl FromStr for LineRanges {
     type Err = BadValue;

@@ -11,24 +11,19 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal as _, Read};
-use std::os::fd::AsFd as _;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Mode, OFlags};
 
-use super::detect::SAMPLE_BYTES;
-use super::lines::{self, BadLine, LINE_BYTES_MAX, LineCounts, LineSplitter, WholeLine};
+use super::counts::LineCounts;
 use super::options::ImportCommand;
+use super::text::{self, CHUNK_BYTES, Flow, TextBuffer};
 use crate::client::failure::{Failure, Status};
 use crate::client::{cancel, interrupt, terminal};
 use crate::common::os;
-use crate::common::os::fs::{self, UnwatchedFile};
+use crate::common::os::fs::UnwatchedFile;
 use crate::common::util::streams;
-
-/// The capacity of a Linux pipe, so that one read empties it.
-const READ_BYTES: usize = 64 << 10;
 
 /// How much input `--follow` buffers during an outage. This is enough for three days at one short
 /// line per second.
@@ -54,16 +49,14 @@ pub(super) struct Pipe(Arc<(Mutex<PipeState>, Condvar)>);
 #[derive(Default)]
 pub(super) struct PipeState {
     pub(super) counts: LineCounts,
-    /// Whether a read returns `WouldBlock` when the input pauses, instead of waiting.
-    pub(super) reports_pauses: bool,
     /// Whether a read has returned the end of the input.
-    pub(super) has_ended: bool,
+    has_ended: bool,
     /// Whether the cluster currently accepts no rows.
     pub(super) is_in_outage: bool,
     backlog: VecDeque<u8>,
     /// The text that has left the backlog but is not settled yet. `None` unless rows are stored in
-    /// batches.
-    unsettled: Option<Vec<u8>>,
+    /// batches, and only then does a read return `WouldBlock` at a pause.
+    unsettled: Option<TextBuffer>,
     /// For each chunk of input, its last line and its time of arrival in Unix milliseconds.
     arrivals: VecDeque<(u64, i64)>,
     /// How the input ended, once it has. A read returns this after the backlog is drained.
@@ -77,114 +70,39 @@ pub(super) struct PipeState {
 }
 
 impl Pipe {
-    /// Opens the input and starts the reading thread. Returns `None` for a regular file without
-    /// `--follow`, because such a file can be read again.
-    pub(super) fn open(import: &ImportCommand) -> Result<Option<Pipe>, Failure> {
-        let name = import.input_name();
-        let failed = |error: io::Error| Failure::local(format!("cannot open {name}"), &error);
-        let is_stdin = import.file == "-";
-        let file = if is_stdin {
-            io::stdin().as_fd().try_clone_to_owned().map(UnwatchedFile::from)
-        } else {
-            // Without `NOCTTY`, a serial port could become the controlling terminal of a service,
-            // and its bytes would then send signals.
-            let flags = OFlags::RDONLY | OFlags::NOCTTY | OFlags::CLOEXEC;
-            rustix::fs::open(name, flags, Mode::empty())
-                .map(UnwatchedFile::from)
-                .map_err(Into::into)
-        };
-        let file = file.map_err(failed)?;
-        let is_regular = file.metadata().as_ref().is_ok_and(fs::Metadata::is_file);
-        if is_regular && !import.follow {
-            return Ok(None);
-        }
+    /// Starts the thread that reads `file`.
+    pub(super) fn start(import: &ImportCommand, file: UnwatchedFile) -> io::Result<Pipe> {
         let pipe = Pipe::without_input(import);
-        let (shared, options) = (pipe.clone(), import.clone());
+        let (shared, import) = (pipe.clone(), import.clone());
         let read = move || {
-            let input = shared.clone().until_signal(file);
-            let end = if options.follow {
-                shared.fill_by_line(input, &options)
-            } else {
-                shared.fill(options.decoded(Box::new(input)))
-            };
+            let text = text::decoded(shared.clone().until_signal(file), import.encoding);
+            let end = shared.fill(text, &import);
             shared.state().end = Some(end);
             shared.wake();
         };
-        os::spawn("pipe", read).map_err(failed)?;
-        Ok(Some(pipe))
+        os::spawn("pipe", read)?;
+        Ok(pipe)
     }
 
     /// Creates a `Pipe` that only keeps counts and handles signals. A followed file needs no
     /// backlog, because its lines wait in the file.
     pub(super) fn without_input(import: &ImportCommand) -> Pipe {
         let pipe = Pipe::default();
-        pipe.state().unsettled = import.is_in_batches().then(Vec::new);
+        pipe.state().unsettled = import.is_in_batches().then(TextBuffer::default);
         let (shared, import) = (pipe.clone(), import.clone());
         interrupt::before_end(Box::new(move || shared.stop(&import)));
         pipe
     }
 
     /// Copies the input to the backlog until the input ends or a signal arrives.
-    fn fill(&self, mut text: impl Read) -> io::Result<()> {
-        let mut buffer = vec![0; READ_BYTES];
+    fn fill(&self, mut text: impl Read, import: &ImportCommand) -> io::Result<()> {
+        let mut buffer = vec![0; CHUNK_BYTES];
         loop {
-            self.await_capacity(READ_BYTES);
+            self.await_capacity(if import.follow { BACKLOG_BYTES_MAX } else { CHUNK_BYTES });
             match streams::read(&mut text, &mut buffer)? {
                 0 => return Ok(()),
-                count => self.push(&buffer[..count], false),
+                count => self.push(&buffer[..count], import.stamp.is_some()),
             }
-        }
-    }
-
-    /// Like `fill`, but moves only whole lines, each of which then ends with LF.
-    fn fill_by_line(&self, mut input: impl Read, import: &ImportCommand) -> io::Result<()> {
-        let (mut buffer, mut chunk, mut splitter) = (vec![0; READ_BYTES], Vec::new(), None);
-        let begin = |start: &[u8]| LineSplitter::new(lines::encoding_of(start, import.encoding));
-        let end = loop {
-            self.await_capacity(BACKLOG_BYTES_MAX);
-            match streams::read(&mut input, &mut buffer) {
-                Ok(count @ 1..) => chunk.extend_from_slice(&buffer[..count]),
-                end => break end.map(drop),
-            }
-            if chunk.iter().any(lines::is_line_end) || chunk.len() > LINE_BYTES_MAX {
-                splitter.get_or_insert_with(|| begin(&chunk));
-            }
-            if let Some(splitter) = &mut splitter {
-                self.push_lines(splitter.split(&std::mem::take(&mut chunk)), import);
-            }
-        };
-        let mut splitter = splitter.unwrap_or_else(|| begin(&chunk));
-        splitter.split(&chunk);
-        let (rest, number) = (splitter.rest(), self.state().counts.read() + 1);
-        if !rest.text.is_empty() {
-            self.push_lines(vec![rest], import);
-        } else if let Some(fault) = &rest.fault {
-            self.report_fault(import, number, fault);
-        }
-        end
-    }
-
-    /// Appends lines to the backlog, and reports the bad ones. An unusable line is appended as an
-    /// empty line, so that later lines keep their numbers.
-    fn push_lines(&self, lines: Vec<WholeLine>, import: &ImportCommand) {
-        let (mut text, first) = (Vec::new(), self.state().counts.read() + 1);
-        for (line, number) in lines.into_iter().zip(first..) {
-            if let Some(fault) = &line.fault {
-                self.report_fault(import, number, fault);
-            }
-            text.extend(line.text);
-            text.push(b'\n');
-        }
-        self.push(&text, import.stamp.is_some());
-    }
-
-    fn report_fault(&self, import: &ImportCommand, line: u64, fault: &BadLine) {
-        let message = format!("{}:{line}: {fault}", import.input_name());
-        match fault {
-            // NUL bytes between two complete lines may be noise. No text is dropped, so this does
-            // not count as a bad line.
-            BadLine::Zeros(cut) if cut.is_empty() => terminal::print_error(message),
-            _ => self.leave_out(&message),
         }
     }
 
@@ -213,7 +131,7 @@ impl Pipe {
             }
             Err(io::Error::other("a signal has come"))
         };
-        io::BufReader::with_capacity(READ_BYTES, streams::from_fn(read))
+        streams::from_fn(read)
     }
 
     /// Blocks while the backlog uses more than `bytes_max` bytes, unless a signal has arrived.
@@ -247,42 +165,25 @@ impl Pipe {
         self.wake();
     }
 
-    /// Makes reads report pauses from now on. Rows that were read together with the header are sent
-    /// without waiting for more input.
-    pub(super) fn begin_batches(&self) {
-        let mut state = self.state();
-        state.reports_pauses = true;
-        state.linger.get_or_insert(Duration::ZERO);
-    }
-
-    /// Returns a sample of the unread input without consuming it. It waits briefly for more.
-    pub(super) fn peek(&self) -> Vec<u8> {
-        let state = self.await_backlog(SAMPLE_BYTES, Instant::now() + LINGER);
-        state.backlog.iter().take(SAMPLE_BYTES).copied().collect()
-    }
-
     /// Waits until there is something to read or the input ends. Returns false if `deadline` passes
     /// first.
     pub(super) fn await_input(&self, deadline: Instant) -> bool {
-        drop(self.await_backlog(1, deadline));
-        Instant::now() < deadline
-    }
-
-    fn await_backlog(&self, bytes: usize, deadline: Instant) -> MutexGuard<'_, PipeState> {
         let mut state = self.state();
-        while state.backlog.len() < bytes
+        while state.backlog.is_empty()
             && state.end.is_none()
             && let Some(left) = deadline.checked_duration_since(Instant::now())
         {
             state = self.wait(state, left);
         }
-        state
+        Instant::now() < deadline
     }
 
-    /// Returns when an unsettled line was read, in Unix milliseconds.
+    /// Returns when an unsettled line was read, in Unix milliseconds. For a followed file, that is
+    /// now.
     pub(super) fn arrival(&self, line: u64) -> i64 {
         let arrivals = &self.state().arrivals;
-        arrivals[arrivals.partition_point(|(last, _)| *last < line)].1
+        let arrival = arrivals.get(arrivals.partition_point(|(last, _)| *last < line));
+        arrival.map_or_else(os::unix_milliseconds, |(_, time)| *time)
     }
 
     /// Reports and counts a bad line that is skipped.
@@ -295,7 +196,12 @@ impl Pipe {
     /// the table.
     pub(super) fn settle(&self, line: u64, rows: u64) {
         let mut state = self.state();
-        state.forget_up_to(line);
+        if let Some(unsettled) = &mut state.unsettled {
+            unsettled.consume(
+                Flow::Ended,
+                |lines| while lines.number < line && lines.next().is_some() {},
+            );
+        }
         state.counts.settled = line;
         state.counts.stored += rows;
         state.linger = state.linger.and(Some(LINGER));
@@ -371,26 +277,19 @@ impl Pipe {
 }
 
 impl PipeState {
-    /// Drops the retained text of the lines up to `line`, which are now settled.
-    fn forget_up_to(&mut self, line: u64) {
-        let (Some(unsettled), end) = (&mut self.unsettled, self.counts.line_end()) else { return };
-        let settled = unsettled.split_inclusive(|byte| *byte == end).zip(self.counts.settled..line);
-        let bytes: usize = settled.map(|(text, _)| text.len()).sum();
-        unsettled.drain(..bytes);
-    }
-
     /// Prints the lines that are not known to be stored. They exist nowhere else, so the service's
     /// log has to preserve them.
     fn print_unsettled(&mut self, name: &str) {
-        let (Some(mut text), end) = (self.unsettled.take(), self.counts.line_end()) else { return };
-        text.extend(&self.backlog);
-        for (line, number) in text.split(|byte| *byte == end).zip(self.counts.settled + 1..) {
-            let fate = if number <= self.counts.unconfirmed { "in doubt" } else { "not stored" };
-            let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line));
-            if !line.is_empty() {
-                terminal::warn(format_args!("{name}:{number}: {fate}: {line}"));
+        let Some(mut unsettled) = self.unsettled.take() else { return };
+        unsettled.tail().extend(&self.backlog);
+        unsettled.consume(Flow::Ended, |lines| {
+            for line in lines.filter(|line| !line.text.is_empty()) {
+                let (number, text) = (line.number, String::from_utf8_lossy(line.text));
+                let is_sent = number <= self.counts.unconfirmed;
+                let fate = if is_sent { "in doubt" } else { "not stored" };
+                terminal::warn(format_args!("{name}:{number}: {fate}: {text}"));
             }
-        }
+        });
     }
 }
 
@@ -406,12 +305,12 @@ impl Read for Pipe {
                     state.has_ended = true;
                     return Ok(0);
                 }
-                (None, Some(Duration::ZERO)) if state.reports_pauses => {
+                (None, Some(Duration::ZERO)) if state.unsettled.is_some() => {
                     state.linger = None;
-                    state.backlog.shrink_to(READ_BYTES);
+                    state.backlog.shrink_to(CHUNK_BYTES);
                     return Err(io::ErrorKind::WouldBlock.into());
                 }
-                (None, Some(left)) if state.reports_pauses => {
+                (None, Some(left)) if state.unsettled.is_some() => {
                     let began = Instant::now();
                     state = self.wait(state, left);
                     state.linger = Some(left.saturating_sub(began.elapsed()));
@@ -423,7 +322,7 @@ impl Read for Pipe {
         self.wake();
         let count = state.backlog.read(buffer)?;
         if let Some(unsettled) = &mut state.unsettled {
-            unsettled.extend_from_slice(&buffer[..count]);
+            unsettled.tail().extend_from_slice(&buffer[..count]);
         }
         Ok(count)
     }

@@ -17,6 +17,7 @@ use super::words::{check_no_options, expected, integer, take_flag, take_option};
 use crate::client::failure::{Failure, Status};
 use crate::client::results::StatementReply;
 use crate::client::sender::InputStatement;
+use crate::client::sql::record_limit::COLUMNS_MAX;
 use crate::common::os::fs::File;
 use crate::engine::db::dump::literal::{self, quote_name};
 
@@ -133,6 +134,12 @@ impl DotImport<'_> {
         }
         if names.is_empty() {
             return Err(Failure::refused(format!("{file} is empty, so it names no columns")));
+        }
+        if names.len() > COLUMNS_MAX {
+            let count = names.len();
+            let text =
+                format!("{file} names {count} columns, and a table has at most {COLUMNS_MAX}");
+            return Err(Failure::refused(text));
         }
         self.width = names.len();
         let mut sql = format!("CREATE TABLE {}(\n", self.target);

@@ -22,6 +22,7 @@ use super::requests::{add_record, change_record, require_record};
 use super::sender::{Delivery, ProgressRecord};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
+use crate::client::sql::import::wire::RowPlace;
 use crate::client::terminal;
 use crate::common::os;
 
@@ -45,6 +46,7 @@ impl ProgressRecord for PipeBookmark<'_> {
         &mut self,
         session: &mut Session,
         lines: RangeInclusive<u64>,
+        _: &[RowPlace],
     ) -> Result<Vec<String>, Failure> {
         let key = if let Some(key) = &self.key {
             key

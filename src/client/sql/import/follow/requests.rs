@@ -11,7 +11,7 @@ use crate::client::failure::Failure;
 use crate::client::results::{ResponseBody, StatementError};
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
-use crate::client::sql::import::rows::TOO_LARGE;
+use crate::client::sql::import::send::TOO_LARGE;
 use crate::common::os;
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::db::history::IMPORT_START;

@@ -8,37 +8,38 @@
 //! Any two requests either share no line, or one contains all lines of the other. A delayed attempt
 //! therefore does no harm, and correctness does not depend on a clock.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Instant;
 
 use super::fit::FitWatch;
-use super::inserts::{LineInsert, LineRows, MissingColumns};
 use super::outage::Outage;
 use super::requests::{TransactionResult, post};
-use super::table::FollowedTable;
 use crate::client::failure::{Failure, Status};
 use crate::client::results::StatementError;
 use crate::client::session::Session;
+use crate::client::sql::import::options::ImportCommand;
 use crate::client::sql::import::pipe::Pipe;
+use crate::client::sql::import::wire::{RowPlace, Rows};
 use crate::client::terminal;
 use crate::common::util::sql_cause::SqlCause;
 
 /// The maximum number of rows in one request, unless `--batch` is given. At this size, other writes
 /// wait for the request only briefly.
-pub(super) const REQUEST_ROWS_MAX: u32 = 1000;
+const REQUEST_ROWS_MAX: u32 = 1000;
 
 /// A request is complete once its SQL exceeds this size, which even the smallest node accepts.
-pub(super) const REQUEST_BYTES_MAX: usize = 256 << 10;
+const REQUEST_BYTES_MAX: usize = 256 << 10;
 
 /// Records which lines are stored, as a row in the cluster's table of idempotency keys. Because it
 /// is in that table, a restore sets it back together with the data, and `revert` leaves it alone.
 pub(super) trait ProgressRecord {
-    /// Returns the guards for the request that stores `lines`. A guard fails by writing NULL into a
-    /// NOT NULL column.
+    /// Returns the guards for the request that stores `lines`, which belong to some of the rows at
+    /// `places`. A guard fails by writing NULL into a NOT NULL column.
     fn guards(
         &mut self,
         session: &mut Session,
         lines: RangeInclusive<u64>,
+        places: &[RowPlace],
     ) -> Result<Vec<String>, Failure>;
 
     /// Interprets the failure of the guard with index `guard`. `may_be_stored` is true if an
@@ -63,62 +64,57 @@ pub(super) enum Delivery {
 }
 
 /// Sends the rows of one import.
-pub(super) struct OnceSender<'t> {
-    table: &'t FollowedTable<'t>,
-    pipe: &'t Pipe,
-    /// Whether the latest request showed that the table exists, so that CREATE TABLE can be
-    /// omitted.
-    has_table: bool,
+pub(super) struct OnceSender<'i> {
+    import: &'i ImportCommand,
+    pipe: &'i Pipe,
+    /// The rows that wait to be sent.
+    pub(super) rows: Rows,
+    /// How many of `rows.setup` have run. They are kept in case the table disappears.
+    setup_done: usize,
     /// Detects that no line fits the table.
     fit: FitWatch,
-    missing: MissingColumns<'t>,
 }
 
-impl<'t> OnceSender<'t> {
-    pub(super) fn new(table: &'t FollowedTable<'t>) -> Self {
-        Self {
-            table,
-            pipe: table.pipe,
-            has_table: false,
-            fit: FitWatch::default(),
-            missing: MissingColumns::new(table),
-        }
+impl<'i> OnceSender<'i> {
+    pub(super) fn new(import: &'i ImportCommand, pipe: &'i Pipe) -> Self {
+        let rows = Rows::new(import.batch.unwrap_or(REQUEST_ROWS_MAX), REQUEST_BYTES_MAX);
+        Self { import, pipe, rows, setup_done: 0, fit: FitWatch::default() }
     }
 
-    /// Stores each row, or reports why it was not stored. Stops and returns false if the progress
-    /// record has moved (`Delivery::Moved`).
+    /// Stores each row, or reports why it was not stored, and returns their places. Stops and
+    /// returns `None` if the progress record has moved (`Delivery::Moved`).
     pub(super) fn send(
         &mut self,
         session: &mut Session,
         record: &mut dyn ProgressRecord,
-        rows: &LineRows,
-    ) -> Result<bool, Failure> {
-        let mut parts =
-            requests(&rows.inserts, self.table.import.batch.unwrap_or(REQUEST_ROWS_MAX));
-        parts.reverse();
-        if !parts.is_empty() {
-            self.missing.refresh(session, &rows.inserts);
-        }
-        while let Some(inserts @ [.., LineInsert { line: last, sql, .. }]) = parts.pop() {
-            let (name, count) = (&rows.name, inserts.len() as u64);
-            let stored = match self.deliver(session, record, rows, inserts)? {
+        name: &str,
+    ) -> Result<Option<Vec<RowPlace>>, Failure> {
+        let places = self.rows.places.clone();
+        let mut parts = Vec::from_iter((!places.is_empty()).then_some(0..places.len()));
+        while let Some(part) = parts.pop() {
+            let (count, RowPlace { line, last_line, .. }) =
+                (part.len() as u64, places[part.end - 1]);
+            let stored = match self.deliver(session, record, &part)? {
                 Delivery::Stored => {
-                    record.advance(*last);
-                    self.missing.report(name, inserts);
-                    self.fit.has_fitted = true;
+                    record.advance(last_line);
+                    (self.fit.has_fitted, self.setup_done) = (true, self.rows.setup.len());
                     count
                 }
-                Delivery::Moved => return Ok(false),
+                Delivery::Moved => {
+                    self.rows.clear();
+                    return Ok(None);
+                }
                 Delivery::BadRow(_) if count > 1 => {
-                    let (early, late) = inserts.split_at(inserts.len() / 2);
-                    parts.extend([late, early]);
+                    let middle = part.start + part.len() / 2;
+                    parts.extend([middle..part.end, part.start..middle]);
                     continue;
                 }
                 Delivery::BadRow(reason) => {
                     // A duplicate counts as fitting the table, because a writer may begin by
                     // repeating all its old lines and rely on a unique column to reject them.
                     self.fit.has_fitted |= reason.starts_with("UNIQUE constraint failed");
-                    self.pipe.leave_out(&format!("{name}:{last}: {reason}: {sql}"));
+                    let sql = self.rows.statement(part.start);
+                    self.pipe.leave_out(&format!("{name}:{line}: {reason}: {sql}"));
                     0
                 }
                 Delivery::Unknown => {
@@ -127,17 +123,36 @@ impl<'t> OnceSender<'t> {
                          their key has since expired or been removed by a restore. Check, and run \
                          what is missing:",
                     );
-                    for insert in inserts {
-                        let (line, sql) = (insert.line, self.missing.statement(insert));
+                    for index in part {
+                        let (line, sql) = (places[index].line, self.rows.statement(index));
                         terminal::warn(format_args!("{sql} -- {name}:{line}"));
                     }
                     self.pipe.state().counts.unknown += count;
                     0
                 }
             };
-            self.pipe.settle(*last, stored);
+            self.pipe.settle(last_line, stored);
         }
-        Ok(true)
+        self.rows.clear();
+        Ok(Some(places))
+    }
+
+    /// Runs the CREATE TABLE of `--create`, if no row has done that.
+    pub(super) fn create_table(&self, session: &mut Session) -> Result<(), Failure> {
+        let Some(sql) = self.rows.setup.first().filter(|_| self.setup_done == 0) else {
+            return Ok(());
+        };
+        match post(session, &[sql], None)? {
+            TransactionResult::Committed => Ok(()),
+            TransactionResult::Failed(_, StatementError { message, .. })
+            | TransactionResult::TooLarge(message) => Err(Failure::refused(message)),
+        }
+    }
+
+    /// Forgets the statements of `--create`, because a new parser generates its own.
+    pub(super) fn clear_setup(&mut self) {
+        self.rows.setup.clear();
+        self.setup_done = 0;
     }
 
     /// Whether any line has fitted the table so far.
@@ -147,7 +162,7 @@ impl<'t> OnceSender<'t> {
 
     /// Fails if the lines so far show that none will fit.
     pub(super) fn check_fit(&mut self) -> Result<(), Failure> {
-        let (bad, import) = (self.pipe.state().counts.bad, self.table.import);
+        let (bad, import) = (self.pipe.state().counts.bad, self.import);
         if !self.fit.is_hopeless(bad, Instant::now()) {
             return Ok(());
         }
@@ -159,26 +174,28 @@ impl<'t> OnceSender<'t> {
         )))
     }
 
-    /// Repeats the request for `inserts` until it has an outcome, waiting out any outage.
+    /// Repeats the request for the rows `part` until it has an outcome, waiting out any outage.
     fn deliver(
         &mut self,
         session: &mut Session,
         record: &mut dyn ProgressRecord,
-        rows: &LineRows,
-        inserts: &[LineInsert],
+        part: &Range<usize>,
     ) -> Result<Delivery, Failure> {
         let mut outage = Outage::default();
         loop {
             self.pipe.check_grace()?;
-            let may_be_stored = self.pipe.state().counts.unconfirmed >= inserts[0].line;
+            let may_be_stored =
+                self.pipe.state().counts.unconfirmed >= self.rows.places[part.start].line;
             let has_worked = self.pipe.state().counts.stored > 0;
-            match self.attempt(session, record, rows, inserts) {
+            match self.attempt(session, record, part) {
                 Ok(None) => {}
                 Ok(Some(delivery)) => {
                     outage.end(self.pipe);
                     return Ok(delivery);
                 }
-                Err(error) if error.is_killed() => return Err(error),
+                Err(error) if error.is_killed() || error.status == Status::Usage => {
+                    return Err(error);
+                }
                 // A refusal at the start is a mistake in the command. After a later refusal the
                 // import waits, because the operator can fix the cause.
                 Err(error) if error.is_retryable() || has_worked || may_be_stored => {
@@ -194,16 +211,15 @@ impl<'t> OnceSender<'t> {
         &mut self,
         session: &mut Session,
         record: &mut dyn ProgressRecord,
-        rows: &LineRows,
-        inserts: &[LineInsert],
+        part: &Range<usize>,
     ) -> Result<Option<Delivery>, Failure> {
-        let (first, last) = (inserts[0].line, inserts[inserts.len() - 1].line);
-        let guards = record.guards(session, first..=last)?;
-        let mut statements: Vec<&str> = guards.iter().map(String::as_str).collect();
-        statements.extend(if self.has_table { None } else { rows.create.as_deref() });
+        let places = &self.rows.places;
+        let (first, last) = (places[part.start].line, places[part.end - 1].last_line);
+        let guards = record.guards(session, first..=last, places)?;
+        let setup = &self.rows.setup[self.setup_done..];
+        let mut statements: Vec<&str> = guards.iter().chain(setup).map(String::as_str).collect();
         let first_row = statements.len();
-        let sql: Vec<_> = inserts.iter().map(|insert| self.missing.statement(insert)).collect();
-        statements.extend(sql.iter().map(|sql| &**sql));
+        statements.extend(part.clone().map(|index| self.rows.statement(index)));
 
         let earlier_unconfirmed = self.pipe.state().counts.unconfirmed;
         self.pipe.state().counts.unconfirmed = earlier_unconfirmed.max(last);
@@ -215,23 +231,21 @@ impl<'t> OnceSender<'t> {
             _ => earlier_unconfirmed,
         };
         let (index, error) = match result? {
-            TransactionResult::Committed => {
-                self.has_table = true;
-                return Ok(Some(Delivery::Stored));
-            }
+            TransactionResult::Committed => return Ok(Some(Delivery::Stored)),
             TransactionResult::TooLarge(message) => return Ok(Some(Delivery::BadRow(message))),
             TransactionResult::Failed(index, error) => (index, error),
         };
         let is_guard = error.cause == Some(SqlCause::NotNull) && index < guards.len();
         if is_guard || (index == 0 && error.cause == Some(SqlCause::NoTable)) {
             Ok(record.explain(index, earlier_unconfirmed >= first))
-        } else if error.cause == Some(SqlCause::NoInsertColumn)
-            && index >= first_row
-            && self.missing.learn(&inserts[index - first_row], &error.message)
+        } else if (guards.len()..first_row).contains(&index)
+            && error.message.starts_with("duplicate column name")
         {
+            // Another import has added the column.
+            self.rows.setup.remove(self.setup_done + index - guards.len());
             Ok(None)
-        } else if index < first_row || concerns_all_rows(&error, rows) {
-            self.has_table = false;
+        } else if index < first_row || concerns_all_rows(&error) {
+            self.setup_done = 0;
             Err(Failure::refused(error.message))
         } else {
             Ok(Some(Delivery::BadRow(error.message)))
@@ -239,28 +253,13 @@ impl<'t> OnceSender<'t> {
     }
 }
 
-/// Splits rows into requests, none of which is empty.
-fn requests(inserts: &[LineInsert], rows_max: u32) -> Vec<&[LineInsert]> {
-    let (mut rows, mut bytes) = (0, 0);
-    let is_last = |insert: &LineInsert| {
-        (rows, bytes) = (rows + 1, bytes + insert.sql.len());
-        let is_full = rows >= rows_max || bytes > REQUEST_BYTES_MAX;
-        if is_full {
-            (rows, bytes) = (0, 0);
-        }
-        is_full
-    };
-    inserts.split_inclusive(is_last).collect()
-}
-
 /// Whether `error` would occur for every row, so that searching for a bad row is pointless.
-fn concerns_all_rows(error: &StatementError, rows: &LineRows) -> bool {
+fn concerns_all_rows(error: &StatementError) -> bool {
     use SqlCause as C;
     error.cause.is_some_and(|cause| match cause {
-        // All CSV rows use the same columns, whereas each JSON object has its own.
-        C::NoInsertColumn => rows.is_csv,
         C::NotNull | C::MemoryLimit | C::Incomplete | C::Syntax => false,
         C::Full
+        | C::NoInsertColumn
         | C::NotPermitted
         | C::Forbidden
         | C::ReadOnly

@@ -2,23 +2,26 @@
 //! zstd. All offsets refer to the uncompressed text.
 //!
 //! `import --follow` recognises a file by *points* (`FilePoint`). A point is a line end with a
-//! checksum of the *window*, the up to `WINDOW_BYTES` bytes before it. This module verifies points
-//! and searches for them.
+//! checksum of the *window*, the up to `WINDOW_BYTES` bytes before it. This module verifies points,
+//! and finds the line ends in undecoded text.
 //!
 //! A compressed file can only be decoded forwards, so reading at an earlier offset restarts the
 //! decoder from the beginning.
 
 use std::io::{self, Read, Seek as _, SeekFrom};
+use std::rc::Rc;
+
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 
 use super::directory::{self, COMPRESSED_EXTENSIONS, DirectoryFile, RotationRole};
-use super::position::{DENSE_LINES, FilePoint, WINDOW_BYTES, checksum};
-use crate::client::sql::import::lines::{self, LineSplitter};
+use super::position::{FilePoint, WINDOW_BYTES, checksum};
+use crate::client::sql::import::reader;
+use crate::client::sql::import::text::{CHUNK_BYTES, Reopen};
 use crate::common::os::fs::UnwatchedFile;
 
-/// The number of bytes to read at a time. The rows of one chunk fill a few requests.
-pub(super) const CHUNK_BYTES: usize = 64 << 10;
+const BOM_BYTES_MAX: usize = 3;
 
-type Unpacker = fn(UnwatchedFile) -> io::Result<Box<dyn Read>>;
+type Unpacker = fn(Box<dyn Read>) -> io::Result<Box<dyn Read>>;
 
 /// An open file, and the state of its decoder if it is compressed.
 pub(super) struct FileText {
@@ -32,6 +35,8 @@ pub(super) struct FileText {
     /// The most recently decompressed bytes, preceded by the offset of the first byte. They are
     /// kept because consecutive reads overlap.
     recent: (u64, Vec<u8>),
+    /// The first bytes of the text, once they have been read.
+    start: Vec<u8>,
 }
 
 impl FileText {
@@ -58,7 +63,8 @@ impl FileText {
     }
 
     pub(super) fn plain(file: UnwatchedFile) -> Self {
-        Self { file, damage: None, unpacker: None, unpacked: None, recent: (0, Vec::new()) }
+        let (recent, start) = Default::default();
+        Self { file, damage: None, unpacker: None, unpacked: None, recent, start }
     }
 
     /// Reads the window before `offset`, and up to `more` bytes after it. Returns the bytes and the
@@ -86,28 +92,40 @@ impl FileText {
         }
     }
 
-    /// Searches by checksum for a point that an edit has moved. Returns `None` unless exactly one
-    /// line end matches. The result ends with the moved point, and begins with the points of the
-    /// preceding lines, which may be needed after the next edit.
-    pub(super) fn find(&mut self, point: FilePoint) -> io::Result<Option<Vec<FilePoint>>> {
-        let encoding = lines::encoding_of(&self.read_at(0, CHUNK_BYTES)?, None);
-        let (mut splitter, mut latest) = (LineSplitter::new(encoding), Vec::<FilePoint>::new());
-        let (mut offset, mut line, mut matched) = (0, 0, None);
+    /// Returns the encoding that the byte order mark shows, or else `given`.
+    pub(super) fn encoding(&mut self, given: &'static Encoding) -> io::Result<&'static Encoding> {
+        if self.start.len() < BOM_BYTES_MAX {
+            self.start = self.read_at(0, BOM_BYTES_MAX)?;
+        }
+        Ok(Encoding::for_bom(&self.start).map_or(given, |(encoding, _)| encoding))
+    }
+
+    pub(super) fn reopener(&self) -> io::Result<Reopen> {
+        let (plain, unpacker) = (reader::reopener(self.file.try_clone()?, 0), self.unpacker);
+        Ok(Rc::new(move || unpacker.unwrap_or(Ok)(plain()?)))
+    }
+
+    /// Calls `each` with the point after each line and with its bytes. It may get only the end of a
+    /// line that is longer than `WINDOW_BYTES`.
+    pub(super) fn scan(
+        &mut self,
+        given: &'static Encoding,
+        mut each: impl FnMut(FilePoint, &[u8]),
+    ) -> io::Result<()> {
+        let (encoding, mut offset, mut line) = (self.encoding(given)?, 0, 0);
         loop {
             let (bytes, window) = self.around(offset, CHUNK_BYTES)?;
-            for whole in splitter.split(bytes.get(window..).unwrap_or_default()) {
-                line += 1;
-                let checksum = checksum(&bytes[..window + whole.end]);
-                latest.retain(|earlier| line - earlier.line < DENSE_LINES);
-                latest.push(FilePoint { line, offset: offset + whole.end as u64, checksum });
-                if checksum == point.checksum && matched.replace(latest.clone()).is_some() {
-                    return Ok(None);
-                }
-            }
-            if bytes.len() < window + CHUNK_BYTES {
-                return Ok(matched);
-            }
+            let (start, is_last) = (offset - window as u64, bytes.len() < window + CHUNK_BYTES);
+            let bounds = line_bounds(&bytes, window.min(bytes.len()), encoding);
             offset += CHUNK_BYTES as u64;
+            for pair in bounds.windows(2) {
+                (line, offset) = (line + 1, start + pair[1] as u64);
+                let checksum = checksum(&bytes[..pair[1]]);
+                each(FilePoint { line, offset, checksum }, &bytes[pair[0]..pair[1]]);
+            }
+            if is_last {
+                return Ok(());
+            }
         }
     }
 
@@ -121,9 +139,8 @@ impl FileText {
         let unpacked = match &mut self.unpacked {
             Some(unpacked) if offset >= self.recent.0 => unpacked,
             other => {
-                self.file.rewind()?;
                 self.recent = (0, Vec::new());
-                other.insert(unpacker(self.file.try_clone()?)?)
+                other.insert(unpacker(reader::reopener(self.file.try_clone()?, 0)()?)?)
             }
         };
         let (start, bytes) = &mut self.recent;
@@ -143,4 +160,25 @@ impl FileText {
             }
         }
     }
+}
+
+/// Returns the offset of the first line at or after `start`, followed by the end of each complete
+/// line. It splits undecoded bytes as `Lines` splits text.
+pub(super) fn line_bounds(bytes: &[u8], start: usize, encoding: &'static Encoding) -> Vec<usize> {
+    let (line_feed, carriage_return): (&[u8], &[u8]) = match encoding {
+        _ if encoding == UTF_16LE => (b"\n\0", b"\r\0"),
+        _ if encoding == UTF_16BE => (b"\0\n", b"\0\r"),
+        _ => (b"\n", b"\r"),
+    };
+    let (mut bounds, width) = (vec![start], line_feed.len());
+    for (index, unit) in bytes[start..].chunks_exact(width).enumerate() {
+        let at = start + index * width;
+        if unit == line_feed && bytes[..at].ends_with(carriage_return) {
+            bounds.pop();
+        }
+        if unit == line_feed || unit == carriage_return {
+            bounds.push(at + width);
+        }
+    }
+    bounds
 }

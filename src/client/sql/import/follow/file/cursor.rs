@@ -1,5 +1,5 @@
 //! Reads the next complete lines of one file for `import --follow`. A partly written line is not
-//! returned until its line ending has been written.
+//! returned until its line ending has been written, or the writer has moved on to a newer file.
 //!
 //! A cursor's read position is its *mark* (`FileMark`): a list of *points*, which are line ends
 //! with a checksum of the preceding bytes. Reading does not advance the read position. The caller
@@ -9,11 +9,11 @@ use std::io;
 
 use encoding_rs::Encoding;
 
-use super::content::{CHUNK_BYTES, FileText};
+use super::content::{self, FileText};
 use super::directory::{self, DirectoryFile};
 use super::position::{FileMark, FilePoint, checksum, keeps_point};
-use crate::client::sql::import::follow::line_layout::LineLayout;
-use crate::client::sql::import::lines::{self, BadLine, LineSplitter, WholeLine};
+use crate::client::sql::import::text::{self, CHUNK_BYTES, Flow};
+use crate::client::sql::import::wire::RowPlace;
 
 /// An open file and the read position in it.
 pub(super) struct FileCursor {
@@ -24,97 +24,126 @@ pub(super) struct FileCursor {
     /// Whether the file has produced a row. Until then its mark is not stored, because a header
     /// alone does not distinguish one file from another.
     pub(super) has_rows: bool,
-    /// Describes any incomplete text after the last complete line.
-    pub(super) rest: Option<BadLine>,
-    encoding: Option<&'static Encoding>,
-    /// The length and modification time of the file when a read last found no new line. Reads are
-    /// skipped while both are unchanged.
-    idle_at: Option<(u64, u64)>,
+    /// Whether the latest read has found text after the last line ending.
+    pub(super) is_unended: bool,
+    /// The number of bytes to read. It grows until they include a whole record.
+    pub(super) read_bytes: usize,
+    /// The state of the file at the latest read.
+    read_at: FileState,
+    /// Reads are skipped while the file is in this state, in which it has no further record.
+    idle_at: Option<FileState>,
 }
 
-/// A chunk of complete lines that follow the mark of a cursor.
+/// A file's length, its modification time, and whether its writer has finished it.
+type FileState = (u64, u64, bool);
+
+/// The lines that follow the mark of a cursor.
 pub(super) struct FileChunk {
-    pub(super) lines: Vec<WholeLine>,
-    /// The line number of the first row, which the caller fills in after parsing.
-    pub(super) first_row: Option<u64>,
-    /// Each format that the parser used, with the line from which it applies.
-    pub(super) layouts: Vec<(u64, LineLayout)>,
-    /// The offset in the file's text at which this read began.
-    offset: u64,
-    /// The raw bytes, which begin `window` bytes before `offset` so that checksums can be computed.
+    /// The lines as UTF-8.
+    pub(super) text: Vec<u8>,
+    pub(super) flow: Flow,
+    /// The number of the line before the first.
+    pub(super) line: u64,
+    /// The raw bytes. They begin before the first line, so that checksums can be computed.
     bytes: Vec<u8>,
-    /// The number of bytes in `bytes` that precede `offset`.
-    window: usize,
+    /// The offset of `bytes` in the file's text.
+    offset: u64,
+    /// The offset in `bytes` of the start of the first line, and of the end of each line.
+    bounds: Vec<usize>,
 }
 
 impl FileCursor {
     pub(super) fn new(listed: DirectoryFile, text: FileText, mark: FileMark) -> Self {
         let mark = FileMark { inode: listed.inode, modified: listed.modified, ..mark };
-        let has_rows = !mark.points.is_empty();
-        Self { listed, text, mark, has_rows, rest: None, encoding: None, idle_at: None }
+        let (has_rows, read_bytes) = (!mark.points.is_empty(), CHUNK_BYTES);
+        let (is_unended, read_at, idle_at) = Default::default();
+        Self { listed, text, mark, has_rows, is_unended, read_bytes, read_at, idle_at }
     }
 
-    /// Reads the lines after the mark, or returns `None` if there is no complete line. `given` is
-    /// the value of `--encoding`. The lines are valid only if the file still matches the mark after
-    /// the read, which the caller must check.
+    /// Reads the lines after the mark, or returns `None` if nothing is new. `given` is the value of
+    /// `--encoding`. With `is_finished`, the last line needs no line ending. The lines are valid
+    /// only if the file still matches the mark after the read, which the caller must check.
     pub(super) fn read(
         &mut self,
-        given: Option<&'static Encoding>,
+        given: &'static Encoding,
+        is_finished: bool,
     ) -> io::Result<Option<FileChunk>> {
-        let metadata = self.text.file.metadata()?;
-        let (state, mut offset) =
-            ((metadata.len(), directory::modified_of(&metadata)), self.mark.end().offset);
-        if self.idle_at == Some(state) {
+        let (metadata, end) = (self.text.file.metadata()?, self.mark.end());
+        self.read_at = (metadata.len(), directory::modified_of(&metadata), is_finished);
+        if self.idle_at == Some(self.read_at) {
             return Ok(None);
+        } else if self.text.holds(end)? {
+            self.mark.modified = self.read_at.1;
         }
-        if self.text.holds(self.mark.end())? {
-            self.mark.modified = state.1;
+        let encoding = self.text.encoding(given)?;
+        let (bytes, window) = self.text.around(end.offset, self.read_bytes)?;
+        if end.offset == 0 {
+            text::check_start(&bytes, encoding)?;
         }
-        let encoding = match self.encoding {
-            Some(encoding) if offset > 0 => encoding,
-            Some(_) | None => lines::encoding_of(&self.text.around(0, CHUNK_BYTES)?.0, given),
+        let flow = match is_finished && self.text.damage.is_none() {
+            _ if bytes.len() == window + self.read_bytes => Flow::Continues,
+            true => Flow::Ended,
+            false => Flow::Paused,
         };
-        self.encoding = Some(encoding);
-        let mut splitter = LineSplitter::in_file(encoding, &self.text.around(offset, 0)?.0);
-        loop {
-            let (bytes, window) = self.text.around(offset, CHUNK_BYTES)?;
-            let lines = splitter.split(bytes.get(window..).unwrap_or_default());
-            if !lines.is_empty() {
-                let (first_row, layouts) = (None, Vec::new());
-                return Ok(Some(FileChunk { lines, first_row, layouts, offset, bytes, window }));
-            } else if bytes.len() < window + CHUNK_BYTES {
-                (self.rest, self.idle_at) = (splitter.rest().fault, Some(state));
-                return Ok(None);
-            }
-            offset += CHUNK_BYTES as u64;
+        let mut bounds = content::line_bounds(&bytes, window.min(bytes.len()), encoding);
+        self.is_unended = bounds.last() != Some(&bytes.len());
+        if self.is_unended && flow == Flow::Ended {
+            bounds.push(bytes.len());
         }
+        // Each line is decoded separately, so that damage cannot swallow a line ending.
+        let mut decoded = Vec::with_capacity(bytes.len());
+        for pair in bounds.windows(2) {
+            let (mut decoder, start) = (encoding.new_decoder_without_bom_handling(), decoded.len());
+            text::decode(&mut decoder, &bytes[pair[0]..pair[1]], true, &mut decoded);
+            if !matches!(decoded[start..], [.., b'\n' | b'\r']) {
+                decoded.push(b'\n');
+            }
+        }
+        let (line, offset) = (end.line, end.offset - window as u64);
+        Ok(Some(FileChunk { text: decoded, flow, line, bytes, offset, bounds }))
     }
 
-    /// Returns the cursor's mark as it would be after line `last` of `chunk`.
-    pub(super) fn mark_at(&self, chunk: &FileChunk, last: u64) -> FileMark {
+    /// Skips reads until the file changes.
+    pub(super) fn rest(&mut self) {
+        self.idle_at = Some(self.read_at);
+    }
+
+    /// Moves the mark to the start of `line`. Returns false if the file has too few lines.
+    pub(super) fn seek(&mut self, given: &'static Encoding, line: u64) -> io::Result<bool> {
+        let mut found = None;
+        self.text
+            .scan(given, |point, _| found = found.or((point.line + 1 == line).then_some(point)))?;
+        (self.mark.points, self.mark.rows) = (found.into_iter().collect(), Vec::new());
+        self.has_rows = found.is_some();
+        Ok(line == 1 || self.has_rows)
+    }
+
+    /// Returns the cursor's mark as it would be after line `last` of `chunk`, which has produced
+    /// the rows at `places`.
+    pub(super) fn mark_at(&self, chunk: &FileChunk, places: &[RowPlace], last: u64) -> FileMark {
         let first = match self.mark.points.first() {
             Some(point) if self.has_rows => point.line,
-            Some(_) | None => chunk.first_row.unwrap_or(last),
+            Some(_) | None => places.first().map_or(last, |place| place.last_line),
         };
         // Keep the point at `first`, those of the newest lines, and ever fewer of the older ones.
         let is_kept = |line: u64| line == first || (line > first && keeps_point(line, last - line));
-        let mut mark = self.mark.clone();
+        let (mut mark, done) = (self.mark.clone(), self.mark.end().line);
         mark.points.retain(|point| is_kept(point.line));
-        let numbered = chunk.lines.iter().zip(self.mark.end().line + 1..=last);
-        for (WholeLine { end, .. }, line) in numbered.filter(|(_, line)| is_kept(*line)) {
-            let checksum = checksum(&chunk.bytes[..chunk.window + end]);
-            mark.points.push(FilePoint { line, offset: chunk.offset + *end as u64, checksum });
+        for line in (done + 1..=last).filter(|line| is_kept(*line)) {
+            let end = chunk.raw_line(line).end;
+            let (offset, checksum) = (chunk.offset + end as u64, checksum(&chunk.bytes[..end]));
+            mark.points.push(FilePoint { line, offset, checksum });
         }
-        if let Some((_, layout)) = chunk.layouts.iter().rfind(|(line, _)| *line <= last) {
-            mark.layout.clone_from(layout);
+        for place in places.iter().take_while(|place| place.last_line <= last) {
+            mark.add_row(&chunk.bytes[chunk.raw_line(place.last_line)]);
         }
         mark
     }
 }
 
 impl FileChunk {
-    /// Whether the read has reached the end of the file.
-    pub(super) fn is_at_end(&self) -> bool {
-        self.bytes.len() < self.window + CHUNK_BYTES
+    fn raw_line(&self, line: u64) -> std::ops::Range<usize> {
+        let index = usize::try_from(line - self.line).expect("the line is in the chunk");
+        self.bounds[index - 1]..self.bounds[index]
     }
 }

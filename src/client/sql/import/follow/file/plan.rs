@@ -2,9 +2,9 @@
 //!
 //! The position has a *mark* (`FileMark`) for each recently read file. A mark holds the inode and
 //! some *points*, which are line ends with a checksum of the preceding bytes. The files may since
-//! have been renamed, copied, compressed or edited, so each mark is matched to a file first by
-//! inode, then by content, and finally by a partial match. Newer files without a mark are read from
-//! line 1. The *live* file is the one with the name that the user specified.
+//! have been renamed, copied or compressed, so each mark is matched to a file first by inode, and
+//! then by content. Newer files without a mark are read from line 1. The *live* file is the one
+//! with the name that the user specified.
 //!
 //! The same rules apply at a start and after a rotation. Whatever they cannot decide is reported as
 //! a `FileWarning`. The directory may change at any time, so a plan is valid only while
@@ -15,20 +15,20 @@
 //! | the first start                   | reads from line 1, and ignores rotated files        |
 //! | rotations, also while stopped     | reads the rest of each file, oldest first           |
 //! | a write to a renamed file         | stores the lines, for the last two such files       |
-//! | the file has lost its tail        | warns, and continues after the last matching point  |
-//! | old lines are edited or removed   | warns, and continues after the stored lines         |
+//! | the file has lost its tail        | stops, until the user names a line                  |
+//! | old lines are edited or removed   | stops, until the user names a line                  |
 //! | the same lines are written again  | waits a while, and continues after them             |
-//! | the file is gone or has new text  | warns, and reads the new file from line 1           |
+//! | the file is gone, and a new one   | warns, and reads the new file from line 1           |
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use encoding_rs::Encoding;
 
 use super::content::FileText;
 use super::cursor::FileCursor;
 use super::directory::{self, DirectoryFile, RotationRole};
-use super::position::{FileMark, FilePoint, FollowPosition};
-use crate::client::sql::import::lines::BadLine;
+use super::position::{FileMark, FilePoint, FollowPosition, row_checksum};
 
 /// A compressor or a file system may round a modification time down by this many microseconds.
 const ROUNDING: u64 = 2_000_000;
@@ -39,6 +39,8 @@ pub(super) struct ReadingPlan {
     /// One cursor for each file, oldest file first.
     pub(super) cursors: Vec<FileCursor>,
     pub(super) warnings: Vec<FileWarning>,
+    /// A file that no longer matches its mark. No line may be read until the user has decided.
+    pub(super) changed: Option<ChangedFile>,
     /// The position without its marks, which are kept in the cursors.
     base: FollowPosition,
     /// The live file and its rotated files when planning began, oldest first.
@@ -48,12 +50,20 @@ pub(super) struct ReadingPlan {
     live: Option<(FileText, FilePoint)>,
 }
 
-/// A warning that lines may be missing or stored twice, or that a file was changed or skipped.
+pub(super) struct ChangedFile {
+    pub(super) listed: DirectoryFile,
+    /// The last line that was read before the change.
+    pub(super) read: u64,
+    /// The last line of the present file that is known to be stored, or 0.
+    pub(super) known: u64,
+}
+
+/// A warning that lines may be missing, or that a file was skipped.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FileWarning {
     #[error(
-        "{0}: the file that was read up to line {1} is gone or rewritten, so later lines of it may \
-         be missing. A new file is read from line 1. If machines share a name, give each its own \
+        "{0}: the file that was read up to line {1} is gone, so later lines of it may be \
+         missing. A new file is read from line 1. If machines share a name, give each its own \
          --source"
     )]
     Gone(PathBuf, u64),
@@ -63,18 +73,6 @@ pub(super) enum FileWarning {
          or a date in the same directory"
     )]
     Moved(PathBuf),
-    #[error(
-        "{0}: the file was edited, and the import goes on after line {1}. Changes above that are \
-         not stored. Restart a writer that keeps the file open"
-    )]
-    Edited(PathBuf, u64),
-    #[error(
-        "{0}: the lines after line {1} are lost or changed, as by a power cut. Their rows \
-         stay, and the import goes on there"
-    )]
-    Shortened(PathBuf, u64),
-    #[error("{0}: lines {1} to {2} may be stored twice")]
-    Repeated(PathBuf, u64, u64),
     #[error(
         "{0}: this copy ends before the last stored line, so lines may be missing that were \
          written during the rotation"
@@ -98,6 +96,7 @@ impl ReadingPlan {
         path: &Path,
         position: &FollowPosition,
         open: Option<&FileCursor>,
+        encoding: &'static Encoding,
     ) -> io::Result<Self> {
         let base = FollowPosition { marks: Vec::new(), gone: Vec::new(), ..position.clone() };
         let mut plan = Self { base, family: directory::family(path)?, ..Self::default() };
@@ -126,18 +125,17 @@ impl ReadingPlan {
                 continue;
             } else if !is_newest {
                 older.push(mark);
-            } else if !plan.find_edited(open, mark)?
+            } else if !plan.find_beginning(&likely, mark)?
+                && !plan.find_edited(mark, encoding)?
                 && !plan.keep_open(open, mark)?
-                && !plan.find_beginning(&likely, mark)?
             {
                 plan.warnings.push(FileWarning::Gone(path.to_owned(), mark.end().line));
-                let is_rewritten = files.iter().any(|file| file.inode == mark.inode);
-                plan.base.gone.extend((!is_rewritten).then(|| mark.clone()));
+                plan.base.gone.push(mark.clone());
             }
         }
         for mark in older {
             // Look for a partial match between the matched files. Otherwise a changed file there
-            // would be treated as new, without a warning.
+            // would be treated as new.
             let marked: Vec<usize> =
                 (0..plan.family.len()).filter(|at| plan.has_cursor(&files[*at])).collect();
             let between =
@@ -174,12 +172,9 @@ impl ReadingPlan {
     /// Whether the live file may be in the middle of being rewritten: it was truncated in place, no
     /// copy was found, and so far it contains only a prefix of its old lines.
     pub(super) fn may_be_half_rewritten(&mut self, mark: &FileMark) -> io::Result<bool> {
-        let is_lost = |warning: &FileWarning| {
-            matches!(warning, FileWarning::Gone(..) | FileWarning::Shortened(..))
-        };
         let is_in_place = self.live_file().is_some_and(|live| live.inode == mark.inode);
         let Some((text, end)) = &mut self.live else { return Ok(false) };
-        if !is_in_place || end.offset >= mark.end().offset || !self.warnings.iter().any(is_lost) {
+        if !is_in_place || end.offset >= mark.end().offset || self.changed.is_none() {
             return Ok(false);
         }
         for point in mark.points.iter().filter(|point| point.offset <= end.offset) {
@@ -203,13 +198,16 @@ impl ReadingPlan {
     /// Whether the file of the cursor at `index` may begin with the rest of a line. That happens
     /// when the previous file is a copy of the live file that was made in the middle of a line.
     pub(super) fn begins_within_line(&self, index: usize) -> bool {
+        let previous = self.cursors[..index].last();
+        previous.is_some_and(|cursor| cursor.is_unended && self.was_copied(cursor) == Some(true))
+    }
+
+    /// Whether a rotated file is a copy of the live file, and not a renamed file. Returns `None` if
+    /// the file system does not record when files were created.
+    pub(super) fn was_copied(&self, FileCursor { listed, .. }: &FileCursor) -> Option<bool> {
         // `inode.1` is the creation time, or 0 if that is unknown.
         let born = self.live_file().map_or(0, |live| live.inode.1);
-        self.cursors[..index].last().is_some_and(|FileCursor { listed, rest, .. }| {
-            matches!(rest, Some(BadLine::Unended(_)))
-                && listed.modified.min(listed.inode.1) > born
-                && born > 0
-        })
+        (born > 0).then_some(listed.modified.min(listed.inode.1) > born)
     }
 
     fn live_file(&self) -> Option<&DirectoryFile> {
@@ -251,28 +249,33 @@ impl ReadingPlan {
         Ok(false)
     }
 
-    /// Matches `mark` to the live file, assuming that lines were changed or removed in that file.
-    fn find_edited(&mut self, open: Option<&FileCursor>, mark: &FileMark) -> io::Result<bool> {
+    /// Matches `mark` to the live file, if that is the marked file after an edit or a truncation:
+    /// it has the same inode, or some of the same lines.
+    fn find_edited(&mut self, mark: &FileMark, encoding: &'static Encoding) -> io::Result<bool> {
         let Some(live) = self.live_file().filter(|file| !self.has_cursor(file)).cloned() else {
             return Ok(false);
         };
-        let mut text = FileText::open(&live)?;
-        let Some(points) = text.find(mark.end())? else {
-            let old = open.and_then(|cursor| cursor.text.file.metadata().ok());
-            let Some(replaced) = old.filter(|metadata| metadata.nlink() == 0) else {
-                return Ok(false);
-            };
-            let is_found = self.find_beginning(&[&live], mark)?;
-            if is_found && replaced.len() > mark.end().offset {
-                let reason = "it was replaced before its end was stored".to_owned();
-                self.warnings.push(FileWarning::Unreadable(live.path, reason));
-            }
-            return Ok(is_found);
-        };
-        let mark = FileMark { points, ..mark.clone() };
-        self.warnings.push(FileWarning::Edited(live.path.clone(), mark.end().line));
-        self.cursors.push(FileCursor::new(live, text, mark));
+        // The index in `mark.rows` of the latest row that is found, and its line.
+        let (mut text, mut found) = (FileText::open(&live)?, None);
+        text.scan(encoding, |point, line| {
+            let checksum = row_checksum(line);
+            let row = mark.rows.iter().rposition(|row| *row == checksum);
+            found = found.max(row.map(|row| (row, point.line)));
+        })?;
+        let held = held_points(&mut text, mark)?;
+        let known = held.checked_sub(1).map(|last| mark.points[last].line);
+        let known = known.max(found.map(|(_, line)| line));
+        // A mark without rows cannot show that the file is new.
+        if known.is_none() && live.inode != mark.inode && !mark.rows.is_empty() {
+            return Ok(false);
+        }
+        self.add_changed(&live, text, mark, known.unwrap_or(0));
         Ok(true)
+    }
+
+    fn add_changed(&mut self, file: &DirectoryFile, text: FileText, mark: &FileMark, known: u64) {
+        self.changed = Some(ChangedFile { listed: file.clone(), read: mark.end().line, known });
+        self.cursors.push(FileCursor::new(file.clone(), text, mark.clone()));
     }
 
     /// Continues to read the marked file through the descriptor of the previous cursor, which works
@@ -294,43 +297,40 @@ impl ReadingPlan {
         Ok(is_whole)
     }
 
-    /// Matches a mark whose last point is in no file to the file that matches the most leading
-    /// points. Reading continues after the last matching point, with a warning.
+    /// Matches a mark whose last point is in no file to the rotated file that matches the most
+    /// leading points. That is a copy that was made before the last lines were written, or else the
+    /// file has been changed.
     fn find_beginning(&mut self, files: &[&DirectoryFile], mark: &FileMark) -> io::Result<bool> {
         let mut best: Option<(usize, &DirectoryFile, FileText)> = None;
-        for file in
-            files.iter().filter(|file| !self.has_cursor(file) && file.role != RotationRole::Other)
-        {
-            let Some(mut text) = open_if_matching(file, &[])? else { continue };
-            let mut held = 0;
-            while held + 1 < mark.points.len() && text.holds(mark.points[held])? {
-                held += 1;
-            }
-            let is_old = file.role != RotationRole::Live && file.modified <= self.base.since;
-            if !is_old && held > best.as_ref().map_or(0, |(most, ..)| *most) {
-                best = Some((held, file, text));
+        for file in files {
+            let is_recent = file.role < RotationRole::Live && file.modified > self.base.since;
+            if is_recent
+                && !self.has_cursor(file)
+                && let Some(mut text) = open_if_matching(file, &[])?
+            {
+                let held = held_points(&mut text, mark)?;
+                if held > best.as_ref().map_or(0, |(most, ..)| *most) {
+                    best = Some((held, file, text));
+                }
             }
         }
         let Some((held, file, mut text)) = best else { return Ok(false) };
         let (last, next, end) = (mark.points[held - 1], mark.points[held], text.end()?);
-        let (mut mark, path) = (mark.clone(), &file.path);
-        mark.points.truncate(held);
-        let is_copy = file.role != RotationRole::Live
-            && self.live_file().is_some_and(|live| live.inode == mark.inode);
-        if is_copy && end.offset < next.offset {
-            mark.points.push(FilePoint { line: next.line, ..end });
-            self.warnings.push(FileWarning::ShortCopy(path.clone()));
-        } else {
-            self.warnings.push(FileWarning::Shortened(path.clone(), last.line));
-            if next.line > last.line + 1 && end.offset > last.offset {
-                self.warnings.push(FileWarning::Repeated(
-                    path.clone(),
-                    last.line + 1,
-                    next.line - 1,
-                ));
+        let live = self.live_file().filter(|live| live.inode == mark.inode).cloned();
+        match live {
+            // The copy is only a backup, and the live file has been edited since.
+            Some(live) if open_if_matching(&live, &mark.points[..1])?.is_some() => {
+                return Ok(false);
             }
+            Some(_) if end.offset < next.offset => {
+                let mut mark = mark.clone();
+                mark.points.truncate(held);
+                mark.points.push(FilePoint { line: next.line, ..end });
+                self.warnings.push(FileWarning::ShortCopy(file.path.clone()));
+                self.cursors.push(FileCursor::new(file.clone(), text, mark));
+            }
+            Some(_) | None => self.add_changed(file, text, mark, last.line),
         }
-        self.cursors.push(FileCursor::new(file.clone(), text, mark));
         Ok(true)
     }
 
@@ -422,6 +422,15 @@ impl ReadingPlan {
             self.warnings.push(FileWarning::Moved(path.to_owned()));
         }
     }
+}
+
+/// Counts the leading points of `mark` that `text` matches, except the last point.
+fn held_points(text: &mut FileText, mark: &FileMark) -> io::Result<usize> {
+    let mut held = 0;
+    while held + 1 < mark.points.len() && text.holds(mark.points[held])? {
+        held += 1;
+    }
+    Ok(held)
 }
 
 /// Returns the files that may be a copy of the marked file, most likely first. If several contain

@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::sql::import::follow::line_layout::LineLayout;
+use crate::client::sql::import::context::InputLayout;
 
 /// The number of bytes before a point that its checksum covers. This spans several lines, because a
 /// single line may occur more than once.
@@ -23,11 +23,14 @@ const MARKS_MAX: usize = 3;
 
 /// This many of the last lines each have a point, so that a lost tail of up to this length is
 /// located exactly.
-pub(super) const DENSE_LINES: u64 = 16;
+const DENSE_LINES: u64 = 16;
 
 /// Beyond `DENSE_LINES`, and up to this many lines from the end, one more point is kept each time
 /// the distance doubles.
 const SPARSE_LINES: u64 = 4096;
+
+/// The number of rows whose lines a mark can recognise anywhere in a file.
+const KNOWN_ROWS_MAX: usize = 8;
 
 /// Identifies a file by its inode number and its creation time in Unix microseconds (0 if unknown).
 pub(super) type InodeBirth = (u64, u64);
@@ -44,7 +47,10 @@ pub(super) struct FollowPosition {
     /// may be on another host with the same name.
     pub(super) gone: Vec<FileMark>,
     /// The format to assume for the next file, if that file has no header.
-    pub(super) layout: LineLayout,
+    pub(super) layout: InputLayout,
+    /// The database's schema version just before the latest rows were stored.
+    #[serde(default)]
+    pub(super) schema: Option<String>,
 }
 
 /// The identity of one file, and the read position in it.
@@ -56,7 +62,11 @@ pub(super) struct FileMark {
     /// Selected line ends, from the end of the first row to the end of the last line that was read.
     pub(super) points: Vec<FilePoint>,
     /// The format that the lines up to the read position have established.
-    pub(super) layout: LineLayout,
+    pub(super) layout: InputLayout,
+    /// The `row_checksum` of the first row and of the latest rows. They distinguish an edited file,
+    /// in which no point may be left, from a new file.
+    #[serde(default)]
+    pub(super) rows: Vec<u32>,
 }
 
 /// The end of a line, with a checksum of up to `WINDOW_BYTES` bytes before it.
@@ -81,7 +91,7 @@ impl FollowPosition {
             }
         }
         let layout = marks.last().map_or(&self.layout, |mark| &mark.layout).clone();
-        Self { since, marks, gone, layout }
+        Self { since, marks, gone, layout, schema: None }
     }
 }
 
@@ -90,12 +100,25 @@ impl FileMark {
     pub(super) fn end(&self) -> FilePoint {
         self.points.last().copied().unwrap_or_default()
     }
+
+    pub(super) fn add_row(&mut self, line: &[u8]) {
+        if self.rows.len() == KNOWN_ROWS_MAX {
+            self.rows.remove(1);
+        }
+        self.rows.push(row_checksum(line));
+    }
 }
 
 /// Whether `line` keeps its point when it is `distance` lines before the last line.
 pub(super) fn keeps_point(line: u64, distance: u64) -> bool {
     distance < DENSE_LINES
         || (distance < SPARSE_LINES && line.is_multiple_of(1 << distance.ilog2()))
+}
+
+/// Returns the checksum of a line, which does not depend on its line ending.
+pub(super) fn row_checksum(line: &[u8]) -> u32 {
+    let length = line.iter().rposition(|byte| !b"\0\r\n".contains(byte)).map_or(0, |last| last + 1);
+    crc32c::crc32c(&line[..length])
 }
 
 /// Returns the checksum for a point at the end of `before`.

@@ -11,6 +11,9 @@
 //!
 //! A file without a position may begin with lines that were stored under another source. The import
 //! then stops and asks for `--source`, because it would otherwise store those lines twice.
+//!
+//! The position outlives its table, and SQLite gives a table no identity. A table therefore counts
+//! as dropped if it is missing, or if it is empty and the schema has changed since the latest rows.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -29,10 +32,11 @@ use crate::client::sql::import::follow::requests::{
 };
 use crate::client::sql::import::follow::sender::{Delivery, ProgressRecord};
 use crate::client::sql::import::options::ImportCommand;
+use crate::client::sql::import::wire::RowPlace;
 use crate::client::terminal;
 use crate::common::os::fs;
 use crate::common::util::hex;
-use crate::engine::db::dump::literal::quote_name;
+use crate::engine::db::dump::literal::{literal_of, quote_name};
 use crate::engine::db::keys::PLAIN;
 
 /// The length of a version. A node recognises a position by this length of `request`, and does not
@@ -52,15 +56,20 @@ pub(super) struct StoredPosition<'i> {
     source: String,
     /// The last known version, in hexadecimal. Empty until the position has been fetched.
     version: String,
+    /// The last line that is stored under that version. `None` if the table need not have rows.
+    line: Option<u64>,
+    /// The schema version that is stored with it.
+    schema: Option<String>,
 }
 
 /// The progress record for the requests of one chunk of lines. `position_at` returns the position
 /// after a given line of the chunk.
 pub(super) struct PositionChange<'c, 'i> {
     stored: &'c mut StoredPosition<'i>,
-    position_at: &'c dyn Fn(u64) -> FollowPosition,
+    position_at: &'c dyn Fn(&[RowPlace], u64) -> FollowPosition,
     /// The version that the latest request sets. It becomes current once that request is stored.
     sent_version: String,
+    sent_schema: Option<String>,
 }
 
 impl<'i> StoredPosition<'i> {
@@ -69,7 +78,7 @@ impl<'i> StoredPosition<'i> {
             import.source.clone().map_or_else(|| default_source(Path::new(&import.file)), Ok)?;
         let prefix = key_prefix(&import.table);
         let source = utf8_percent_encode(&source, ESCAPED).to_string();
-        Ok(Self { import, prefix, source, version: String::new() })
+        Ok(Self { import, prefix, source, version: String::new(), line: None, schema: None })
     }
 
     /// Fetches the position, and creates it first if there is none. A stale result is harmless,
@@ -86,13 +95,17 @@ impl<'i> StoredPosition<'i> {
             if let Some([_, version, json]) =
                 rows.iter().find(|[source, ..]| *source == self.source)
             {
-                self.version.clone_from(version);
-                return serde_json::from_str(json).map_err(|error| {
+                let position: FollowPosition = serde_json::from_str(json).map_err(|error| {
                     Failure::refused(format!(
                         "the stored position in {name} is damaged ({error}): a new name with \
                          --source begins at line 1"
                     ))
-                });
+                })?;
+                (self.version, self.schema) = (version.to_lowercase(), position.schema.clone());
+                let line = position.marks.last().map(|mark| mark.end().line);
+                self.line = line.filter(|_| self.resume_line().is_none());
+                self.check_table(session)?;
+                return Ok(position);
             }
             let family = directory::family(Path::new(name))
                 .map_err(|error| Failure::unreadable(name, &error))?;
@@ -103,12 +116,59 @@ impl<'i> StoredPosition<'i> {
         }
     }
 
+    /// Returns the option that makes the import continue at `line`.
+    pub(super) fn resume_option(&self, line: u64) -> String {
+        format!("--resume-at {line}@{}", self.short_version())
+    }
+
+    /// Returns the line of `--resume-at`, if that option refers to the current position.
+    pub(super) fn resume_line(&self) -> Option<u64> {
+        let point = self.import.resume_at.as_ref()?;
+        (point.version == self.short_version()).then_some(point.line)
+    }
+
+    fn short_version(&self) -> &str {
+        self.version.get(..VERSION_BYTES).unwrap_or_default()
+    }
+
+    /// Returns the schema version, which is empty if the table is missing. Fails if the table that
+    /// has received the earlier rows was dropped.
+    fn check_table(&self, session: &mut Session) -> Result<String, Failure> {
+        let table = &self.import.table;
+        let sql = format!(
+            "SELECT '' || schema_version, '' || (EXISTS(SELECT 1 FROM {}) OR EXISTS(SELECT 1 FROM \
+             pragma_table_list({}) WHERE type = 'view')) FROM pragma_schema_version",
+            quote_name(table),
+            literal_of(table.as_str())
+        );
+        let [schema, has_rows] = requests::query::<2>(session, &sql)?.pop().unwrap_or_default();
+        let has_changed = self.schema.as_ref().is_some_and(|earlier| *earlier != schema);
+        let is_dropped = schema.is_empty() || (has_rows == "0" && has_changed);
+        let Some(line) = self.line.filter(|_| is_dropped) else { return Ok(schema) };
+        // A restore sets the position back together with the table.
+        let sql = format!(
+            "SELECT '' FROM {PLAIN} WHERE user = '' AND key = '{}' AND request = x'{}'",
+            self.key(),
+            self.version
+        );
+        if requests::query::<1>(session, &sql)?.is_empty() {
+            return Ok(schema);
+        }
+        Err(Failure::usage(format!(
+            "{} is stored up to line {line}, but table {table} has been dropped or emptied since. \
+             To import the file from its start, add {}. To import only the later lines, add {}",
+            self.import.file,
+            self.resume_option(1),
+            self.resume_option(line + 1)
+        )))
+    }
+
     /// Returns the progress record for one chunk of lines. Nothing is sent yet.
     pub(super) fn change<'c>(
         &'c mut self,
-        position_at: &'c dyn Fn(u64) -> FollowPosition,
+        position_at: &'c dyn Fn(&[RowPlace], u64) -> FollowPosition,
     ) -> PositionChange<'c, 'i> {
-        PositionChange { stored: self, position_at, sent_version: String::new() }
+        PositionChange { stored: self, position_at, sent_version: String::new(), sent_schema: None }
     }
 
     /// Looks for this file's position under an earlier name of this host, because a container gets
@@ -178,11 +238,14 @@ impl<'i> StoredPosition<'i> {
 impl ProgressRecord for PositionChange<'_, '_> {
     fn guards(
         &mut self,
-        _: &mut Session,
+        session: &mut Session,
         lines: RangeInclusive<u64>,
+        places: &[RowPlace],
     ) -> Result<Vec<String>, Failure> {
+        self.sent_schema = Some(self.stored.check_table(session)?);
         let (key, old) = (self.stored.key(), &self.stored.version);
-        let json = to_json(&(self.position_at)(*lines.end()));
+        let position = (self.position_at)(places, *lines.end());
+        let json = to_json(&FollowPosition { schema: self.sent_schema.clone(), ..position });
         self.sent_version = hex::encode(&Sha256::digest(format!("{old}{json}"))[..VERSION_BYTES]);
         let new = &self.sent_version;
         let mut guards = vec![require_record(&key, &format!("request IN (x'{old}', x'{new}')"))];
@@ -199,7 +262,8 @@ impl ProgressRecord for PositionChange<'_, '_> {
         Some(if guard == 0 { Delivery::Moved } else { Delivery::Stored })
     }
 
-    fn advance(&mut self, _: u64) {
+    fn advance(&mut self, line: u64) {
+        (self.stored.line, self.stored.schema) = (Some(line), self.sent_schema.clone());
         self.stored.version.clone_from(&self.sent_version);
     }
 }

@@ -4,7 +4,7 @@
 //! `NaN` and `Infinity`. As in SQLite, NaN becomes NULL, and infinity is written as `9e999`.
 
 /// Returns `json` with such words replaced outside of strings, and the number of NaNs among them.
-pub(super) fn replace_words(json: &str) -> (String, u64) {
+pub(in crate::client::sql::import) fn replace_words(json: &str) -> (String, u64) {
     let is_in_word = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
     let (mut replaced, mut nans) = (String::with_capacity(json.len()), 0);
     let (mut rest, mut is_quoted, mut is_escaped) = (json, false, false);

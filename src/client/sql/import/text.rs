@@ -1,0 +1,260 @@
+//! Decodes the input of `import` to UTF-8, and splits it into lines.
+//!
+//! A byte order mark decides the encoding, then `--encoding`, and otherwise it is UTF-8. Each
+//! malformed sequence becomes a byte that is invalid in UTF-8, so that the row that contains it is
+//! refused with its line number, and other rows are unaffected.
+//!
+//! CR, LF and CRLF all end a line, because spreadsheets and devices use all three.
+
+use std::io::{self, Read};
+use std::rc::Rc;
+
+use encoding_rs::{Decoder, DecoderResult, Encoding};
+
+use crate::client::failure::Failure;
+use crate::client::sql::{record_limit, source};
+use crate::client::sql_text::ENCRYPTED;
+use crate::common::encrypt::is_encrypted;
+use crate::common::util::streams;
+use crate::engine::db::delta::chunk_reader;
+
+/// The number of bytes to read at a time. This is the capacity of a Linux pipe.
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
+
+/// Completes a sentence about a field or a line that could not be decoded.
+pub(super) const MALFORMED: &str = "not valid text: if the file is not UTF-8, name its encoding, \
+                                    as with --encoding windows-1252";
+
+/// Stands for a malformed sequence in decoded text.
+const INVALID_BYTE: u8 = 0xff;
+
+/// Magic bytes of formats that are often mistaken for CSV, each with a description for the user.
+const BINARY_FORMATS: [(&[u8], &str); 4] = [
+    (b"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV"),
+    (b"\xd0\xcf\x11\xe0", "an old workbook: save the sheet as CSV"),
+    (b"\x1f\x8b", "compressed: unpack it with gunzip"),
+    (b"SQLite format 3\0", "a database: \"quorlite restore FILE\" reads it"),
+];
+
+/// Fails if `start`, the first bytes of the input, show that it is not text in `encoding`.
+pub(super) fn check_start(start: &[u8], encoding: &'static Encoding) -> io::Result<()> {
+    let binary = BINARY_FORMATS.iter().find(|(magic, _)| start.starts_with(magic));
+    let what = match start {
+        _ if binary.is_some() => binary.map(|(_, what)| *what),
+        _ if is_encrypted(start) => Some(ENCRYPTED),
+        _ if !encoding.is_ascii_compatible() || Encoding::for_bom(start).is_some() => None,
+        [1..=255, 0, 1..=255, 0, ..] => {
+            Some("UTF-16 without a byte order mark: add --encoding utf-16le")
+        }
+        [0, 1..=255, 0, 1..=255, ..] => {
+            Some("UTF-16 without a byte order mark: add --encoding utf-16be")
+        }
+        _ => None,
+    };
+    what.map_or(Ok(()), |what| {
+        Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file is {what}")))
+    })
+}
+
+/// Appends `raw` to `text` as UTF-8.
+pub(super) fn decode(decoder: &mut Decoder, mut raw: &[u8], is_last: bool, text: &mut Vec<u8>) {
+    let longest = decoder.max_utf8_buffer_length_without_replacement(raw.len());
+    let (mut length, space) = (text.len(), longest.expect("a chunk is small"));
+    loop {
+        // The space suffices for the rest too, and one more byte is needed for `INVALID_BYTE`.
+        text.resize(length + space + 1, 0);
+        let (result, read, written) =
+            decoder.decode_to_utf8_without_replacement(raw, &mut text[length..][..space], is_last);
+        (raw, length) = (&raw[read..], length + written);
+        match result {
+            DecoderResult::InputEmpty => return text.truncate(length),
+            DecoderResult::OutputFull => {}
+            DecoderResult::Malformed(..) => {
+                text[length] = INVALID_BYTE;
+                length += 1;
+            }
+        }
+    }
+}
+
+/// Returns the text of `source` as UTF-8. A read does not wait for more input than it needs.
+pub(super) fn decoded(mut source: impl Read, encoding: &'static Encoding) -> impl Read {
+    let (mut decoder, mut raw) = (encoding.new_decoder(), vec![0; CHUNK_BYTES]);
+    let (mut is_start, mut has_ended) = (true, false);
+    chunk_reader(move |text| {
+        while text.is_empty() && !has_ended {
+            let count = streams::read(&mut source, &mut raw)?;
+            if std::mem::take(&mut is_start) {
+                check_start(&raw[..count], encoding)?;
+            }
+            has_ended = count == 0;
+            decode(&mut decoder, &raw[..count], has_ended, text);
+        }
+        Ok(())
+    })
+}
+
+/// What follows the text that has been read so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flow {
+    /// More text can be read now.
+    Continues,
+    /// More text may arrive later.
+    Paused,
+    Ended,
+}
+
+/// An iterator over the complete lines of the text that has been read so far. A clone looks ahead.
+#[derive(Clone, Debug)]
+pub(super) struct Lines<'t> {
+    pub(super) rest: &'t [u8],
+    /// The number of the last line before `rest`.
+    pub(super) number: u64,
+    pub(super) flow: Flow,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Line<'t> {
+    pub(super) number: u64,
+    pub(super) text: &'t [u8],
+    /// Empty for a last line that has no line ending.
+    pub(super) ending: &'t [u8],
+}
+
+impl<'t> Iterator for Lines<'t> {
+    type Item = Line<'t>;
+
+    fn next(&mut self) -> Option<Line<'t>> {
+        let length = memchr::memchr2(b'\n', b'\r', self.rest).unwrap_or(self.rest.len());
+        let (text, after) = self.rest.split_at(length);
+        let ending = match (after, self.flow) {
+            ([], Flow::Ended) if !text.is_empty() => 0,
+            ([], _) | ([b'\r'], Flow::Continues) => return None,
+            ([b'\r', b'\n', ..], _) => 2,
+            _ => 1,
+        };
+        let (ending, rest) = after.split_at(ending);
+        (self.rest, self.number) = (rest, self.number + 1);
+        Some(Line { number: self.number, text, ending })
+    }
+}
+
+impl Line<'_> {
+    pub(super) fn is_blank(&self) -> bool {
+        self.text.iter().all(|byte| *byte == b' ')
+    }
+}
+
+/// Text that has been read but not consumed.
+#[derive(Default)]
+pub(super) struct TextBuffer {
+    bytes: Vec<u8>,
+    /// The number of bytes at the start of `bytes` that are consumed.
+    consumed: usize,
+    /// The number of the last line that is consumed.
+    pub(super) line: u64,
+}
+
+impl TextBuffer {
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len() - self.consumed
+    }
+
+    /// Returns the buffer to which new text is appended.
+    pub(super) fn tail(&mut self) -> &mut Vec<u8> {
+        // One byte stays, so that a CRLF that a pause has split is recognised.
+        self.bytes.drain(..self.consumed.saturating_sub(1));
+        self.consumed = self.consumed.min(1);
+        &mut self.bytes
+    }
+
+    /// Passes the lines to `read`, and consumes those that it takes.
+    pub(super) fn consume<T>(&mut self, flow: Flow, read: impl FnOnce(&mut Lines<'_>) -> T) -> T {
+        let (before, mut rest) = self.bytes.split_at(self.consumed);
+        if before.ends_with(b"\r") {
+            rest = rest.strip_prefix(b"\n").unwrap_or(rest);
+        }
+        let mut lines = Lines { rest, number: self.line, flow };
+        let result = read(&mut lines);
+        (self.consumed, self.line) = (self.bytes.len() - lines.rest.len(), lines.number);
+        result
+    }
+}
+
+/// Returns the undecoded bytes of a file from its start, without affecting other readers.
+pub(super) type Reopen = Rc<dyn Fn() -> io::Result<Box<dyn Read>>>;
+
+/// Buffers decoded text. Its source returns `WouldBlock` when a pipe pauses.
+pub(super) struct TextReader {
+    name: String,
+    source: Box<dyn Read>,
+    pub(super) text: TextBuffer,
+    pub(super) flow: Flow,
+    /// An error that is returned once the text before it has been parsed.
+    error: Option<io::Error>,
+}
+
+impl TextReader {
+    pub(super) fn new(name: &str, source: Box<dyn Read>) -> Self {
+        let (name, text) = (name.to_owned(), TextBuffer::default());
+        Self { name, source, text, flow: Flow::Continues, error: None }
+    }
+
+    /// Reads more text.
+    pub(super) fn fill(&mut self) -> Result<(), Failure> {
+        if let Some(error) = &self.error {
+            return Err(source::unreadable(&self.name, error));
+        }
+        let (name, held, line) = (&self.name, self.text.len(), self.text.line + 1);
+        record_limit::check(held)
+            .map_err(|error| Failure::bad_file(format!("{name}:{line}: {error}")))?;
+        // An incomplete record is parsed again after each read, so the reads grow with it.
+        let (wanted, tail) = (CHUNK_BYTES.max(held / 4), self.text.tail());
+        tail.reserve_exact(wanted);
+        self.flow = match self.source.by_ref().take(wanted as u64).read_to_end(tail) {
+            Ok(count) if count < wanted => Flow::Ended,
+            Ok(_) => Flow::Continues,
+            Err(error) => {
+                self.error = (error.kind() != io::ErrorKind::WouldBlock).then_some(error);
+                Flow::Paused
+            }
+        };
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use encoding_rs::{SHIFT_JIS, UTF_8, WINDOWS_1252};
+
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_wins_and_malformed_input_stays_invalid() {
+        for (raw, encoding, expected) in [
+            (&b"\xef\xbb\xbf\xc3\xa9"[..], WINDOWS_1252, "\u{e9}".as_bytes()),
+            (b"\xff\xfe\xe9\0\n\0", UTF_8, "\u{e9}\n".as_bytes()),
+            (b"\x80", WINDOWS_1252, "\u{20ac}".as_bytes()),
+            (b"a\xe9\nb", UTF_8, b"a\xff\nb"),
+            (b"\x81\nb", SHIFT_JIS, b"\xff\nb"),
+            (b"\xff\xfea\0\x3d\xd8\n\0b", UTF_8, b"a\xff\n\xff"),
+        ] {
+            let mut text = Vec::new();
+            decoded(raw, encoding).read_to_end(&mut text).unwrap();
+            assert_eq!(text, expected, "{}", raw.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn lines_do_not_depend_on_where_the_input_pauses() {
+        let text = b"a\r\nb\rc\n\r\nd";
+        for pause in 0..text.len() {
+            let (mut buffer, mut seen) = (TextBuffer::default(), Vec::new());
+            for (part, flow) in [(&text[..pause], Flow::Paused), (&text[pause..], Flow::Ended)] {
+                buffer.tail().extend(part);
+                buffer.consume(flow, |lines| seen.extend(lines.map(|line| line.text.to_vec())));
+            }
+            assert_eq!((seen.join(&b'|'), buffer.line), (b"a|b|c||d".to_vec(), 5));
+        }
+    }
+}

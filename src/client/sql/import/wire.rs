@@ -1,0 +1,120 @@
+//! Encodes rows for the server, each as an INSERT with literal values.
+
+use std::fmt::Write as _;
+
+use super::options::{ConflictPolicy, ImportCommand};
+use super::values::Value;
+use crate::client::output::insert_head;
+use crate::engine::db::dump::literal::{self, quote_name};
+
+/// The SQL before and after the values of a row, for one list of columns.
+#[derive(Default)]
+pub(super) struct InsertForm {
+    head: Vec<u8>,
+    tail: Vec<u8>,
+}
+
+impl InsertForm {
+    pub(super) fn new(import: &ImportCommand, columns: &[String]) -> Self {
+        if columns.is_empty() {
+            let head = format!("INSERT INTO {} DEFAULT VALUES", quote_name(&import.table));
+            return Self { head: head.into_bytes(), tail: b";\n".to_vec() };
+        }
+        let mut tail = ")".to_owned();
+        match import.on_conflict {
+            None => {}
+            Some(ConflictPolicy::Ignore) => tail += " ON CONFLICT DO NOTHING",
+            Some(ConflictPolicy::Update) => {
+                for (index, name) in columns.iter().map(|name| quote_name(name)).enumerate() {
+                    let before = if index == 0 { " ON CONFLICT DO UPDATE SET " } else { "," };
+                    write!(tail, "{before}{name}=excluded.{name}").expect("a String takes all");
+                }
+            }
+        }
+        Self { head: insert_head(&import.table, columns), tail: (tail + ";\n").into_bytes() }
+    }
+}
+
+/// The rows for one request.
+pub(super) struct Rows {
+    /// The statements that create the table and add its columns. They precede the rows.
+    pub(super) setup: Vec<String>,
+    /// The statements of the rows, possibly followed by an unfinished one.
+    text: Vec<u8>,
+    pub(super) places: Vec<RowPlace>,
+    /// Whether the current row has a value yet.
+    has_value: bool,
+    rows_max: usize,
+    pub(super) bytes_max: usize,
+}
+
+/// Where a row is in the input and in the SQL.
+#[derive(Clone, Copy)]
+pub(super) struct RowPlace {
+    pub(super) line: u64,
+    pub(super) last_line: u64,
+    end: usize,
+}
+
+impl Rows {
+    /// Creates a buffer that is full at `rows_max` rows, or once its SQL exceeds `bytes_max`.
+    pub(super) fn new(rows_max: u32, bytes_max: usize) -> Self {
+        let rows_max = usize::try_from(rows_max).unwrap_or(usize::MAX);
+        let (setup, text, places) = Default::default();
+        Self { setup, text, places, has_value: false, rows_max, bytes_max }
+    }
+
+    /// Begins a row, and discards any row that was not finished.
+    pub(super) fn begin(&mut self, form: &InsertForm) {
+        self.text.truncate(self.sql().len());
+        self.text.extend_from_slice(&form.head);
+        self.has_value = false;
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, value: &Value<'_>) {
+        let out = &mut self.text;
+        if std::mem::replace(&mut self.has_value, true) {
+            out.push(b',');
+        }
+        match value {
+            Value::Null => out.extend_from_slice(b"NULL"),
+            Value::Integer(number) => literal::push_integer(out, *number),
+            Value::Number(digits) => out.extend_from_slice(digits.as_bytes()),
+            Value::Real(number) => literal::push_real(out, *number),
+            Value::Text(text) => literal::push_text(out, text.as_bytes()),
+            Value::Bytes(text) => literal::push_text(out, text),
+            Value::Blob(bytes) => literal::push_blob(out, bytes),
+        }
+    }
+
+    pub(super) fn finish(&mut self, form: &InsertForm, line: u64, last_line: u64) {
+        self.text.extend_from_slice(&form.tail);
+        self.places.push(RowPlace { line, last_line, end: self.text.len() });
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.places.len() as u64
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.places.len() >= self.rows_max || self.sql().len() > self.bytes_max
+    }
+
+    /// Returns the statements of all rows as a script.
+    pub(super) fn sql(&self) -> &[u8] {
+        &self.text[..self.places.last().map_or(0, |place| place.end)]
+    }
+
+    pub(super) fn statement(&self, index: usize) -> &str {
+        let start = index.checked_sub(1).map_or(0, |before| self.places[before].end);
+        let sql = str::from_utf8(&self.text[start..self.places[index].end]);
+        sql.expect("other bytes are written in hexadecimal").trim_end()
+    }
+
+    /// Removes the rows, but not `setup`.
+    pub(super) fn clear(&mut self) {
+        self.text.clear();
+        self.places.clear();
+    }
+}
