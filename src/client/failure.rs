@@ -27,10 +27,11 @@ pub(super) enum Status {
     Locked = 11,
     LockLost = 12,
     Different = 13,
+    Conflicts = 14,
 }
 
 /// The meaning of each status, for the help text and the manual.
-pub(super) const STATUSES: [(Status, &str); 14] = [
+pub(super) const STATUSES: [(Status, &str); 15] = [
     (Status::Done, "done"),
     (Status::Refused, "an SQL error, or the server refused"),
     (Status::Usage, "the command line is invalid"),
@@ -51,6 +52,7 @@ pub(super) const STATUSES: [(Status, &str); 14] = [
     (Status::Locked, "lock did not acquire the lock, and did not run the command"),
     (Status::LockLost, "lock lost the lock, and killed the command"),
     (Status::Different, "the databases differ (diff --exit-code)"),
+    (Status::Conflicts, "conflicts remain, and are in the file of --conflicts"),
 ];
 
 /// Why a command ended early.

@@ -119,3 +119,11 @@ fn remove(path: &Path) {
     let Some(metadata) = fs::symlink_metadata(path).ok().filter(is_own) else { return };
     if metadata.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.ok();
 }
+
+/// Creates and returns a directory in the cache, if the user has a home or a cache directory.
+pub(super) fn cache_dir(name: &str) -> Option<PathBuf> {
+    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let cache_home = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
+    let dir = cache_home.join("quorlite").join(name);
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).ok().map(|()| dir)
+}

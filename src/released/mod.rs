@@ -7,7 +7,6 @@
 //! | file | purpose |
 //! |---|---|
 //! | `archive` | reading an archive, with the released four-variant error |
-//! | `diff` | the comparison of two files, under its released path in `db` |
 //! | `history` | the statements of a log entry, as JSON |
 //! | `load` | an alias for the check of a database file |
 //! | `methods` | methods that have a newer form or name |
@@ -15,7 +14,6 @@
 //! | `targets` | the traits for targets and sources of backups |
 
 pub(crate) mod archive;
-pub mod diff;
 pub(crate) mod history;
 pub(crate) mod load;
 mod methods;

@@ -1,8 +1,8 @@
 //! Tests of `--conflicts FILE` for `revert` and for restores of tables.
 //!
 //! A row conflicts if later writes prevent it from being reverted safely, and the plain command
-//! then refuses. With `--conflicts` the command must succeed, and each row must be either restored
-//! or listed in the file.
+//! then refuses. With `--conflicts` the command must exit with status 14, and each row must be
+//! either restored or listed in the file.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -38,8 +38,13 @@ const LISTED: &str =
 /// Each case is a mistaken write, the later writes, the expected `STATE` after the revert, and the
 /// expected `LISTED` rows.
 const CASES: &[[&str; 4]] = &[
-    ["DELETE FROM o", "DELETE FROM c WHERE id = 2", "a3,c4 a1,a2,c4 x,y", "c[2]o[3]"],
-    ["DELETE FROM o", "INSERT INTO o(c, n) VALUES(2, 7)", "a2,b10,c4 b7,a2,b3,c4 x,y", "o[1]"],
+    ["DELETE FROM o", "DELETE FROM c WHERE id = 2", "a3,c4 a1,a2,c4 x,y", "o[3]"],
+    [
+        "DELETE FROM o",
+        "INSERT INTO o(c, n) VALUES(2, 7)",
+        "a0,b7,c4 b7,c4 x,y",
+        "c[1]c[2]o[1]o[2]o[3]",
+    ],
     [
         "DELETE FROM c WHERE id > 1",
         "INSERT INTO c(name) VALUES('z')",
@@ -58,7 +63,12 @@ const CASES: &[[&str; 4]] = &[
         "a3,b3,z0 a1,a2,b3 x,y",
         "c[3]o[4]",
     ],
-    ["UPDATE o SET n = 9", "UPDATE o SET n = 5 WHERE id = 1", "a7,b3,c4 a5,a2,b3,c4 x,y", "o[1]"],
+    [
+        "UPDATE o SET n = 9",
+        "UPDATE o SET n = 5 WHERE id = 1",
+        "a14,b3,c4 a5,a9,b3,c4 x,y",
+        "c[1]o[1]o[2]",
+    ],
     [
         "UPDATE c SET name = upper(name)",
         "UPDATE c SET name = 'B', spent = 0 WHERE id = 2",
@@ -83,16 +93,15 @@ const CASES: &[[&str; 4]] = &[
         "a3,b3,c5 a1,a2,b3,c5 x,y",
         "o[13]o[14]o[3]o[4]",
     ],
-    [
-        "DROP TABLE log",
-        "CREATE TABLE log(what); INSERT INTO log VALUES('x')",
-        "a3,b3,c4 a1,a2,b3,c4 x,y",
-        "log[1]",
-    ],
 ];
 
 fn run(server: &Server, words: &[&str]) -> RunOutput {
     quorlite(server, words).run()
+}
+
+fn run_with_conflicts(server: &Server, words: &[&str]) {
+    let output = run(server, words);
+    assert_eq!(output.status, Some(14), "{output:?}");
 }
 
 /// Runs the setup SQL, the mistake and the later writes. Returns the Raft index of the mistake.
@@ -113,7 +122,7 @@ fn query_file(file: &str, sql: &str) -> String {
 }
 
 #[test]
-fn conflict_free_rows_are_restored_with_their_share_of_sums() {
+fn conflict_free_rows_are_restored_unless_they_share_a_sum_with_a_conflict() {
     let server = Options::default().flags(&["-fk"]).start();
     for [mistake, later, state, listed] in CASES {
         let entry = run_scenario(&server, SHOP, mistake, later);
@@ -124,11 +133,10 @@ fn conflict_free_rows_are_restored_with_their_share_of_sums() {
             refused.status == Some(1) && refused.stderr.contains(&count),
             "{later}: {refused:?}"
         );
-        assert!(!refused.stderr.contains("--same-rows"), "{refused:?}");
-        let offers = refused.stderr.matches("quorlite revert").count();
+        let offers = refused.stderr.matches("--conflicts").count();
         assert_eq!(offers, usize::from(wrong != *state), "{refused:?}");
         assert_eq!(server.value(STATE), wrong);
-        run(&server, &["revert", &entry, "--conflicts", &file]).expect();
+        run_with_conflicts(&server, &["revert", &entry, "--conflicts", &file]);
         assert_eq!(
             (server.value(STATE), query_file(&file, LISTED).as_str()),
             (json!(state), *listed),
@@ -146,27 +154,43 @@ fn a_refusal_prints_only_a_command_that_helps() {
     let (insert, edit) = ("INSERT INTO t(v) VALUES('c')", "UPDATE t SET w = 9 WHERE id = 3");
     let (set_one, set_both) =
         ("UPDATE t SET v = 0 WHERE id = 2", "UPDATE t SET v = 0, w = 0 WHERE id = 2");
-    for (mistake, later, ending, state) in [
-        ("DELETE FROM t WHERE id = 2", insert, "--new-ids", "1a1,2b2,3c"),
-        (insert, edit, "--drop-edits", "1a1,2b2"),
-        (set_both, set, "--keep-columns", "1z1,2z2"),
-        (set_one, set, "FROM", "1z1,2z2"),
-        ("DELETE FROM t WHERE id = 2", "INSERT INTO t VALUES(2, 'c', 3)", "FROM", "1a1,2c3"),
+    let delete = "DELETE FROM t WHERE id = 2";
+    for (mistake, later, option, state) in [
+        (delete, insert, "--new-ids", "1a1,2b2,3c"),
+        (insert, edit, "--overwrite", "1a1,2b2"),
+        (set_both, set, "--keep-later", "1z1,2z2"),
+        (set_one, set, "--overwrite", "1z1,2b2"),
+        (delete, "INSERT INTO t VALUES(2, 'c', 3)", "--new-ids", "1a1,2b2,3c3"),
     ] {
         let entry = run_scenario(&server, start, mistake, later);
         let preview = server.post_bytes(&format!("/db/archive/preview?index={entry}"), b"").json();
         assert_eq!(preview["can_revert_part"], false, "{preview}");
         let refusal = enter(&server, &format!("quorlite revert {entry}")).stderr;
-        let command = refusal.lines().last().unwrap();
-        assert!(command.contains(ending) && refusal.matches("--").count() == 1, "{refusal}");
-        let output = enter(&server, command).expect();
-        assert!(ending != "FROM" || output.contains('b'), "{output}");
+        let commands: Vec<_> =
+            refusal.lines().filter(|line| line.starts_with("  quorlite")).collect();
+        assert!(commands[0].contains(option) && !refusal.contains("--conflicts"), "{refusal}");
+        enter(&server, commands[0]).expect();
         assert_eq!(server.value(rows), state, "{refusal}");
+        enter(&server, commands.last().unwrap()).expect();
+        assert_eq!(server.value("SELECT group_concat(v) FROM t_old"), "a,b", "{refusal}");
+        server.execute(&["DROP TABLE t_old"]);
     }
     let entry =
         run_scenario(&server, SHOP, "DELETE FROM o WHERE id = 3", "DELETE FROM c WHERE id = 2");
     let refused = run(&server, &["restore", "--before", &entry, "--table=o", "--only-missing"]);
-    assert!(refused.stderr.contains("by hand") && !refused.stderr.contains("--conflicts"));
+    assert!(refused.stderr.contains("--as o_old") && !refused.stderr.contains("--conflicts"));
+}
+
+#[test]
+fn the_rows_of_a_recreated_table_are_put_next_to_it() {
+    let server = Server::fresh();
+    let later = "CREATE TABLE log(what); INSERT INTO log VALUES('z')";
+    let entry = run_scenario(&server, SHOP, "DROP TABLE log", later);
+    let refused = run(&server, &["revert", &entry, "--conflicts", "left.db"]);
+    assert_eq!(refused.status, Some(1), "{refused:?}");
+    enter(&server, refused.stderr.lines().last().unwrap()).expect();
+    let both = "SELECT group_concat(what) FROM (SELECT * FROM log_old UNION ALL SELECT * FROM log)";
+    assert_eq!(server.value(both), "x,y,z");
 }
 
 #[test]
@@ -182,13 +206,11 @@ fn the_file_has_exact_values_and_can_be_written_again() {
     );
     let [first, second] = ["first", "second"].map(|name| file_for(&server, name));
     run(&server, &["revert", &entry, "--conflicts", &first, "--dry-run"]).expect();
-    assert_ne!(
-        run(&server, &["revert", &entry, "--conflicts", &file_for(&server, "no/folder")]).status,
-        Some(0)
-    );
+    let failed = run(&server, &["revert", &entry, "--conflicts", &file_for(&server, "no/folder")]);
+    assert_eq!(failed.status, Some(8), "{failed:?}");
     assert_eq!(server.value("SELECT group_concat(v) FROM t"), "0.1,0");
     for file in [&first, &second] {
-        run(&server, &["revert", &entry, "--conflicts", file]).expect();
+        run_with_conflicts(&server, &["revert", &entry, "--conflicts", file]);
         server.execute(&["UPDATE t SET v = v + 1 WHERE k = 'b'"]);
         let versions =
             "SELECT concat_ws(' ', quote(o.v), w.v, p.v) FROM old_t o, wrong_t w, present_t p";
@@ -211,9 +233,10 @@ fn the_file_has_exact_values_and_can_be_written_again() {
     let revert_entry =
         changes.find(|change| change["sql"].to_string().contains("revert of")).unwrap()["entry"]
             .to_string();
-    run(&server, &["revert", &revert_entry, "--keep-columns"]).expect();
-    let again = run(&server, &["revert", &entry, "--conflicts", &file_for(&server, "third")]);
-    again.fails(1, "taken back already");
+    run(&server, &["revert", &revert_entry]).expect();
+    assert_eq!(server.value("SELECT group_concat(v) FROM t"), "0.1,2");
+    run_with_conflicts(&server, &["revert", &entry, "--conflicts", &file_for(&server, "third")]);
+    assert_eq!(server.value("SELECT group_concat(v) FROM t"), "0.1,4");
 }
 
 #[test]
@@ -230,7 +253,7 @@ fn a_revert_finishes_while_the_same_rows_are_updated() {
                 .last()
                 .unwrap_or(1)
         });
-        run(&server, &["revert", &entry, "--conflicts", &file]).expect();
+        run_with_conflicts(&server, &["revert", &entry, "--conflicts", &file]);
         is_done.store(true, Ordering::Relaxed);
         application.join().unwrap()
     });
@@ -262,25 +285,33 @@ fn an_undone_restore_does_not_block_a_revert() {
 #[test]
 fn a_table_restore_also_skips_conflicting_rows() {
     let server = Options::default().flags(&["-fk"]).start();
-    for ([mistake, later, state, _], options, listed) in [
-        (CASES[0], &[][..], "o[3]"),
-        (CASES[0], &["--only-missing"], "o[3]"),
-        (CASES[1], &["--only-missing"], "o[1]"),
-        (CASES[4], &["--only-missing"], "o[4]"),
+    let plain = format!("{SHOP}; DROP TRIGGER i; DROP TRIGGER u; DROP TRIGGER d");
+    for ([mistake, later, ..], options, state, listed) in [
+        (CASES[0], &[][..], "a3,c4 a1,a2,c4 x,y", "o[3]"),
+        (CASES[0], &["--only-missing"], "a3,c4 a1,a2,c4 x,y", "o[3]"),
+        (CASES[1], &["--only-missing"], "a3,b3,c4 b7,a2,b3,c4 x,y", "o[1]"),
+        (CASES[4], &["--only-missing"], "a3,b3,z0 a1,a2,b3 x,y", "o[4]"),
     ] {
-        let entry = run_scenario(&server, SHOP, mistake, later);
-        let restore = [&["restore", "--before", &entry, "--table", "o"], options].concat();
-        let (refused, file) = (run(&server, &restore), file_for(&server, &entry));
-        assert!(
-            refused.stderr.contains("--conflicts") && !refused.stderr.contains("--same-rows"),
-            "{refused:?}"
-        );
-        run(&server, &[&restore[..], &["--conflicts", &file]].concat()).expect();
-        assert_eq!(
-            (server.value(STATE), query_file(&file, LISTED).as_str()),
-            (json!(state), listed),
-            "{later}"
-        );
+        for has_sums in [true, false] {
+            let entry = run_scenario(&server, if has_sums { SHOP } else { &plain }, mistake, later);
+            let restore = [&["restore", "--before", &entry, "--table", "o"], options].concat();
+            let (refused, file) = (run(&server, &restore), file_for(&server, &entry));
+            let offers = refused.stderr.contains("--conflicts");
+            assert_eq!((refused.status, offers), (Some(1), !has_sums), "{refused:?}");
+            let (wrong, in_part) =
+                (server.value(STATE), [&restore[..], &["--conflicts", &file]].concat());
+            if has_sums {
+                run(&server, &in_part).fails(1, "c: it may no longer match o");
+                assert_eq!(server.value(STATE), wrong);
+            } else {
+                run_with_conflicts(&server, &in_part);
+                assert_eq!(
+                    (server.value(STATE), query_file(&file, LISTED).as_str()),
+                    (json!(state), listed),
+                    "{later}"
+                );
+            }
+        }
     }
 }
 
@@ -326,11 +357,11 @@ fn trigger_effects_stay_consistent_with_their_rows() {
             "DROP TRIGGER i; DROP TRIGGER u; DROP TRIGGER d",
             replace,
             "UPDATE c SET name = 'z' WHERE id = 2",
-            "a3,z3,c4 a1,a2,c4 x,y",
+            "a3,z3,c4 a1,a2,z3,c4 x,y",
         ],
     ] {
         let entry = run_scenario(&server, &format!("{SHOP}; {more}"), mistake, later);
-        run(&server, &["revert", &entry, "--conflicts", &file_for(&server, &entry)]).expect();
+        run_with_conflicts(&server, &["revert", &entry, "--conflicts", &file_for(&server, &entry)]);
         assert_eq!(server.value(STATE), state, "{mistake}");
     }
 }
@@ -346,7 +377,7 @@ fn a_parent_is_not_restored_with_the_sum_of_lost_children() {
     );
     let ran =
         run(&server, &["restore", "--before", &entry, "--table=c", "--table=o", "--only-missing"]);
-    assert!(ran.status == Some(1) && ran.stderr.contains("keeps c.spent"), "{ran:?}");
+    assert!(ran.status == Some(1) && ran.stderr.contains("c: it may no longer match o"), "{ran:?}");
 }
 
 #[test]
@@ -360,20 +391,9 @@ fn a_child_deleted_by_a_trigger_is_not_given_to_a_new_parent() {
         run_scenario(&server, start, "DELETE FROM p", "INSERT INTO p(v) VALUES('new')"),
         file_for(&server, "conflicts"),
     );
-    run(
-        &server,
-        &[
-            "restore",
-            "--before",
-            &entry,
-            "--table=p",
-            "--table=k",
-            "--only-missing",
-            "--conflicts",
-            &file,
-        ],
-    )
-    .expect();
+    let restore = ["restore", "--before", &entry, "--table=p", "--table=k", "--only-missing"];
+    run(&server, &restore).fails(1, "k: it may no longer match p");
+    run_with_conflicts(&server, &["revert", &entry, "--conflicts", &file]);
     assert_eq!(
         (server.value("SELECT count(*) FROM k"), query_file(&file, LISTED).as_str()),
         (json!(0), "k[1]p[1]")
@@ -391,7 +411,7 @@ const INVOICE_ROWS: &str = "INSERT INTO invoice(id) VALUES(1), (2), (3);
     INSERT INTO line(invoice, cents, product) VALUES
         (1, 10, 'a'), (1, 20, 'b'), (2, 100, 'c'), (2, 200, 'd'), (2, 400, 'e'), (3, 1000, 'f')";
 
-/// Sets of triggers that maintain `invoice.total`, and whether they can subtract a line.
+/// Sets of triggers that maintain `invoice.total`, and whether they plainly name the invoice.
 fn total_triggers() -> Vec<(String, bool)> {
     let trigger = |event: &str, body: &str| {
         format!("CREATE TRIGGER [{event}] AFTER {event} ON line BEGIN {body} END;")
@@ -405,13 +425,13 @@ fn total_triggers() -> Vec<(String, bool)> {
         (both.clone(), true),
         (both.clone() + &trigger("UPDATE OF cents", adjust), true),
         (both.clone() + &trigger("UPDATE", &format!("{subtract}{add}")), true),
-        (both.replace("id = new.", "id = 0 + new.").replace("id = old.", "id = 0 + old."), true),
+        (both.replace("id = new.", "id = 0 + new.").replace("id = old.", "id = 0 + old."), false),
         (
             trigger("INSERT", &format!("{recount} WHERE id = new.invoice;"))
                 + &trigger("DELETE", &format!("{recount} WHERE id = old.invoice;")),
             true,
         ),
-        (trigger("INSERT", add), false),
+        (trigger("INSERT", add), true),
     ]
 }
 
@@ -421,44 +441,40 @@ fn a_restored_total_equals_the_lines_that_are_restored_with_it() {
     let new_invoice = "INSERT INTO invoice DEFAULT VALUES";
     let totals = "SELECT group_concat(concat(id, ':', total, '=', (SELECT ifnull(sum(cents), 0)
         FROM line WHERE invoice = i.id)), ' ') FROM invoice i";
-    // The later writes, and the totals if invoice 2 can be restored in part.
+    // The later writes, and the totals afterwards unless the restore is refused.
     let cases = [
-        ("INSERT INTO line VALUES(3, 4, 7, 'x')", "1:30=30 2:600=600 3:1000=1000 4:7=7"),
-        ("DELETE FROM product WHERE code = 'd'", "1:30=30 2:500=500 3:1000=1000 4:0=0"),
-        (
-            "INSERT INTO line VALUES(3, 4, 7, 'x'); DELETE FROM product WHERE code = 'd'",
-            "1:30=30 2:400=400 3:1000=1000 4:7=7",
-        ),
-        ("INSERT INTO line VALUES(3, 1, 7, 'x')", ""),
+        ("INSERT INTO line VALUES(9, 4, 7, 'x')", Some((0, "1:30=30 2:700=700 3:1000=1000 4:7=7"))),
+        ("INSERT INTO line VALUES(9, 1, 7, 'x')", Some((0, "1:37=37 2:700=700 3:1000=1000 4:0=0"))),
+        ("DELETE FROM product WHERE code = 'd'", Some((14, "1:30=30 3:1000=1000 4:0=0"))),
+        ("INSERT INTO line VALUES(3, 4, 7, 'x')", None),
+        ("INSERT INTO line VALUES(3, 4, 7, 'x'); DELETE FROM product WHERE code = 'd'", None),
+        ("INSERT INTO line VALUES(3, 1, 7, 'x')", None),
     ];
-    for (triggers, can_subtract) in total_triggers() {
+    for (triggers, is_linked) in total_triggers() {
         for (later, expected) in cases {
             let start = format!("{INVOICES}; {triggers} {INVOICE_ROWS}");
             let mistake = "DELETE FROM invoice WHERE id > 1";
             let entry = run_scenario(&server, &start, mistake, &format!("{new_invoice}; {later}"));
-            let file = file_for(&server, &entry);
+            let (file, wrong) = (file_for(&server, &entry), server.value(totals));
             let tables = ["--table=invoice", "--table=line", "--only-missing"];
             let options = ["restore", "--before", &entry, "--conflicts", &file];
-            run(&server, &[&options[..], &tables].concat()).expect();
-
-            let (actual, case) = (server.value(totals), format!("{triggers}\n{later}"));
-            let actual = actual.as_str().unwrap();
-            for invoice in actual.split(' ') {
-                let (total, lines) = invoice.split_once(':').unwrap().1.split_once('=').unwrap();
-                assert_eq!(total, lines, "{actual}\n{case}");
+            let ran = run(&server, &[&options[..], &tables].concat());
+            let (status, state) =
+                expected.filter(|_| is_linked).unwrap_or((1, wrong.as_str().unwrap()));
+            assert_eq!(
+                (ran.status, server.value(totals)),
+                (Some(status), json!(state)),
+                "{triggers}\n{later}\n{ran:?}"
+            );
+            if status == 14 {
+                assert_eq!(query_file(&file, "SELECT concat(sum(cents)) FROM old_line"), "700");
             }
-            if can_subtract && !expected.is_empty() {
-                assert_eq!(actual, expected, "{case}");
-            }
-            let restored = server.value("SELECT sum(cents) FROM line WHERE cents > 7");
-            let listed = query_file(&file, "SELECT concat(sum(cents)) FROM old_line");
-            assert_eq!(restored.as_i64().unwrap() + listed.parse::<i64>().unwrap(), 1730, "{case}");
         }
     }
 }
 
 #[test]
-fn a_restore_of_whole_tables_subtracts_a_line_whose_key_is_in_use() {
+fn a_restore_of_whole_tables_leaves_out_the_total_of_a_line_whose_key_is_in_use() {
     let server = Options::default().flags(&["-fk"]).start();
     let start = format!(
         "{INVOICES}; {} {INVOICE_ROWS}; CREATE TABLE note(line REFERENCES line)",
@@ -469,14 +485,15 @@ fn a_restore_of_whole_tables_subtracts_a_line_whose_key_is_in_use() {
     let entry = run_scenario(&server, &start, "DELETE FROM invoice WHERE id > 1", later);
     let file = file_for(&server, &entry);
     let tables = ["--table=invoice", "--table=line"];
-    run(&server, &[&["restore", "--before", &entry, "--conflicts", &file][..], &tables].concat())
-        .expect();
-    assert_eq!(server.value("SELECT group_concat(total) FROM invoice"), "30,600,1000,7");
-    assert_eq!(server.value("SELECT group_concat(cents) FROM line"), "10,20,7,200,400,1000");
+    let options = ["restore", "--before", &entry, "--conflicts", &file];
+    run_with_conflicts(&server, &[&options[..], &tables].concat());
+    assert_eq!(server.value("SELECT group_concat(total) FROM invoice"), "30,1000,7");
+    assert_eq!(server.value("SELECT group_concat(cents) FROM line"), "10,20,7,1000");
+    assert_eq!(query_file(&file, "SELECT group_concat(cents) FROM old_line"), "100,200,400");
 }
 
 #[test]
-fn a_revert_leaves_out_a_total_from_which_no_trigger_can_subtract_a_line() {
+fn a_revert_leaves_out_the_total_of_a_line_whose_key_is_in_use() {
     let server = Options::default().flags(&["-fk"]).start();
     let start = "CREATE TABLE invoice(id INTEGER PRIMARY KEY, total DEFAULT 0);
         CREATE TABLE line(id INTEGER PRIMARY KEY, invoice REFERENCES invoice ON DELETE CASCADE, n);
@@ -487,7 +504,7 @@ fn a_revert_leaves_out_a_total_from_which_no_trigger_can_subtract_a_line() {
         INSERT INTO line VALUES(1, 1, 1), (3, 2, 10), (4, 2, 20), (5, 3, 7)";
     let mistake = "DELETE FROM invoice WHERE id > 1";
     let entry = run_scenario(&server, start, mistake, "INSERT INTO line VALUES(3, 1, 5)");
-    run(&server, &["revert", &entry, "--conflicts", "left.db"]).expect();
+    run_with_conflicts(&server, &["revert", &entry, "--conflicts", "left.db"]);
     let totals = "SELECT group_concat(concat_ws('|', id, total,
         (SELECT sum(n) FROM line WHERE invoice = invoice.id)), ' ') FROM invoice";
     assert_eq!(server.value(totals), "1|6|6 3|7|7");

@@ -36,6 +36,8 @@ mod revert;
 #[cfg(test)]
 mod revert_forms;
 #[cfg(test)]
+mod revert_oracle;
+#[cfg(test)]
 mod revert_replay;
 #[cfg(test)]
 mod sessions;

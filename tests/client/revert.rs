@@ -160,7 +160,7 @@ fn a_revert_and_its_repeat_take_one_line_each() {
     let line = format!("/* revert of entry {entry} with new ids */\n");
     assert!(run(&server, &["history"]).expect().contains(&line));
     let again = run(&server, &["revert", &entry, "--new-ids"]);
-    assert_refused(&again, "taken back already");
+    assert_refused(&again, "has already reverted it");
     assert!(again.stdout.is_empty() && again.stderr.lines().count() == 1, "{again:?}");
 }
 
@@ -179,8 +179,8 @@ fn a_range_is_atomic_and_includes_other_writes_only_on_request() {
     assert_eq!(state(&server), "109,120/1");
     let changes = server.get("/db/history").json()["changes"].take();
     assert_eq!(changes[1]["sql"], "UPDATE t SET n = n - 1 WHERE id = 1");
-    assert_refused(&revert(&second, &last), "taken back already");
-    assert_refused(&revert(&inner, &inner), "taken back already");
+    assert_refused(&revert(&second, &last), "has already reverted it");
+    assert_refused(&revert(&inner, &inner), "has already reverted it");
     run(&server, &["revert", &format!("{first}..{sale}"), "--whole-range"]).expect();
     assert_eq!(state(&server), "9,20/0");
 }
@@ -189,7 +189,7 @@ fn a_range_is_atomic_and_includes_other_writes_only_on_request() {
 fn only_what_was_shown_is_applied() {
     let server = shop();
     let (entry, host) = (write(&server, "UPDATE t SET n = 0"), server.http().to_string());
-    let words = ["-H", &host, "revert", &entry, "--keep-columns"];
+    let words = ["-H", &host, "revert", &entry, "--keep-later"];
     let mut terminal = Pty::start(server.temp_dir(), &words);
     terminal.expect("Continue?");
     write(&server, "UPDATE t SET n = 5 WHERE id = 2");

@@ -209,19 +209,6 @@ fn a_write_that_a_validating_trigger_has_rejected_does_not_block_a_revert() {
 }
 
 #[test]
-fn a_value_that_reads_the_clock_and_a_reverted_column_is_no_timestamp() {
-    let server = Server::fresh();
-    for (input, status) in [("credit", 1), ("id", 0)] {
-        server.execute(&[SETUP]);
-        let mistake = json!(["UPDATE users SET credit = 9999, roles = 'x'"]);
-        let entry =
-            server.post("/db/execute?raft_index", &mistake).json()["raft_index"].to_string();
-        server.execute(&[&format!("UPDATE users SET roles = iif({input} < date() + 0, 'a', 'b')")]);
-        assert_eq!(quorlite(&server, &["revert", &entry]).run().status, Some(status), "{input}");
-    }
-}
-
-#[test]
 fn row_counts_show_whether_one_request_has_reused_a_key() {
     let server = Server::fresh();
     for (deleted, inserted, is_reverted) in [("1", 4, true), ("1", 1, false), ("1, 2", 2, false)] {

@@ -258,7 +258,7 @@ fn the_timeline_reverts_an_entry() {
         assert_eq!(server.value("SELECT count(*) FROM customers"), 3);
         browser.press("All changes");
         browser.press(&format!("Revert entry {entry}"));
-        browser.await_text("it is back already");
+        browser.await_text("has already reverted it");
     });
 }
 
@@ -300,7 +300,7 @@ fn time_travel_and_revert_work_by_default_on_a_narrow_screen() {
 
 #[test]
 #[ignore = "needs chromedriver"]
-fn a_revert_shows_the_later_statement_that_it_may_undo() {
+fn a_revert_shows_the_later_statement_that_may_depend_on_it() {
     scenario(|| {
         let (server, entry) = after_an_accident(Options::default());
         server.execute(&["DELETE FROM customers WHERE rowid = 1"]);
@@ -308,11 +308,36 @@ fn a_revert_shows_the_later_statement_that_it_may_undo() {
         let Some(browser) = Browser::open(&url) else { return };
         browser.await_text("changed nothing");
         browser.press(&format!("Revert entry {entry}"));
-        browser.await_text("The revert may undo these later statements");
+        browser.await_text("These later statements may depend on the entry");
         browser.press("Revert conflict-free rows");
         browser.press("Revert now");
         browser.await_text("is reverted");
         assert_eq!(server.value("SELECT count(*) FROM customers"), 2);
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn a_refused_revert_offers_the_options_that_resolve_its_conflicts() {
+    scenario(|| {
+        let server = Server::fresh();
+        server.execute(&[
+            "CREATE TABLE stock (id INTEGER PRIMARY KEY, n)",
+            "INSERT INTO stock VALUES (1, 10), (2, 20)",
+        ]);
+        let mistake = json!(["UPDATE stock SET n = 100"]);
+        let entry = server.post("/db/execute?raft_index", &mistake).json()["raft_index"].take();
+        server.execute(&["UPDATE stock SET n = 50 WHERE id = 2"]);
+        let url = format!("http://{}/console/#timeline", server.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        browser.press(&format!("Revert entry {entry}"));
+        browser.await_text("Preview with later values");
+        browser.press("Preview with old values");
+        browser.press("Revert this entry");
+        browser.await_text("they are overwritten");
+        browser.press("Revert now");
+        browser.await_text("is reverted");
+        assert_eq!(server.value("SELECT group_concat(n) FROM stock"), "10,20");
     });
 }
 

@@ -235,11 +235,7 @@ fn a_revert_keeps_later_writes_and_runs_once() {
     );
     assert_eq!(leader.value(COUNT), 1);
     assert_eq!(post(&format!("revert?index={entry}")).status(), 200);
-    assert_refused(
-        &post(&format!("revert?index={entry}&force")),
-        409,
-        "row 'fiona': it is back already",
-    );
+    assert_refused(&post(&format!("revert?index={entry}&force")), 409, "has already reverted it");
     assert_eq!(leader.value(COUNT), 3);
 }
 

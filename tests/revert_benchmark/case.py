@@ -21,6 +21,7 @@ RECORD = "record.json"
 FLAGS = ("-disk-reserve", "0")
 # No write uses more stamps than this, with the attempts that had nothing to do.
 STAMPS_PER_WRITE = 100
+CONFLICTS_REMAIN = 14
 REFUSAL_LINES_MAX = 4
 
 
@@ -87,7 +88,7 @@ def revert(node: Node, entry: int) -> tuple[str, list[str]]:
         done = node.run("revert", entry, "--yes", *options)
         with (node.folder / "revert.log").open("a") as log:
             log.write(done.stdout)
-        if done.returncode == 0:
+        if done.returncode in (0, CONFLICTS_REMAIN):
             return ending, [f"entry {entry}, reverted in {time.monotonic() - start:.1f} s"]
         refusal = done.stdout[max(done.stdout.find("quorlite: "), 0) :]
         refusals += f"status {done.returncode}: {refusal}".splitlines()[:REFUSAL_LINES_MAX]

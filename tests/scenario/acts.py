@@ -70,7 +70,7 @@ def mistake_and_revert(world: World) -> None:
 def mistake_and_restore(world: World) -> None:
     box = world.any_box()
     entry = make_mistake(world, box, world.dice.choice(list(MISTAKES)))
-    scope = world.dice.choice(["", "--table notes --same-rows"])
+    scope = world.dice.choice(["", "--table notes --assume-unaffected"])
     box.must(f"quorlite restore --yes --before {entry} {scope}")
     world.expect(world.truth.state())
 

@@ -198,7 +198,8 @@ def crowded_card(world: World) -> None:
         if doubtful:
             spare.write(MISTAKES[mistake])
         else:
-            remedies.append(f"quorlite restore --yes --before {entry} --table scans --same-rows")
+            scope = "--table scans --assume-unaffected"
+            remedies.append(f"quorlite restore --yes --before {entry} {scope}")
         if dice.random() < 0.5:
             spare.boot_with_wrong_clock()
         for percent in (dice.randint(85, 95), dice.randint(50, 84)):

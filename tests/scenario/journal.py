@@ -9,6 +9,7 @@ from pathlib import Path
 
 # The timeout in seconds for any command or condition. Only a failing run reaches it.
 PATIENCE = 60
+CONFLICTS_REMAIN = 14
 # The end of the journal that is printed with a fault. The file has all of it.
 RECENT_ENTRIES = 10
 ENTRY_CHARACTERS_MAX = 1500
@@ -45,7 +46,8 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        return self.status == 0
+        """Whether the command has done its work. That includes writing a file of conflicts."""
+        return self.status in (0, CONFLICTS_REMAIN)
 
     @property
     def is_early(self) -> bool:

@@ -250,7 +250,7 @@ fn an_encrypted_target_gives_a_new_cluster_its_users_and_settings() {
 }
 
 #[test]
-fn a_revert_keeps_the_corrections_that_the_release_has_logged() {
+fn a_revert_notices_the_corrections_that_the_release_has_logged() {
     for release in WITH_CORRECTIONS {
         for uses_archive in [false, true] {
             let stored = unpack(release);
@@ -264,13 +264,15 @@ fn a_revert_keeps_the_corrections_that_the_release_has_logged() {
             let from = format!("--from=file://{}/corrected-archive", dir.display());
             let mut words = vec!["revert", &entry];
             words.extend(uses_archive.then_some(from.as_str()));
-            // The first correction can run again, but the one with a subquery cannot.
             let refused = quorlite(&server, &words).run();
-            assert!(refused.status == Some(1) && refused.stderr.contains("WITH g"), "{refused:?}");
-            words.push("--skip-statements");
+            assert!(
+                refused.status == Some(1) && refused.stderr.contains("2 conflicting"),
+                "{refused:?}"
+            );
+            words.push("--keep-later");
             quorlite(&server, &words).run().expect();
             let active = server.value("SELECT group_concat(active) FROM users");
-            assert_eq!(active, "0,1,1", "{release}: {words:?}");
+            assert_eq!(active, "0,0,1", "{release}: {words:?}");
         }
     }
 }

@@ -17,7 +17,7 @@ sql 'UPDATE stock SET n = 50 WHERE id = 2'
 entry=$(entry_of 'n = 200')
 exits 1 quorlite revert "$entry" --yes
 rows '200 50' 'SELECT n FROM stock'
-quorlite revert "$entry" --keep-columns
+quorlite revert "$entry" --keep-later
 rows '9 50' 'SELECT n FROM stock'
 
 sql 'UPDATE stock SET n = n + 400'

@@ -26,10 +26,8 @@ pub(in crate::api) fn same_rows(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let response = job.run(|| -> Result<_, ApiError> {
         let since = source::find_local(call, Moment::Before(before))?;
         let up_to = call.params.index.checked_sub(1).unwrap_or(u64::MAX);
-        let tables_by_reuse =
-            tables_with_same_rows(&since.undo_log, (since.point.entry, up_to), &tables);
-        let (same_rows, reused) = tables_by_reuse.unwrap_or_default();
-        Ok(json!(SameRowsResponse { since: since.point, same_rows, reused }))
+        let same_rows = tables_with_same_rows(&since.undo_log, (since.point.entry, up_to), &tables);
+        Ok(json!(SameRowsResponse { since: since.point, same_rows: same_rows.unwrap_or_default() }))
     })?;
     Ok(call.served(call.json(&response)))
 }

@@ -40,9 +40,9 @@ use crate::engine::db::virtual_file::{TempCopy, VirtualDatabase};
 use crate::node::{Accept, Format, Level, WriteOptions};
 use crate::recovery::restore::{Archive, Moment};
 use crate::recovery::revert::{
-    CheckedFile, LoggedCommand, NewestCommands, PlannedRevert, RefusalKind, Remedy, RevertError,
-    RevertFailure, RevertHost, RevertOptions, RevertRefusal, RevertReport, RevertSource,
-    RevertStep, RevertTarget,
+    CheckedFile, DryRun, LoggedCommand, NewestCommands, PlannedRevert, RefusalKind, Resolution,
+    RevertError, RevertFailure, RevertHost, RevertOptions, RevertRefusal, RevertReport,
+    RevertSource, RevertStep, RevertTarget,
 };
 
 const NO_ENTRY: &str = "specify the entry: index=ENTRY, or entries=FROM..TO without request. A \
@@ -167,12 +167,13 @@ fn run(
             conflicts: None,
         };
         source.check(target, &mut host)?;
-        let options = options(call.params);
+        let options = options(call.params)?;
         let mut planned = PlannedRevert::new(target, options, &mut source, &mut host, report)?;
         if !only_describes && !call.has(QueryFlag::Force) {
             planned.check_unshared()?;
         }
-        let script = planned.rehearse(goal == RevertGoal::Apply, &mut source, &mut host, report);
+        let dry_run = if goal == RevertGoal::Apply { DryRun::IfQuick } else { DryRun::Always };
+        let script = planned.rehearse(dry_run, &mut source, &mut host, report);
         Ok((source, host, planned, script))
     };
     let (mut source, mut host, mut planned, script) =
@@ -187,11 +188,8 @@ fn run(
         Ok(()) if goal == RevertGoal::Preview => None,
         Ok(()) => {
             if call.params.shown.as_ref().is_some_and(|shown| *shown != report.shown) {
-                report.is_outdated = true;
                 return Err(RevertRefusal::Outdated.into());
             }
-            // Check again, because the rehearsal may have taken a long time.
-            source.check(target, &mut host)?;
             let applied = planned.apply(&mut source, &mut host, report);
             if applied.is_ok() || report.is_reverted {
                 call.log_field("reverted", target);
@@ -226,15 +224,13 @@ fn description(
         "numbers": requests.numbers(),
         "shared": requests.is_shared(),
         "requests": requests.lines().lines().map(str::trim).collect::<Value>(),
-        "kept_statements": fields.kept_statements,
         "doubtful_statements": fields.doubtful_statements,
         "new_ids": fields.new_ids,
         "doubts": report.doubts,
         "can_revert_part": report.offers_conflicts(),
         "changes": report.differences.iter().map(describe).collect::<Value>(),
         "pragmas": pragmas.cloned().collect::<Value>(),
-        "can_skip": matches!(refusal, Some(RevertError::Hidden(_))),
-        "can_renumber": refusal.as_ref().is_some_and(RevertError::is_fixed_by_new_ids),
+        "remedies": report.remedies,
         "refusal": refusal.map(|error| explain(&RevertRefusal::Script(error), report)),
     })
 }
@@ -288,22 +284,23 @@ fn check_timeline(call: &RouteCall<'_, '_>) -> Result<String, ApiError> {
     }
 }
 
-fn options(params: &Params) -> RevertOptions {
-    RevertOptions {
-        same_rows: params.has(QueryFlag::SameRows),
-        trusted: params.trusted.clone(),
-        same_columns: params.has(QueryFlag::SameColumns),
-        keep_columns: params.has(QueryFlag::KeepColumns),
-        keep_computed: params.has(QueryFlag::KeepComputed),
-        skip_rows: params.has(QueryFlag::SkipRows),
-        skip_statements: params.has(QueryFlag::SkipStatements),
-        reset_columns: params.has(QueryFlag::ResetColumns),
-        new_ids: params.has(QueryFlag::NewIds),
-        drop_edits: params.has(QueryFlag::DropEdits),
+fn options(params: &Params) -> Result<RevertOptions, ApiError> {
+    if params.has(QueryFlag::KeepLater) && params.has(QueryFlag::Overwrite) {
+        return Err(ApiError::Text(400, "give either keep_later or overwrite".to_owned()));
+    }
+    let is_set = |resolution: &Resolution| {
+        params.has(match resolution {
+            Resolution::NewIds => QueryFlag::NewIds,
+            Resolution::KeepLater => QueryFlag::KeepLater,
+            Resolution::Overwrite => QueryFlag::Overwrite,
+            Resolution::AssumeUnaffected => QueryFlag::AssumeUnaffected,
+        })
+    };
+    Ok(RevertOptions {
+        resolutions: Resolution::ALL.into_iter().filter(is_set).collect(),
         conflicts: params.has(QueryFlag::Conflicts),
         whole_command: params.has(QueryFlag::WholeCommand),
-        ..RevertOptions::default()
-    }
+    })
 }
 
 /// Gives the revert algorithm access to this node's history and database, and creates its files in
@@ -415,7 +412,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
 
 fn describe(difference: &Difference) -> Value {
     let change = difference.change().word();
-    let rows = difference.rows.as_ref().map(|Counts { added, removed, changed }| {
+    let rows = difference.rows.as_ref().map(|Counts { added, removed, changed, .. }| {
         json!({ "added": added.rows, "removed": removed.rows, "changed": changed.rows })
     });
     json!({ "type": difference.kind, "name": difference.name, "change": change, "rows": rows })
@@ -423,17 +420,19 @@ fn describe(difference: &Difference) -> Value {
 
 /// Returns the message for a refusal, followed by the options that would let the revert proceed.
 fn explain(refusal: &RevertRefusal, report: &RevertReport) -> String {
-    let message = report.explain(refusal);
-    match &report.remedy {
-        Some(Remedy { options, .. }) if options.is_empty() => {
-            format!("{message}\n{}", Remedy::BY_HAND)
-        }
-        Some(Remedy { options, condition, .. }) => {
-            format!("{message}\nIf {condition}, the revert succeeds with {}", options.join(" and "))
-        }
-        None if report.offers_conflicts() => format!("{message}\n{CONFLICTS_HINT}"),
-        None => message,
+    let mut message = refusal.to_string();
+    for remedy in &report.remedies {
+        let parameters: Vec<_> = remedy.iter().map(|option| option.parameter()).collect();
+        message += &format!(
+            "\nIf {}, the revert succeeds with {}",
+            Resolution::conditions(remedy),
+            parameters.join(" and ")
+        );
     }
+    if report.offers_conflicts() {
+        message += &format!("\n{CONFLICTS_HINT}");
+    }
+    message
 }
 
 fn to_api_error(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiError {

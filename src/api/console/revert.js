@@ -10,35 +10,47 @@ import { number, sentence } from "./format.js";
  * @typedef {{ type: string, name: string, change: string, rows: Rows | null }} Change
  * @typedef {{ shared: boolean, requests: string[], changes: Change[], pragmas: string[] }} Effect
  * @typedef {{ request: number | null, numbers: (number | null)[] }} Part
- * @typedef {{ kept_statements?: string[], doubtful_statements?: string[], doubts?: object | null }} Later
+ * @typedef {keyof typeof RESOLUTIONS} Resolution
+ * @typedef {{ doubtful_statements: string[] | null, doubts: object | null }} Later
+ * @typedef {{ refusal: string | null, remedies: Resolution[][], can_revert_part: boolean }} Refusal
  * @typedef {{ table: string, old: number, new: number }} NewId
- * @typedef {Effect & Part & Later & { entry: number, tag: string, shown?: string, refusal: string | null, new_ids?: NewId[], can_renumber?: boolean, can_revert_part?: boolean }} Preview
+ * @typedef {Effect & Part & Later & Refusal & { entry: number, tag: string, shown: string, new_ids: NewId[] | null }} Preview
  */
 
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
 
+/** The parameters that resolve conflicts, each with its name on a button and its effect. */
+const RESOLUTIONS = {
+  new_ids: { label: "new ids", effect: "Newer rows that took a deleted id get other ids." },
+  keep_later: { label: "later values", effect: "Where later writes conflict, their values stay." },
+  overwrite: { label: "old values", effect: "Where later writes conflict, they are overwritten." },
+  assume_unaffected: {
+    label: "the listed risks",
+    effect: "You check the listed statements, keys and columns yourself.",
+  },
+};
+
 const STAY =
-  "Conflicting rows are left unchanged. You get an SQLite file of them, with the later statements that may need repeating.";
+  "Conflicting rows are left unchanged. You get an SQLite file of them, with the later statements to check.";
 
 /** Lines that a notice lists. They fit on a screen. */
 const LISTED_MAX = 20;
 
-/** @type {(title: string, all?: string[]) => HTMLElement | false} */
-function listed(title, all = []) {
+/** @type {(title: string, all: string[]) => HTMLElement | false} */
+function listed(title, all) {
   const more = all.length > LISTED_MAX ? [`and ${number(all.length - LISTED_MAX)} more`] : [];
   return all.length > 0 && notice("warn", title, ...all.slice(0, LISTED_MAX), ...more);
 }
 
 /**
- * Removes the lines about options, which the buttons replace. The last line is the advice.
+ * Returns the reason of a refusal with its indented conflicts. The rest is about statements and
+ * parameters, for which the page has its own list and buttons.
  * @param {string} refusal
- * @param {boolean} hasButton
  */
-const withoutOptions = (refusal, hasButton) =>
-  refusal
-    .split("\n")
-    .slice(0, hasButton ? -1 : undefined)
-    .filter((line) => !line.startsWith("If you know more"));
+const reasons = (refusal) => sentence(refusal.replace(/\n\S.*/s, "")).split("\n");
+
+/** @param {Resolution[]} resolutions */
+const effects = (resolutions) => resolutions.map((it) => RESOLUTIONS[it].effect);
 
 /** @param {NewId} id */
 const pair = (id) => `${id.table}: ${id.old} becomes ${id.new}`;
@@ -51,22 +63,22 @@ function line({ type, name, change, rows }) {
   return el("tr", {}, el("td", {}, kind, name, " ", mark), el("td", "number", ...counts));
 }
 
-/** @type {(preview: Preview, onChange: () => void) => HTMLElement} */
-function control({ entry, tag, shown, shared, request, doubts, new_ids }, onChange) {
+/** @type {(preview: Preview, chosen: Resolution[], onChange: () => void) => HTMLElement} */
+function control({ entry, tag, shown, shared, request, doubts }, chosen, onChange) {
   const part = request ? `request ${request} of ` : "";
   const [element, outcome] = [stack(), stack()];
-  const later = doubts ? STAY : "All later writes are kept.";
+  const later =
+    [...effects(chosen), ...(doubts ? [STAY] : [])].join(" ") || "All later writes are kept.";
   const send = async () => {
     const options = { method: "POST", headers: { "If-Match": `"${tag}"` }, writes: true };
     const which = shared ? "&force" : request ? `&request=${request}` : "";
-    const ids = new_ids?.length ? "&new_ids" : "";
-    const path = `db/archive/revert?index=${entry}${which}${ids}`;
+    const path = [`db/archive/revert?index=${entry}${which}`, ...chosen].join("&");
     if (doubts) {
       const file = await (await call(`${path}&conflicts`, options)).blob();
       const keep = () => fill(outcome, save(file, `conflicts-${entry}.db`));
       fill(
         element,
-        notice("good", "Each conflict-free row is reverted", STAY),
+        notice("good", "Each conflict-free row is reverted", later),
         row(button("Save the file again", keep)),
         outcome,
       );
@@ -74,7 +86,7 @@ function control({ entry, tag, shown, shared, request, doubts, new_ids }, onChan
       onChange();
       return [];
     }
-    const done = await json(shown ? `${path}&shown=${shown}` : path, options);
+    const done = await json(`${path}&shown=${shown}`, options);
     const what = request ? `Request ${request} of entry ${entry}` : `Entry ${entry}`;
     fill(element, notice("good", `${what} is reverted`, later, ...(done.new_ids ?? []).map(pair)));
     onChange();
@@ -93,33 +105,40 @@ function control({ entry, tag, shown, shared, request, doubts, new_ids }, onChan
 }
 
 /**
- * `choose` shows the preview with one more parameter.
- * @type {(preview: Preview, onChange: () => void, choose: (parameter: string) => void) => HTMLElement}
+ * `query` has the parameters of the preview, and `choose` shows it again with more of them.
+ * @type {(preview: Preview, query: string, onChange: () => void, choose: (parameters: string) => void) => HTMLElement}
  */
-export function revertView(preview, onChange, choose) {
+export function revertView(preview, query, onChange, choose) {
+  const chosen = /** @type {Resolution[]} */ (query.split("&").filter((it) => it in RESOLUTIONS));
+  /** @param {Resolution[]} remedy */
+  const offer = (remedy) => {
+    const label = `Preview with ${remedy.map((it) => RESOLUTIONS[it].label).join(" and ")}`;
+    return stack(
+      el("p", {}, effects(remedy).join(" ")),
+      row(button(label, () => choose(remedy.join("&")))),
+    );
+  };
   /** @param {number | null | undefined} request */
   const only = (request) =>
     shared && request
       ? row(button(`Only request ${request}`, () => choose(`request=${request}`)))
       : null;
-  const { shared, numbers, requests, changes, pragmas, refusal } = preview;
-  const hasButton = !refusal || preview.can_revert_part !== false;
+  const { shared, numbers, requests, changes, pragmas, refusal, remedies } = preview;
+  const hasButton = !refusal || preview.can_revert_part;
   const heads = [el("th", {}, "What the revert changes"), el("th", "number", "Rows")];
   return card(
     shared && notice("warn", "Several requests share this entry", "Revert one, or all."),
     ...requests.flatMap((text, at) => [el("pre", {}, text), only(numbers[at])]),
     changes.length > 0 &&
       table("Changes", heads, el("tbody", {}, ...changes.map(line)), "comparison"),
-    listed("Newer rows get other ids", preview.new_ids?.map(pair)),
+    listed("Newer rows get other ids", (preview.new_ids ?? []).map(pair)),
     ...pragmas.map((name) => el("p", {}, `${name} gets its earlier value.`)),
-    listed("Values that these later statements set again stay", preview.kept_statements),
-    listed("The revert may undo these later statements", preview.doubtful_statements),
     refusal &&
-      preview.doubts &&
-      notice("warn", "Later writes conflict", ...withoutOptions(refusal, hasButton)),
-    refusal && !preview.doubts
-      ? notice("bad", "This entry cannot be reverted", ...sentence(refusal).split("\n"))
-      : hasButton && control(preview, onChange),
-    preview.can_renumber && row(button("Preview with new ids", () => choose("new_ids"))),
+      (hasButton || remedies.length > 0
+        ? notice("warn", "Later writes conflict", ...reasons(refusal))
+        : notice("bad", "This entry cannot be reverted", ...reasons(refusal))),
+    listed("These later statements may depend on the entry", preview.doubtful_statements ?? []),
+    ...remedies.map(offer),
+    hasButton && control(preview, chosen, onChange),
   );
 }

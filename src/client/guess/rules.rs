@@ -225,6 +225,9 @@ rollback|undo last                          => revert last
 rollback|rewind|reset . => revert last # To revert your last write:
                         => restore --at="1 hour ago" # To restore the whole database to an earlier time:
                         => undo # To undo the last restore:
+revert --keep-columns|--skip-rows           => revert --keep-later
+revert --reset-columns|--drop-edits         => revert --overwrite
+revert|restore --skip-statements|--keep-computed|--same-rows|--same-columns => {1} --assume-unaffected
 revert --last                               => revert last
 revert --entry|--id|--index={any}           => revert {any}
 revert . !--help        => revert last # The command history lists the entries. For your last write:

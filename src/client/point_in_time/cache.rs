@@ -6,16 +6,16 @@
 //! that other commands may evict the file at any time. This needs no locks. On a file system
 //! without hard links, nothing is cached.
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::files::{DIR_MODE, temp_dir_in};
+use super::files::temp_dir_in;
 use super::state::StateInArchive;
 use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
+use crate::client::temp_files::cache_dir;
 use crate::client::{inspect, private_dir};
 use crate::common::os;
-use crate::common::os::fs::{self, DirBuilder, File};
+use crate::common::os::fs::{self, File};
 
 /// The number of states that stay in the cache. A diff needs two.
 const CACHED_MAX: usize = 2;
@@ -49,14 +49,6 @@ impl StateInArchive {
         evict(&dir, CACHED_MAX);
         Ok((built, StateGuard { _directory: temp_dir }))
     }
-}
-
-/// Creates and returns a directory in the cache, if the user has a home or a cache directory.
-pub(in crate::client) fn cache_dir(name: &str) -> Option<PathBuf> {
-    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
-    let cache_home = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
-    let dir = cache_home.join("quorlite").join(name);
-    DirBuilder::new().recursive(true).mode(DIR_MODE).create(&dir).ok().map(|()| dir)
 }
 
 /// Removes all but the `kept` most recently used states. A failure only leaves a file for the next

@@ -11,9 +11,6 @@ use crate::client::{inspect, temp_files};
 use crate::common::os::fs;
 use crate::replication::storage::copies;
 
-/// Permissions of directories that hold databases, which are private.
-pub(super) const DIR_MODE: u32 = 0o700;
-
 /// Checks that `file` is a valid and unused name for `-o`, and returns its directory.
 pub(super) fn output_dir(file: &Path) -> Result<PathBuf, Failure> {
     if file == "-"

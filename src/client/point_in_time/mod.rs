@@ -32,7 +32,7 @@ mod search;
 mod state;
 mod targets;
 
-pub(super) use cache::{StateGuard, cache_dir};
+pub(super) use cache::StateGuard;
 pub(super) use cluster_targets::targets_required;
 pub(super) use files::{temp_dir_in, write_new};
 pub(super) use locate::FoundState;

@@ -59,7 +59,6 @@ use crate::engine::db::upload::Kind;
 use crate::recovery::restore::{FetchedBackup, PinName, Point};
 
 pub(super) use boot::BootCommand;
-pub(super) use table::Confirmations;
 pub(super) use undo::UndoCommand;
 
 /// Help text below the options of `restore`.
@@ -82,7 +81,6 @@ Example: quorlite restore --at '1 hour ago' -o earlier.db";
 /// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
-#[command(group = clap::ArgGroup::new("vouched").args(Confirmations::IDS).multiple(true).requires("tables"))]
 pub(super) struct RestoreCommand {
     /// The file, or `-` for standard input, which only the server checks unless it is encrypted
     #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy", "pin"])]
@@ -128,19 +126,20 @@ pub(super) struct RestoreCommand {
     tables: Vec<String>,
     /// With --table: leave that table unchanged, and put its old rows into this new, plain table
     #[arg(long = "as", value_name = "NEW", requires = "tables")]
-    #[arg(conflicts_with_all = ["only_missing", "conflicts", "vouched", "output", "replace", "delta"])]
+    #[arg(conflicts_with_all = ["only_missing", "conflicts", "assume_unaffected", "output", "replace", "delta"])]
     #[arg(conflicts_with_all = ["offline", "no_verify", "no_settings"])]
     new_name: Option<String>,
     /// With --table: add only the missing rows, and keep newer rows and changes
     #[arg(long, requires = "tables")]
     only_missing: bool,
-    /// With --table: restore the conflict-free rows, and write the others to this new SQLite file
+    /// With --table: restore the conflict-free rows; write any others to this new file, and exit with 14
     #[arg(long, value_name = "FILE", requires = "tables")]
     conflicts: Option<Option<PathBuf>>,
+    /// With --table: go ahead although keys, columns or sums are not proved to be unaffected
+    #[arg(long, requires = "tables")]
+    assume_unaffected: bool,
     #[command(flatten)]
     common: UploadOptions,
-    #[command(flatten)]
-    vouching: Confirmations,
 }
 
 /// Options shared by restore and boot.

@@ -2,7 +2,7 @@
 //! primary keys have been reused since that state.
 //!
 //! If a row was deleted and its key given to a new row, matching rows by key would mix up the two.
-//! `--same-rows` is the user's assertion that this has not happened. A node can often establish the
+//! `--assume-unaffected` is the user's assertion that this has not happened. A node can often establish the
 //! same from its undo log, so that the user need not be asked. Concurrent writes can invalidate the
 //! result, so it is checked again just before and after the restore.
 
@@ -14,7 +14,7 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy}
 use crate::client::live_cluster;
 use crate::client::session::Session;
 use crate::recovery::restore::Point;
-use crate::recovery::revert::{ReusedParents, SameRowsRequest, SameRowsResponse};
+use crate::recovery::revert::{SameRowsRequest, SameRowsResponse};
 
 /// The node's findings on key reuse in the restored tables and their foreign key parents, since the
 /// state `since`.
@@ -24,10 +24,6 @@ pub(super) struct SameRows<'s> {
     restored: &'s [String],
     /// The names, in lower case, of the tables in which no key was reused.
     pub(super) tables: BTreeSet<String>,
-    /// The reused keys of the other parent tables, where they are known.
-    pub(super) reused: ReusedParents,
-    /// Whether the node could answer from its undo log. If so, `--same-rows` adds no information.
-    pub(super) is_from_undo_log: bool,
 }
 
 impl<'s> SameRows<'s> {
@@ -57,36 +53,29 @@ impl<'s> SameRows<'s> {
             let response = session.client.send(call.with_timeout(TimeoutPolicy::Idle)).ok()?;
             let answer: SameRowsResponse = serde_json::from_value(response.json().ok()?).ok()?;
             // Compare the states, because `since` may come from the archive of another cluster.
-            (answer.since == since).then_some((answer.same_rows, answer.reused))
+            (answer.since == since).then_some(answer.same_rows)
         });
-        let (is_from_undo_log, (tables, reused)) = (answer.is_some(), answer.unwrap_or_default());
-        Self { since, restored, tables, reused, is_from_undo_log }
-    }
-
-    /// Returns a table whose findings in `self` no longer hold in `now`.
-    fn differs_from(&self, now: &Self) -> Option<String> {
-        let other = self.reused.iter().find(|(name, keys)| now.reused.get(*name) != Some(keys));
-        other.map(|entry| entry.0).or(self.tables.difference(&now.tables).next()).cloned()
+        Self { since, restored, tables: answer.unwrap_or_default() }
     }
 
     /// Queries the node again. Returns a table in which a key may have been reused in the meantime.
     pub(super) fn recheck(&self, session: &mut Session) -> Option<String> {
         // Without any earlier finding there is nothing to check again.
-        self.tables.first().or(self.reused.keys().next())?;
+        self.tables.first()?;
         let now = Self::fetch(self.since, self.restored, session);
-        self.differs_from(&now)
+        self.tables.difference(&now.tables).next().cloned()
     }
 
     /// Like `recheck`, for the parent tables just after the restore. The restore's own entry is
-    /// excluded, because its triggers may have written to those tables.
-    pub(super) fn recheck_parents(mut self, session: &mut Session) -> Option<String> {
-        self.tables
-            .retain(|name| !self.restored.iter().any(|table| table.eq_ignore_ascii_case(name)));
-        self.tables.first().or(self.reused.keys().next())?;
+    /// excluded, because its statements are not known.
+    pub(super) fn recheck_parents(&self, session: &mut Session) -> Option<String> {
+        let is_parent =
+            |name: &&String| !self.restored.iter().any(|table| table.eq_ignore_ascii_case(name));
+        self.tables.iter().find(is_parent)?;
         let changes = live_cluster::history_page(0, &mut session.client).map(|page| page.changes);
         let restore = changes.iter().flatten().find(|change| change.script_comment().is_some());
         let end = restore.map_or(0, |change| change.entry);
         let now = Self::fetch_until(self.since, self.restored, end, session);
-        self.differs_from(&now)
+        self.tables.difference(&now.tables).find(is_parent).cloned()
     }
 }

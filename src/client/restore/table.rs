@@ -11,6 +11,9 @@
 //! shared with `crate::recovery::revert`.
 
 use std::io::Write as _;
+use std::path::Path;
+
+use serde_json::json;
 
 use super::same_rows::SameRows;
 use super::{RestoreCommand, upload};
@@ -20,57 +23,26 @@ use crate::client::input::CheckedInput;
 use crate::client::interrupt::TempPath;
 use crate::client::local::LocalDatabase;
 use crate::client::results::ResponseBody;
-use crate::client::revert::ConflictsFile;
+use crate::client::revert::{ConflictsFile, WaysOn};
 use crate::client::session::{self, Session};
 use crate::client::sql::followed_tables;
 use crate::client::terminal::warn;
-use crate::client::{diff, inspect, revert};
+use crate::client::{diff, inspect, live_cluster, revert};
 use crate::common::util::advice::{Advice, advice};
-use crate::engine::compare::{Change, Purpose};
+use crate::engine::compare::{Change, Purpose, report};
 use crate::engine::db::rehearse;
 use crate::recovery::restore::Point;
 use crate::recovery::revert::{
-    ATTEMPTS_MAX, ConflictCounts, ConflictTracker, RevertError, RevertOptions, RevertPlan,
+    ATTEMPTS_MAX, DryRun, Rehearsed, Resolution, RevertError, RevertOptions, RevertPlan,
 };
-
-/// The advice at the end of a refusal if `--conflicts` would restore nothing either.
-const BY_HAND: &str = "\nNothing can be restored while these conflicts remain. Correct the rows by \
-    hand: quorlite query --in FILE SQL, or quorlite query --before ENTRY SQL, shows the old ones";
-
-/// What only the user can know, for `restore --table` and for `revert`.
-#[derive(Debug, clap::Args)]
-pub(in crate::client) struct Confirmations {
-    /// Assume that no key was reused, so that a changed row is still the same row
-    #[arg(long)]
-    same_rows: bool,
-    /// An alias of --same-rows
-    #[arg(long, hide = true)]
-    same_parents: bool,
-    /// Like --same-rows, for one table
-    #[arg(long, value_name = "NAME", hide = true)]
-    trust_keys: Vec<String>,
-    /// Assume that tables and columns with the same names are the same ones after a migration
-    #[arg(long)]
-    same_columns: bool,
-}
-
-impl Confirmations {
-    pub(super) const IDS: [&str; 4] = ["same_rows", "same_parents", "trust_keys", "same_columns"];
-
-    /// Converts these confirmations into options for the planner.
-    pub(in crate::client) fn choices(&self) -> RevertOptions {
-        let (same_rows, same_columns) = (self.same_rows || self.same_parents, self.same_columns);
-        let trusted = self.trust_keys.clone();
-        RevertOptions { same_rows, trusted, same_columns, ..RevertOptions::default() }
-    }
-}
 
 /// A script that has run successfully on a copy of the live database.
 struct RehearsedRestore<'r> {
-    /// `None` if nothing is to be changed.
-    script: Option<TempPath>,
+    script: TempPath,
     same_rows: SameRows<'r>,
-    counts: ConflictCounts,
+    result: Rehearsed,
+    /// The newest write before that copy was made.
+    newest_entry: Option<u64>,
 }
 
 /// The file that the tables come from and, if it is an earlier state of the cluster's database, its
@@ -92,9 +64,9 @@ impl RestoreCommand {
         // `true`: the first plan shows its preview.
         let mut planned = self.plan((file, moment), true, conflicts.as_mut(), session)?;
         if self.conflicts.is_some() && (should_ask || self.dry_run) {
-            warn(planned.counts);
+            warn(planned.result.counts);
         }
-        if planned.script.is_some() {
+        if !planned.result.is_empty {
             for table in followed_tables(session, &self.tables) {
                 warn(format_args!(
                     "import --follow keeps its position for {table}, and stores no line again. If \
@@ -108,31 +80,41 @@ impl RestoreCommand {
         }
         let description = format!("{} from {}", self.tables.join(", "), file.name);
         let node = session.client.node().to_owned();
-        if should_ask && planned.script.is_some() {
+        if should_ask && !planned.result.is_empty {
             session::confirm(&format!(
                 "This restores {description} on {node}, with the changes above."
             ))?;
+            // The script checks only the rows that it writes, and the user may have taken long. A
+            // new plan checks the rest, but is not applied, since it may overwrite newer rows.
+            if newest_entry(session) != planned.newest_entry {
+                let again = self.plan((file, moment), false, conflicts.as_mut(), session)?;
+                if conflicts.is_some() {
+                    planned = again;
+                } else if !still_lacks_rows(&planned.result, &again.result) {
+                    return Err(refusal("the tables have changed since the preview; try again"));
+                }
+            }
         }
-        let mut attempts = if conflicts.is_some() { ATTEMPTS_MAX } else { 1 };
+        let mut attempts = ATTEMPTS_MAX;
         let done = loop {
-            let Some(script) = &planned.script else { break Ok(()) };
+            if planned.result.is_empty {
+                break Ok(());
+            }
             attempts -= 1;
-            match apply(script, planned.same_rows, session) {
+            match apply(&planned.script, &planned.same_rows, session) {
                 Ok(Ok(())) => {
                     session.terminal.remark(format_args!("restored {description} on {node}"));
                     break Ok(());
                 }
-                Ok(Err(error)) if attempts == 0 || !error.may_be_outdated() => {
-                    return Err(refusal(&error.to_string()));
-                }
-                Ok(Err(_)) => {
+                Ok(Err(RevertError::Outdated(_))) if attempts > 0 && conflicts.is_some() => {
                     planned = self.plan((file, moment), false, conflicts.as_mut(), session)?;
                 }
+                Ok(Err(error)) => return Err(refusal(&error.to_string())),
                 Err(failure) if failure.status == Status::Unknown => break Err(failure),
                 Err(failure) => return Err(failure),
             }
         };
-        done.and(conflicts.map_or(Ok(()), |file| file.publish(planned.counts).map(drop)))
+        done.and(conflicts.map_or(Ok(()), |file| file.publish(planned.result.counts)))
     }
 
     /// Compares, rehearses and prints the preview. `is_shown` is false on a retry, so that the
@@ -144,100 +126,114 @@ impl RestoreCommand {
         conflicts: Option<&mut ConflictsFile>,
         session: &mut Session,
     ) -> Result<RehearsedRestore<'_>, Failure> {
+        let newest_entry = newest_entry(session);
         let live = LocalDatabase::live(session)?;
         let [_, companions @ ..] = rehearse::files(&live.path);
         let _companions = companions.map(|path| TempPath::new(&path));
-        let (mut plan, same) = self.compare(&live, (file, moment), session)?;
+        let waiting = session.terminal.spinner("comparing");
+        let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
+        let same_rows =
+            SameRows::fetch(moment.filter(|_| !self.assume_unaffected), &self.tables, session);
+        let plan_for = |tables: &[String]| {
+            RevertPlan::for_tables([&live.path, &file.path], tables, purpose, &same_rows.tables)
+        };
+        let plan = plan_for(&self.tables).map_err(|error| diff::failure(error, &file.name))?;
         let temp_file = || inspect::make_temp_file(&inspect::temp_file_dir()).map(|(_, path)| path);
-        let (script, files) = (temp_file()?, [temp_file()?, temp_file()?, temp_file()?]);
-        let mut resolver =
-            ConflictTracker::new(files.each_ref().map(|file| file.path().to_owned()));
-        // Compute this now, because the rehearsal changes the copy that the plan reads.
-        let cascaded = plan.cascaded()?;
-        if self.conflicts.is_none() && plan.refusal().is_none() {
-            self.show(&plan, &cascaded, session)?;
-        }
-        let waiting = session.terminal.spinner("rehearsing");
-        let rehearse = |plan: &mut RevertPlan| self.rehearse(plan, &live, &script);
-        if let Err(error) = rehearse(&mut plan) {
-            if !plan.can_exclude_rows(&error) {
-                return Err(failure(error));
-            }
-            let settled = resolver
-                .exclude_conflicts(&mut plan, &error, |plan| Ok::<_, RevertError>(rehearse(plan)));
-            match (settled.and_then(|()| resolver.counts(&plan)), &self.conflicts) {
-                (Ok(ConflictCounts { in_doubt: 0, .. }), _) | (Err(_), None) => {
-                    return Err(failure(error));
-                }
-                (Err(other), Some(_)) => return Err(failure(other)),
-                (Ok(_), Some(_)) => {}
-                (Ok(counts), None) => {
-                    let command = self.to_repeat(moment, session);
-                    let offer = if plan.is_empty() {
-                        BY_HAND.to_owned()
-                    } else {
-                        ConflictsFile::offer(command, &self.vouching.choices())
-                    };
-                    return Err(refusal(
-                        &(error.explain_with_counts(counts, !same.is_from_undo_log) + &offer),
-                    ));
-                }
-            }
-        }
+        let (script, resolutions) = (
+            temp_file()?,
+            Vec::from_iter(self.assume_unaffected.then_some(Resolution::AssumeUnaffected)),
+        );
+        let options = &RevertOptions {
+            resolutions,
+            conflicts: self.conflicts.is_some(),
+            whole_command: false,
+        };
+        let files = [live.path.as_path(), script.path()];
+        let rehearsed = self.rehearse(&plan, options, files);
         drop(waiting);
-        if self.conflicts.is_some() && is_shown {
-            self.show(&plan, &cascaded, session)?;
+        let checked =
+            rehearsed.map_err(|error| (error, None)).and_then(|done| match done.check(options) {
+                Ok(()) => Ok(done),
+                Err(error) => Err((error, Some(Box::new(done)))),
+            });
+        let result = match checked {
+            Ok(done) => done,
+            Err((error @ RevertError::File(_), _)) => return Err(failure(error, "")),
+            Err((error, done)) => {
+                let mut remedies = plan.find_remedies(options, files, done.as_deref());
+                remedies.retain(|remedy| *remedy == [Resolution::AssumeUnaffected]);
+                let source = self.source_to_repeat(moment, session);
+                let command = |tables: &[String]| {
+                    let tables = tables.iter().map(|name| advice!("--table {}", name));
+                    source
+                        .clone()
+                        .and(tables)
+                        .and(self.only_missing.then(|| advice!("--only-missing")))
+                };
+                let (mut tables, mut wider) = (self.tables.clone(), None);
+                while let more = wider.as_ref().unwrap_or(&plan).partners()
+                    && !more.is_empty()
+                {
+                    tables.extend(more);
+                    wider = plan_for(&tables).ok();
+                    if wider.is_none() {
+                        break;
+                    }
+                }
+                let strict = &RevertOptions::default();
+                let together = wider
+                    .and_then(|plan| plan.rehearse(strict, files, DryRun::Always).ok())
+                    .filter(|done| !done.counts.has_conflicts())
+                    .map(|_| {
+                        let more = tables[self.tables.len()..].join(", ");
+                        format!("\nIf {more} may be restored too:\n  {}", command(&tables))
+                    });
+                let ways = WaysOn {
+                    command: command(&self.tables),
+                    options,
+                    remedies: &remedies,
+                    has_free_rows: done.is_some_and(|done| !done.is_empty),
+                    old_table: plan.old_table().map(|table| (source, table)),
+                };
+                return Err(failure(error, &(together.unwrap_or_default() + &ways.describe())));
+            }
+        };
+        if is_shown {
+            self.show(&plan, &result, session)?;
         }
-        let counts = resolver.counts(&plan).map_err(failure)?;
         if let Some(conflicts) = conflicts {
-            let written = resolver.write_file(&plan, &live.path).map_err(failure)?;
+            let path = temp_file()?;
+            let written = plan
+                .write_conflicts(&result, [&live.path, path.path()])
+                .map_err(|error| failure(error, ""))?;
             conflicts.fill(&mut written.reader(), written.length())?;
         }
-        if plan.is_empty() {
-            let reason =
-                if counts.in_doubt == 0 { "no differences" } else { "no row is conflict-free" };
+        if result.is_empty && (is_shown || self.conflicts.is_some()) {
+            let reason = if result.counts.has_conflicts() {
+                "no row is conflict-free"
+            } else {
+                "no differences"
+            };
             session.terminal.remark(format_args!("{reason}; nothing was changed"));
         }
-        Ok(RehearsedRestore {
-            script: (!plan.is_empty()).then_some(script),
-            same_rows: same,
-            counts,
-        })
-    }
-
-    /// Asks the node about key reuse, and plans the changes that make the tables in `live` equal to
-    /// those in `file`, or that only add the missing rows.
-    fn compare(
-        &self,
-        live: &LocalDatabase,
-        (file, moment): TableSource<'_>,
-        session: &mut Session,
-    ) -> Result<(RevertPlan, SameRows<'_>), Failure> {
-        let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
-        let _waiting = session.terminal.spinner("comparing");
-        let mut choices = self.vouching.choices();
-        let since = if choices.same_rows { None } else { moment };
-        let same = SameRows::fetch(since, &self.tables, session);
-        choices.reused.clone_from(&same.reused);
-        choices.trusted.extend(same.tables.iter().cloned());
-        // The node reports a table as free of key reuse only if no column was renamed or dropped.
-        choices.same_columns |=
-            self.tables.iter().all(|name| same.tables.contains(&name.to_ascii_lowercase()));
-        let plan = RevertPlan::for_tables([&live.path, &file.path], &self.tables, purpose, choices);
-        Ok((plan.map_err(|error| diff::failure(error, &file.name))?, same))
+        Ok(RehearsedRestore { script, same_rows, result, newest_entry })
     }
 
     fn show(
         &self,
         plan: &RevertPlan,
-        cascaded: &[String],
+        result: &Rehearsed,
         session: &mut Session,
     ) -> Result<(), Failure> {
         let comparison = &plan.preview;
         if self.common.json {
-            writeln!(session.output, "{}", diff::json(comparison))?;
+            writeln!(
+                session.output,
+                "{}",
+                json!(report::describe_lists(&result.differences, &[]))
+            )?;
         } else {
-            diff::write(comparison, &mut session.output)?;
+            report::write_lists(&result.differences, &[], &mut session.output)?;
         }
         session.output.flush()?;
         if comparison.spared_rows > 0 {
@@ -247,13 +243,7 @@ impl RestoreCommand {
                 comparison.spared_rows
             ));
         }
-        for table in plan.directly_changed_sums() {
-            warn(format_args!(
-                "the sums in {table} were also changed directly since the backup. Those changes \
-                 stay, and the triggers apply the restored rows on top of them, so check the sums"
-            ));
-        }
-        for child in cascaded {
+        for child in plan.cascaded()? {
             session.terminal.remark(format_args!(
                 "{child} lacks rows of the file too, which a cascade may have deleted; --table \
                  {child} --only-missing brings them back"
@@ -262,33 +252,28 @@ impl RestoreCommand {
         Ok(())
     }
 
-    /// Runs the plan's script on `copy`. The client does not have the server's extensions, so a
+    /// Runs the plan's script on the copy. The client does not have the server's extensions, so a
     /// script that needs one passes if it redefines nothing, because the server runs the same
     /// guards.
     fn rehearse(
         &self,
         plan: &RevertPlan,
-        copy: &LocalDatabase,
-        script: &TempPath,
-    ) -> Result<(), RevertError> {
-        if plan.is_empty() {
-            return Ok(());
-        }
+        options: &RevertOptions,
+        files: [&Path; 2],
+    ) -> Result<Rehearsed, RevertError> {
         let is_tried_by_server = !self.dry_run
             && plan.preview.differences.iter().all(|object| object.change() != Change::Redefined);
-        match plan.dry_run(&copy.path, script.path()) {
-            Err(RevertError::Failed(error))
-                if RevertError::needs_extension(&error) && is_tried_by_server =>
-            {
-                Ok(())
+        match plan.rehearse(options, files, DryRun::Always) {
+            Err(error) if error.needs_extension() && is_tried_by_server => {
+                plan.rehearse(options, files, DryRun::Never)
             }
             result => result,
         }
     }
 
-    /// Returns this command, for use in advice. It specifies an entry, because a relative time such
+    /// Returns this command without its tables, for use in advice. It specifies an entry, because a relative time such
     /// as "1 hour ago" would move.
-    fn to_repeat(&self, moment: Option<Point>, session: &Session) -> Advice {
+    fn source_to_repeat(&self, moment: Option<Point>, session: &Session) -> Advice {
         let command = match (&self.file, moment) {
             (Some(file), _) => advice!("quorlite restore {}", file.display()),
             (None, Some(Point { entry, .. })) => advice!("quorlite restore --before {}", entry + 1),
@@ -298,8 +283,6 @@ impl RestoreCommand {
             },
         };
         command
-            .and(self.tables.iter().map(|name| advice!("--table {}", name)))
-            .and(self.only_missing.then(|| advice!("--only-missing")))
             .and(self.reindex.then(|| advice!("--reindex")))
             .and([self.past.origin.to_repeat(session)])
     }
@@ -309,13 +292,12 @@ impl RestoreCommand {
 /// in `same` are checked again before and after. An inner `Err` means that nothing was changed.
 fn apply(
     script: &TempPath,
-    same: SameRows<'_>,
+    same: &SameRows<'_>,
     session: &mut Session,
 ) -> Result<Result<(), RevertError>, Failure> {
     if let Some(table) = same.recheck(session) {
-        let reason =
-            format!("a key of {table} may have been used again since the preview; try again");
-        return Ok(Err(RevertError::Refused(reason)));
+        let reason = format!("a key of {table} may have been used again since the preview");
+        return Ok(Err(RevertError::Outdated(reason)));
     }
     let source = CheckedInput::from_argument(script.path(), session)?;
     let sent = upload::send(session, "db/load?keep_past", &source)?;
@@ -331,14 +313,29 @@ fn apply(
     Err(Failure::new(Status::Unknown, text))
 }
 
-fn failure(error: RevertError) -> Failure {
+/// Whether each table lacks at least as many rows as were `shown`. In a table without a key, the
+/// script would not notice that someone else has put a row back.
+fn still_lacks_rows(shown: &Rehearsed, now: &Rehearsed) -> bool {
+    let lacking = |result: &Rehearsed, name: &str| -> u64 {
+        let own = result.differences.iter().filter(|diff| diff.name == name);
+        own.flat_map(|diff| &diff.rows).map(|rows| rows.added.rows).sum()
+    };
+    shown.differences.iter().all(|diff| lacking(now, &diff.name) >= lacking(shown, &diff.name))
+}
+
+fn newest_entry(session: &mut Session) -> Option<u64> {
+    Some(live_cluster::history_page(0, &mut session.client).ok()?.changes.first()?.entry)
+}
+
+/// `ways` are the lines with the commands that the user can run instead.
+fn failure(error: RevertError, ways: &str) -> Failure {
     match error {
         RevertError::File(error) => revert::file_failure(error),
-        RevertError::Failed(error) if RevertError::needs_extension(&error) => refusal(&format!(
+        error if error.needs_extension() => refusal(&format!(
             "{error}; the client has no extensions, so pipe quorlite diff live FILE --table NAME \
              --sql into quorlite script -"
         )),
-        other => refusal(&other.to_string()),
+        other => refusal(&format!("{other}{ways}")),
     }
 }
 

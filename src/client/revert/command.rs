@@ -10,15 +10,14 @@ use super::conflicts_file::ConflictsFile;
 use super::dialogue::{AfterPreview, RevertDialogue};
 use crate::client::failure::Failure;
 use crate::client::point_in_time::ArchiveOptions;
-use crate::client::restore::Confirmations;
 use crate::client::session::{self, Session};
-use crate::recovery::revert::{RevertOptions, RevertTarget};
+use crate::recovery::revert::{Resolution, RevertOptions, RevertTarget};
 
 /// Help text below the options.
 const DETAILS: &str = "\
 Reverts everything that the entry changed, including the effects of cascades and triggers, in one
-transaction. If later writes conflict with the revert, it changes nothing and suggests --conflicts.
-Requires the backup and load permissions.
+transaction. If later writes conflict with the revert, it changes nothing and prints the commands
+that get past the conflicts. Requires the backup and load permissions.
 
   quorlite revert last
   quorlite history --grep delete
@@ -29,6 +28,8 @@ last means the last command that ran with the same QUORLITE_CALLER. Without that
 the newest writes and asks on a terminal, and changes nothing in a script.
 
 More: quorlite help revert";
+
+const RESOLVING: &str = "Options that resolve conflicts";
 
 /// The argument of `revert`: `last`, or entry numbers.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +44,8 @@ pub(in crate::client) struct RevertCommand {
     /// The entry, as quorlite history lists it; FROM..TO for a range; last for your last command
     #[arg(value_parser = parse_entry_arg)]
     entry: RevertArg,
-    /// Revert the conflict-free rows, and write the others to this new file [default: conflicts.db]
+    /// Revert the conflict-free rows; write any others to this new file, and exit with 14
+    /// [default: conflicts.db]
     #[arg(long, value_name = "FILE")]
     conflicts: Option<Option<PathBuf>>,
     /// Show and check the changes, but change nothing
@@ -63,29 +65,18 @@ pub(in crate::client) struct RevertCommand {
     /// Revert all requests in the entry or range, whoever sent them
     #[arg(long, visible_alias = "whole-range")]
     whole_entry: bool,
-    #[command(flatten, next_help_heading = "Options that resolve conflicts")]
-    vouching: Confirmations,
-    /// Keep the current value of a column that the entry changed and a later write set again
-    #[arg(long)]
-    keep_columns: bool,
-    /// Keep later values that may be computed from the wrong one; you must correct them yourself
-    #[arg(long)]
-    keep_computed: bool,
-    /// Skip the rows that the entry changed and that still conflict
-    #[arg(long)]
-    skip_rows: bool,
-    /// Revert even if that may undo the intended effect of the listed later statements
-    #[arg(long)]
-    skip_statements: bool,
-    /// Revert a column even if a later write stored the entry's value again
-    #[arg(long)]
-    reset_columns: bool,
-    /// Assign new ids to newer rows that reuse the ids of deleted ones, and update their child rows
-    #[arg(long)]
+    /// Give free ids to newer rows that have taken the ids of deleted ones, and update their children
+    #[arg(long, help_heading = RESOLVING)]
     new_ids: bool,
-    /// Delete the rows that the entry inserted even if later writes have edited them
-    #[arg(long)]
-    drop_edits: bool,
+    /// Where a later write has changed the same value or row, keep the later one
+    #[arg(long, help_heading = RESOLVING, conflicts_with = "overwrite")]
+    keep_later: bool,
+    /// Where a later write has changed the same value or row, discard that change
+    #[arg(long, help_heading = RESOLVING)]
+    overwrite: bool,
+    /// Go ahead although later statements, keys or columns are not proved to be unaffected
+    #[arg(long, help_heading = RESOLVING)]
+    assume_unaffected: bool,
 }
 
 impl RevertCommand {
@@ -169,18 +160,16 @@ impl RevertCommand {
     }
 
     fn choices(&self) -> RevertOptions {
-        let Self { keep_columns, skip_rows, skip_statements, reset_columns, .. } = *self;
+        let is_set = |option: &Resolution| match option {
+            Resolution::NewIds => self.new_ids,
+            Resolution::KeepLater => self.keep_later,
+            Resolution::Overwrite => self.overwrite,
+            Resolution::AssumeUnaffected => self.assume_unaffected,
+        };
         RevertOptions {
-            keep_columns,
-            keep_computed: self.keep_computed,
-            skip_rows,
-            skip_statements,
-            reset_columns,
-            new_ids: self.new_ids,
+            resolutions: Resolution::ALL.into_iter().filter(is_set).collect(),
             conflicts: self.conflicts.is_some(),
-            drop_edits: self.drop_edits,
             whole_command: matches!(self.entry, RevertArg::Last),
-            ..self.vouching.choices()
         }
     }
 }

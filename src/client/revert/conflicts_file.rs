@@ -3,18 +3,17 @@
 //! With that option, the command changes only the conflict-free rows, and leaves the rows that
 //! conflict with later writes in this file for the user. The file is created under a temporary name
 //! before anything is changed, so that a bad path fails early, and gets its final name afterwards.
-//! This module also builds the commands that suggest `--conflicts`.
+//! This module also builds the commands that a refusal suggests.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
-use crate::client::terminal::warn;
 use crate::common::os::fs::{self, File};
 use crate::common::util::advice::{Advice, advice};
-use crate::recovery::revert::{ConflictCounts, RevertOptions};
+use crate::recovery::revert::{ConflictCounts, Resolution, RevertOptions};
 use crate::replication::storage::{copies, durable};
 
 /// A new conflicts file, which has a temporary name until the database has been changed.
@@ -61,10 +60,15 @@ impl ConflictsFile {
         copied.map_err(|error| Failure::unwritable(&self.name, &error))
     }
 
-    /// Renames the file to its final name and tells the user what it holds. Returns `false`, and
-    /// does neither, if the file was never filled.
-    pub(in crate::client) fn publish(self, counts: ConflictCounts) -> Result<bool, Failure> {
-        let Self { name, temporary, is_filled: true } = self else { return Ok(false) };
+    /// Whether the file has been written, so that [`Self::publish`] will keep it.
+    pub(super) fn is_filled(&self) -> bool {
+        self.is_filled
+    }
+
+    /// Renames the file to its final name, if it has been written. Fails with what it holds, unless
+    /// it is empty.
+    pub(in crate::client) fn publish(self, counts: ConflictCounts) -> Result<(), Failure> {
+        let Self { name, temporary, is_filled: true } = self else { return Ok(()) };
         let from = temporary.path().to_owned();
         // The database has been changed by now, so keep the file even if the rename fails.
         temporary.forget();
@@ -72,33 +76,61 @@ impl ConflictsFile {
             format!("the conflicting rows are in {}, which cannot be renamed", from.display());
         copies::rename_new(&from, &Path::new(".").join(&name))
             .map_err(|error| Failure::local(message, &error))?;
-        if counts.in_doubt + counts.statements > 0 {
-            warn(format_args!(
-                "{counts}. The conflicting rows are unchanged. To see what you need to resolve:"
-            ));
+        if !counts.has_conflicts() {
+            return Ok(());
         }
-        if counts.in_doubt > 0 {
-            warn(format_args!(
-                "  {}",
-                advice!("quorlite query --in {} 'SELECT * FROM conflicts'", name.display())
-            ));
-        }
-        if counts.statements > 0 {
-            warn(format_args!(
-                "  {}",
-                advice!("quorlite query --in {} 'SELECT * FROM statements'", name.display())
-            ));
-        }
-        Ok(true)
+        let tables = [("conflicts", counts.in_doubt), ("statements", counts.statements)];
+        let queries = tables.into_iter().filter(|(_, count)| *count > 0).map(|(table, _)| {
+            format!(
+                "\n  {}",
+                advice!(
+                    "quorlite query --in {} {}",
+                    name.display(),
+                    format!("SELECT * FROM {table}")
+                )
+            )
+        });
+        let rows = if counts.in_doubt > 0 { " The conflicting rows are unchanged." } else { "" };
+        let text = format!("{counts}.{rows} To see what you need to resolve:");
+        Err(Failure::new(Status::Conflicts, text + &queries.collect::<String>()))
     }
+}
 
-    /// Returns the lines that suggest `--conflicts` after a refusal. `command` is the refused
-    /// command, without its `options`.
-    pub(in crate::client) fn offer(command: Advice, options: &RevertOptions) -> String {
-        format!(
-            "\nThis reverts the conflict-free rows, and writes the rest to a file:\n  {}",
-            with_file(command, options)
-        )
+/// The ways in which the user can go on after a conflict.
+pub(in crate::client) struct WaysOn<'w> {
+    /// The refused command, without its `options`.
+    pub(in crate::client) command: Advice,
+    pub(in crate::client) options: &'w RevertOptions,
+    /// The sets of further options with which nothing would conflict.
+    pub(in crate::client) remedies: &'w [Vec<Resolution>],
+    /// Whether `--conflicts` would change something.
+    pub(in crate::client) has_free_rows: bool,
+    /// The beginning of a `restore` command that reads the old state, and a table of it.
+    pub(in crate::client) old_table: Option<(Advice, &'w str)>,
+}
+
+impl WaysOn<'_> {
+    /// Returns the lines to append to the refusal.
+    pub(in crate::client) fn describe(self) -> String {
+        let mut ways = Vec::new();
+        for remedy in self.remedies {
+            let command = with_options(self.command.clone(), &self.options.with(remedy));
+            ways.push((format!("If {}", Resolution::conditions(remedy)), command));
+        }
+        if self.has_free_rows {
+            let purpose = "To change only the conflict-free rows, and write the rest to a file";
+            ways.push((purpose.to_owned(), with_file(self.command, self.options)));
+        }
+        if let Some((restore, table)) = self.old_table.filter(|_| !self.has_free_rows) {
+            let purpose = "To put the old rows into a new table, from which you can copy them";
+            ways.push((
+                purpose.to_owned(),
+                restore.and([advice!("--table {} --as {}", table, format!("{table}_old"))]),
+            ));
+        }
+        ways.into_iter().fold(String::new(), |all, (purpose, command)| {
+            format!("{all}\n{purpose}:\n  {command}")
+        })
     }
 }
 
@@ -108,14 +140,10 @@ pub(super) fn with_file(command: Advice, options: &RevertOptions) -> Advice {
 }
 
 /// Adds `options` to `command` as command-line flags.
-pub(super) fn with_options(command: Advice, options: &RevertOptions) -> Advice {
-    let trusted = options.trusted.iter().map(|table| advice!("--trust-keys {}", table));
-    command.and(options.flags().map(flag_for)).and(trusted)
-}
-
-/// The command-line option for a parameter of the API.
-pub(super) fn flag_for(parameter: &str) -> Advice {
-    advice!("{}", format!("--{}", parameter.replace('_', "-")))
+fn with_options(command: Advice, options: &RevertOptions) -> Advice {
+    let flag =
+        |option: &Resolution| advice!("{}", format!("--{}", option.parameter().replace('_', "-")));
+    command.and(options.resolutions.iter().map(flag))
 }
 
 fn free_name() -> String {

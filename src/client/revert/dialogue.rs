@@ -10,24 +10,19 @@ use std::io::Write as _;
 use serde::Serialize;
 use serde_json::json;
 
-use super::conflicts_file::{ConflictsFile, flag_for, with_file, with_options};
+use super::conflicts_file::{ConflictsFile, WaysOn, with_file};
 use crate::client::failure::{Failure, Status};
 use crate::client::screen;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::common::util::advice::{Advice, advice};
-use crate::engine::db::dump::literal::quote_name;
 use crate::recovery::revert::{
-    ConflictCounts, NewId, RefusalKind, Remedy, RevertFields, RevertOptions, RevertReport,
-    RevertTarget, list_statements,
+    ConflictCounts, NewId, RefusalKind, RevertFields, RevertOptions, RevertReport, RevertTarget,
+    list_statements,
 };
 
-const KEPT_WARNING: &str = "these later statements set values of the entry again, and those values \
-    stay. --reset-columns reverts them too. To use it after the revert, first revert the revert's \
-    own entry, which quorlite history --grep revert lists";
-
-const REPEAT_WARNING: &str = "after the revert, repeat those of these statements that were meant for its \
-    rows, and only on those rows: they have already run on the others";
+const ASSUMED_WARNING: &str =
+    "these later statements may have done something else without the reverted write";
 
 /// What to do after showing the preview.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -130,11 +125,8 @@ impl RevertDialogue {
             || done.as_ref().err().is_none_or(|failure| failure.status == Status::Unknown);
         let done = match self.file.take() {
             Some(file) if may_be_done => {
-                let name = file.name.display().to_string();
-                done.and(
-                    file.publish(self.report.doubts.unwrap_or_default())
-                        .map(|exists| written = exists.then_some(name)),
-                )
+                written = file.is_filled().then(|| file.name.display().to_string());
+                done.and(file.publish(self.report.doubts.unwrap_or_default()))
             }
             Some(_) | None => done,
         };
@@ -151,7 +143,11 @@ impl RevertDialogue {
                 reverted: (is_reverted || !is_unknown).then_some(is_reverted),
                 doubts,
                 conflicts_file: written,
-                error: done.as_ref().err().map(|failure| failure.text.as_str()),
+                error: done
+                    .as_ref()
+                    .err()
+                    .filter(|failure| failure.status != Status::Conflicts)
+                    .map(|failure| failure.text.as_str()),
             };
             writeln!(session.output, "{}", json!(printed))?;
             session.output.flush()?;
@@ -169,6 +165,8 @@ impl RevertDialogue {
                 format!("entry {earlier} has reverted {name} already; nothing was changed")
             } else if self.file.is_some() {
                 format!("no row of {name} is conflict-free; nothing was changed")
+            } else if self.report.doubts.is_some_and(ConflictCounts::has_conflicts) {
+                format!("{name} can be reverted in part; nothing was changed")
             } else {
                 format!("{name} can be reverted; nothing was changed")
             });
@@ -176,11 +174,16 @@ impl RevertDialogue {
         };
         let mut refused = self.report.nothing_changed(reason);
         if let Some(target) = self.report.target {
-            if let Some(remedy) = &self.report.remedy {
-                refused += &self.offer(remedy, target);
-            } else if self.report.offers_conflicts() && !self.options.conflicts {
-                refused += &ConflictsFile::offer(self.command(target), &self.options);
-            }
+            let restore =
+                advice!("quorlite restore --before {}", target.first).and([self.source.clone()]);
+            let ways = WaysOn {
+                command: self.command(target),
+                options: &self.options,
+                remedies: &self.report.remedies,
+                has_free_rows: self.report.offers_conflicts() && !self.options.conflicts,
+                old_table: self.report.old_table.as_deref().map(|table| (restore, table)),
+            };
+            refused += &ways.describe();
         }
         Err(match kind {
             RefusalKind::Usage => Failure::usage(reason),
@@ -192,20 +195,6 @@ impl RevertDialogue {
             RefusalKind::Unchecked => Failure::new(Status::Unknown, reason),
             RefusalKind::OutOfReach | RefusalKind::Refused => Failure::refused(refused),
         })
-    }
-
-    /// Returns the advice after a refusal for which `--conflicts` would revert nothing.
-    fn offer(&self, remedy: &Remedy, target: RevertTarget) -> String {
-        if !remedy.options.is_empty() {
-            let more = remedy.options.iter().map(|name| flag_for(name));
-            let command = with_options(self.command(target), &self.options).and(more);
-            return format!("\nIf {}, this command reverts it:\n  {command}", remedy.condition);
-        }
-        let Some(table) = &remedy.table else { return format!("\n{}.", Remedy::BY_HAND) };
-        let select = format!("SELECT * FROM {}", quote_name(table));
-        let query = advice!("quorlite query --before {} {}", target.first, select);
-        let query = query.and([self.source.clone()]);
-        format!("\n{}. This command shows the old rows:\n  {query}", Remedy::BY_HAND)
     }
 
     fn command(&self, target: RevertTarget) -> Advice {
@@ -235,11 +224,10 @@ impl RevertDialogue {
             }
             session.output.flush()?;
         }
-        warn_of(KEPT_WARNING, &if_changed(now.kept_statements, before.kept_statements));
         // With `--conflicts`, the file lists these statements instead.
-        if self.file.is_none() {
+        if !self.options.conflicts {
             warn_of(
-                REPEAT_WARNING,
+                ASSUMED_WARNING,
                 &if_changed(now.doubtful_statements, before.doubtful_statements),
             );
         }

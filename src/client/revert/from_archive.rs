@@ -28,8 +28,8 @@ use crate::engine::db::rehearse;
 use crate::engine::db::virtual_file::TempCopy;
 use crate::recovery::restore::{Archive, Moment};
 use crate::recovery::revert::{
-    HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal, RevertSource,
-    RevertTarget,
+    DryRun, HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal,
+    RevertSource, RevertTarget,
 };
 use crate::replication::storage::checked_file::CheckedFile;
 
@@ -60,7 +60,7 @@ impl RevertDialogue {
         // Discard the node's report, except for the target.
         let report = &mut self.report;
         (report.preview, report.fields, report.refusal, report.doubts) = Default::default();
-        report.remedy = None;
+        (report.remedies, report.old_table) = Default::default();
         let result = host.run(target, self);
         self.file = host.conflicts.take();
         match result {
@@ -87,7 +87,7 @@ impl LocalRevertFiles<'_> {
         if !dialogue.whole_entry {
             planned.check_unshared()?;
         }
-        planned.rehearse(false, source, self, report)?;
+        planned.rehearse(DryRun::Always, source, self, report)?;
         if !dialogue.confirm(self.session)? {
             return Ok(());
         }

@@ -82,18 +82,9 @@ impl RevertCommand {
             let mut dialogue = self.dialogue(session);
             (dialogue.report.target, dialogue.options.conflicts) = (Some(*part), false);
             self.execute(&mut dialogue, session)?;
-            let fields = dialogue.report.fields.as_ref();
-            let kept = fields.and_then(|fields| fields.kept_statements.as_ref());
-            let reason = match &dialogue.report.refusal {
-                Some((_, reason)) => reason.as_str(),
-                // Refuse, because such a later statement may belong to the same command.
-                None if kept.is_some_and(|kept| !kept.is_empty()) => {
-                    "later statements set its values"
-                }
-                None => {
-                    dialogues.push(dialogue);
-                    continue;
-                }
+            let Some((_, reason)) = &dialogue.report.refusal else {
+                dialogues.push(dialogue);
+                continue;
             };
             return Err(Failure::refused(format!(
                 "nothing was changed, because {part} cannot be reverted by itself: {reason}\nRevert the \

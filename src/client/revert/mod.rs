@@ -22,5 +22,5 @@ mod last;
 mod on_node;
 
 pub(super) use command::RevertCommand;
-pub(super) use conflicts_file::ConflictsFile;
+pub(super) use conflicts_file::{ConflictsFile, WaysOn};
 pub(super) use from_archive::file_failure;

@@ -8,7 +8,6 @@
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::dialogue::{AfterPreview, RevertDialogue};
@@ -120,15 +119,11 @@ impl RevertDialogue {
         let mut params =
             Vec::from_iter(target.map(|target| format!("entries={}", target.numbers())));
         params.extend(flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (*name).to_owned()));
-        params.extend(options.flags().map(str::to_owned));
+        params.extend(options.resolutions.iter().map(|option| option.parameter().to_owned()));
         params.extend(
             target.and_then(|target| target.request).map(|number| format!("request={number}")),
         );
         params.extend((!shown.is_empty()).then(|| format!("shown={shown}")));
-        if !options.trusted.is_empty() {
-            let names = options.trusted.join(",");
-            params.push(format!("trust_keys={}", utf8_percent_encode(&names, NON_ALPHANUMERIC)));
-        }
         params
     }
 }

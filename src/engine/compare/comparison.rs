@@ -39,18 +39,18 @@ const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 const CACHE_KIB: u32 = 2_000;
 
 /// Two open files and their differences.
-pub struct Comparison {
+pub(crate) struct Comparison {
     pub(crate) old: FileSchema,
     pub(crate) new: FileSchema,
     pub(crate) purpose: Purpose,
     pub(crate) restore: RestoreDecisions,
     /// The elements that differ, grouped by table. Each table precedes its indexes and triggers.
-    pub differences: Vec<Difference>,
+    pub(crate) differences: Vec<Difference>,
     /// The header fields that differ. Empty if only selected tables are compared.
-    pub pragmas: Vec<(&'static str, Number)>,
+    pub(crate) pragmas: Vec<(&'static str, Number)>,
     /// The number of rows that differ under the same key, which [`Purpose::Missing`] leaves
     /// unchanged.
-    pub spared_rows: u64,
+    pub(crate) spared_rows: u64,
 }
 
 /// How a table restore treats particular tables and indexes. `revert` fills this in while it plans
@@ -63,10 +63,6 @@ pub(crate) struct RestoreDecisions {
     pub(crate) by_rowid: BTreeSet<String>,
     /// The indexes that are copied completely from the second file.
     pub(crate) copied: BTreeSet<String>,
-    /// The tables and indexes that triggers keep up to date during the restore.
-    pub(crate) maintained: BTreeSet<String>,
-    /// The reason why the restore must not run, if there is one.
-    pub(crate) refusal: Option<String>,
 }
 
 /// A sort key that places a table before its indexes and triggers.
@@ -84,7 +80,7 @@ type TablePair<'s> = (Option<TableInfo<'s>>, Option<TableInfo<'s>>);
 
 /// What the SQL of a comparison is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// The SQL runs on a database that is identical to the first file.
     Exact,
     /// The SQL runs on a live database, of which the first file is a copy. It checks foreign keys
@@ -97,24 +93,24 @@ pub enum Purpose {
 
 /// A table, index, view or trigger that differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Difference {
+pub(crate) struct Difference {
     /// `table`, `index`, `view` or `trigger`.
-    pub kind: String,
+    pub(crate) kind: String,
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// Its definition in the first file.
-    pub old_sql: Option<String>,
+    pub(crate) old_sql: Option<String>,
     /// Its definition in the second file.
-    pub new_sql: Option<String>,
+    pub(crate) new_sql: Option<String>,
     /// How its rows differ. `None` if the element has no rows that can be read.
-    pub rows: Option<Counts>,
+    pub(crate) rows: Option<Counts>,
     /// Its AUTOINCREMENT counter in both files, or zeros if it has none.
-    pub counter: Number,
+    pub(crate) counter: Number,
 }
 
 /// How an element differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     /// Only the second file has it.
     Added,
     /// Only the first file has it.
@@ -127,11 +123,11 @@ pub enum Change {
 
 /// A number as it appears in each of the two files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Number {
+pub(crate) struct Number {
     /// The value in the first file.
-    pub old: i64,
+    pub(crate) old: i64,
     /// The value in the second file.
-    pub new: i64,
+    pub(crate) new: i64,
 }
 
 impl Comparison {
@@ -180,7 +176,7 @@ impl Comparison {
     }
 
     /// Whether nothing differs.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.differences.is_empty() && self.pragmas.is_empty()
     }
 
@@ -295,12 +291,6 @@ impl Comparison {
         self.differences.iter().filter(|difference| difference.kind == "table")
     }
 
-    /// Whether a difference is in `table`, or in one of its indexes or triggers.
-    pub(crate) fn owns(&self, table: &str, difference: &Difference) -> bool {
-        let sides = self.sides(&difference.kind, &difference.name);
-        sides.into_iter().flatten().any(|object| object.owner == table)
-    }
-
     pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Difference> {
         let is_match =
             |diff: &&Difference| diff.kind == kind && diff.name.eq_ignore_ascii_case(name);
@@ -312,14 +302,9 @@ impl Comparison {
         self.find(kind, name).is_some_and(|diff| diff.change() != Change::Changed)
     }
 
-    /// How the rows of a table differ.
-    pub(crate) fn counts(&self, table: &str) -> Counts {
-        self.find("table", table).and_then(|diff| diff.rows.clone()).unwrap_or_default()
-    }
-
     /// Writes the SQL that turns the first file into the second. After an error, the output has
     /// no COMMIT.
-    pub(crate) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+    pub(crate) fn write_sql(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
         for kind in ["trigger", "view", "index", "table"] {
             let elements = self.old.objects.iter().filter(|object| object.kind == kind);
@@ -452,7 +437,7 @@ impl Change {
 
 impl Difference {
     /// Classifies the difference by the element's definitions in the two files.
-    pub fn change(&self) -> Change {
+    pub(crate) fn change(&self) -> Change {
         match (&self.old_sql, &self.new_sql) {
             (None, _) => Change::Added,
             (_, None) => Change::Removed,

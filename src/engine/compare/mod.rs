@@ -27,13 +27,13 @@ pub(crate) mod tests;
 
 use std::io;
 
-pub use comparison::{Change, Comparison, Difference, Number, Purpose};
+pub(crate) use comparison::{Change, Comparison, Difference, Number, Purpose};
 pub(crate) use comparison::{attach, limit_cache, open};
-pub use rows::{Counts, Tally};
+pub(crate) use rows::Counts;
 
 /// An error while comparing two files or writing the SQL for their differences.
 #[derive(Debug, thiserror::Error)]
-pub enum DiffError {
+pub(crate) enum DiffError {
     /// A table that the caller selected does not exist.
     #[error("there is no table {0}")]
     NoTable(String),

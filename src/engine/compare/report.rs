@@ -52,7 +52,16 @@ pub(crate) struct DiffAnswer<State> {
 
 /// Prints the differences as human-readable text.
 pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
-    for difference in &comparison.differences {
+    write_lists(&comparison.differences, &comparison.pragmas, out)
+}
+
+/// Like [`write`], for the differences that a revert or a restore of tables removes.
+pub(crate) fn write_lists(
+    differences: &[Difference],
+    pragmas: &[(&str, Number)],
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    for difference in differences {
         let Difference { kind, name, old_sql, new_sql, rows, counter } = difference;
         writeln!(out, "{kind} {}: {}", visible(name), difference.change().word())?;
         if let (Change::Redefined, Some(old), Some(new)) = (difference.change(), old_sql, new_sql) {
@@ -69,12 +78,7 @@ pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<
             writeln!(out, "  AUTOINCREMENT: {} -> {}", counter.old, counter.new)?;
         }
     }
-    let followed = comparison.restore.maintained.iter();
-    let followed = followed.filter_map(|name| comparison.old.find("table", name));
-    for table in followed.filter(|table| table.module.is_none()) {
-        writeln!(out, "table {}: its data from triggers follows these rows", visible(&table.name))?;
-    }
-    for (pragma, Number { old, new }) in &comparison.pragmas {
+    for (pragma, Number { old, new }) in pragmas {
         writeln!(out, "{pragma}: {old} -> {new}")?;
     }
     Ok(())
@@ -121,12 +125,17 @@ pub(crate) fn json(comparison: &Comparison) -> Value {
 }
 
 pub(crate) fn describe(comparison: &Comparison) -> DiffReport {
+    describe_lists(&comparison.differences, &comparison.pragmas)
+}
+
+pub(crate) fn describe_lists(differences: &[Difference], pragmas: &[(&str, Number)]) -> DiffReport {
+    let is_equal = differences.is_empty() && pragmas.is_empty();
     let number = |Number { old, new }| (old != new).then(|| json!({ "old": old, "new": new }));
     let rows = |counts: &Counts| -> Value {
         let described = |tally: &Tally| json!({ "count": tally.rows, "first_keys": tally.keys });
         tallies(counts).into_iter().map(|(verb, tally)| (verb, described(tally))).collect::<Value>()
     };
-    let differences = comparison.differences.iter().map(|difference| {
+    let differences = differences.iter().map(|difference| {
         json!({
             "type": difference.kind,
             "name": difference.name,
@@ -136,12 +145,10 @@ pub(crate) fn describe(comparison: &Comparison) -> DiffReport {
             "autoincrement": number(difference.counter),
         })
     });
-    let pragmas = comparison
-        .pragmas
-        .iter()
-        .map(|&(pragma, values)| (pragma.to_owned(), json!(number(values))));
+    let pragmas =
+        pragmas.iter().map(|&(pragma, values)| (pragma.to_owned(), json!(number(values))));
     DiffReport {
-        is_equal: comparison.is_empty(),
+        is_equal,
         differences: differences.collect(),
         pragmas: pragmas.collect(),
         unknown: Map::new(),

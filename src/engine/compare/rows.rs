@@ -8,6 +8,7 @@
 //! is deleted and inserted again instead of being updated, so that two rows can swap values without
 //! violating the constraint.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use rusqlite::Row;
@@ -19,30 +20,32 @@ use crate::engine::compare::schema::{KeyPart, TableInfo};
 use crate::engine::db::dump::literal::literal_of;
 
 /// How many keys are kept as examples of each kind of difference. They fit on a line or two.
-pub(crate) const KEYS_MAX: usize = 5;
+const KEYS_MAX: usize = 5;
 
 /// How many characters of an example key are kept, enough for a UUID or an email address.
 const KEY_CHARACTERS_MAX: usize = 60;
 
 /// How the rows of a table differ.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Rows that only the second file has.
-    pub added: Tally,
+    pub(crate) added: Tally,
     /// Rows that only the first file has.
-    pub removed: Tally,
+    pub(crate) removed: Tally,
     /// Rows that differ in a column that both files have.
-    pub changed: Tally,
+    pub(crate) changed: Tally,
+    /// The quoted columns in which those rows differ.
+    pub(crate) columns: BTreeSet<String>,
 }
 
 /// A number of rows, with examples.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// How many rows there are.
-    pub rows: u64,
+    pub(crate) rows: u64,
     /// The keys of the first few rows, as SQL literals. A long key is truncated and ends in a
     /// checksum.
-    pub keys: Vec<String>,
+    pub(crate) keys: Vec<String>,
 }
 
 impl Counts {
@@ -52,13 +55,12 @@ impl Counts {
 }
 
 /// A scan of `table` that looks up each row in `other`. Each result row contains the key, then
-/// `columns`, then the row id (or NULL), then the `extra` expressions.
+/// `columns`, then the row id (or NULL).
 struct DiffScan<'t> {
     table: &'t TableInfo<'t>,
     other: Option<&'t TableInfo<'t>>,
     key: Vec<KeyPart>,
     columns: Vec<&'t String>,
-    extra: &'t [String],
     /// Restricts the scan to the rows that may differ from the other table.
     only: Option<&'t RowFilter>,
 }
@@ -75,6 +77,11 @@ pub(crate) fn count(
                 None => scan.count_row(row, &mut counts.removed),
                 Some(pair) if scan.changes(row, pair).next().is_some() => {
                     scan.count_row(row, &mut counts.changed);
+                    for (_, column) in scan.changes(row, pair) {
+                        if !counts.columns.contains(column) {
+                            counts.columns.insert(column.clone());
+                        }
+                    }
                 }
                 Some(_) => {}
             }
@@ -120,37 +127,17 @@ pub(crate) fn write(
     })
 }
 
-/// Visits the rows of `table` that are missing from `other` or have different values there. The
-/// visitor receives the values of the expressions in `list`, and the paired row of `other` if there
-/// is one. The paired row begins with its key columns.
-pub(crate) fn visit(
-    table: &TableInfo<'_>,
-    other: Option<&TableInfo<'_>>,
-    list: &[String],
-    mut visit: impl FnMut(Vec<ValueRef<'_>>, Option<&Row<'_>>) -> Result<(), DiffError>,
-) -> Result<(), DiffError> {
-    let scan = DiffScan { extra: list, ..DiffScan::new(table, other) };
-    let positions = scan.key.len() + scan.columns.len() + 1..;
-    scan.run(|row, pair| match pair {
-        Some(pair) if scan.changes(row, pair).next().is_none() => Ok(()),
-        _ => visit(
-            positions.clone().take(list.len()).map(|at| row.get_ref_unwrap(at)).collect(),
-            pair,
-        ),
-    })
-}
-
-/// Returns the key of the first changed row after the last unchanged row of `new`, as an SQL
-/// literal. Added rows are ignored. A table restore uses this to detect reused row ids.
+/// Returns the id of the first changed row after the last unchanged row of `new`. Added rows are
+/// ignored. A table restore uses this to detect reused row ids.
 pub(crate) fn first_trailing_change(
     old: &TableInfo<'_>,
     new: &TableInfo<'_>,
-) -> Result<Option<String>, DiffError> {
+) -> Result<Option<i64>, DiffError> {
     let (scan, mut first) = (DiffScan { only: None, ..DiffScan::new(new, Some(old)) }, None);
     scan.run(|row, pair| {
         match pair {
             Some(pair) if scan.changes(row, pair).next().is_none() => first = None,
-            Some(_) if first.is_none() => first = Some(literal(row, 0)),
+            Some(_) if first.is_none() => first = row.get(0).ok(),
             Some(_) | None => {}
         }
         Ok(())
@@ -169,7 +156,7 @@ impl<'t> DiffScan<'t> {
             table.row_pairs.is_none()
                 && other_filter.is_some_and(|other| std::ptr::eq(*filter, other))
         });
-        Self { table, other, key: table.key_towards(towards), columns, extra: &[], only }
+        Self { table, other, key: table.key_towards(towards), columns, only }
     }
 
     /// Visits each row, together with its pair in the other table if it has one.
@@ -179,11 +166,11 @@ impl<'t> DiffScan<'t> {
     ) -> Result<(), DiffError> {
         let lookup = self.other.map(|other| {
             let key = other.key_towards(self.table);
-            let select = self.select(other, &key, &[]);
+            let select = self.select(other, &key);
             other.connection.prepare(&(select + &filter(&key, |_| "?".into())))
         });
         let mut lookup = lookup.transpose()?;
-        let mut sql = self.select(self.table, &self.key, self.extra) + " NOT INDEXED";
+        let mut sql = self.select(self.table, &self.key) + " NOT INDEXED";
         if let Some(only) = self.only {
             sql += &format!(" WHERE {}", only.condition(""));
         }
@@ -208,10 +195,9 @@ impl<'t> DiffScan<'t> {
         Ok(())
     }
 
-    fn select(&self, table: &TableInfo<'_>, key: &[KeyPart], rest: &[String]) -> String {
+    fn select(&self, table: &TableInfo<'_>, key: &[KeyPart]) -> String {
         let columns = key.iter().map(|part| &part.column).chain(self.columns.iter().copied());
         let list = columns.map(String::as_str).chain([table.rowid.unwrap_or("NULL")]);
-        let list = list.chain(rest.iter().map(String::as_str));
         format!("SELECT {} FROM {}", list.collect::<Vec<_>>().join(","), table.name)
     }
 
@@ -252,19 +238,30 @@ impl<'t> DiffScan<'t> {
         format!("{verb} INTO {name}({}) VALUES({})", columns.join(","), values.join(","))
     }
 
-    /// Counts a row in `tally`, and keeps its key as an example if there are not yet enough.
     fn count_row(&self, row: &Row<'_>, tally: &mut Tally) {
-        tally.rows += 1;
-        if tally.keys.len() == KEYS_MAX || self.key.is_empty() {
-            return;
-        }
-        let mut key = (0..self.key.len()).map(|at| literal(row, at)).collect::<Vec<_>>().join(",");
-        if let Some((end, _)) = key.char_indices().nth(KEY_CHARACTERS_MAX) {
-            // The checksum distinguishes keys that have the same prefix.
-            key = format!("{}...#{:08x}", &key[..end], crc32c::crc32c(key.as_bytes()));
-        }
-        tally.keys.push(if self.key.len() > 1 { format!("({key})") } else { key });
+        tally.add((0..self.key.len()).map(|at| row.get_ref_unwrap(at)));
     }
+}
+
+impl Tally {
+    /// Counts a row, and keeps its key as an example if there are not yet enough.
+    pub(crate) fn add<'v>(&mut self, key: impl ExactSizeIterator<Item = ValueRef<'v>>) {
+        self.rows += 1;
+        if self.keys.len() < KEYS_MAX && key.len() > 0 {
+            self.keys.push(label(key));
+        }
+    }
+}
+
+/// Formats the key of a row for a message.
+pub(crate) fn label<'v>(key: impl ExactSizeIterator<Item = ValueRef<'v>>) -> String {
+    let is_list = key.len() > 1;
+    let mut key = key.map(literal_of).collect::<Vec<_>>().join(",");
+    if let Some((end, _)) = key.char_indices().nth(KEY_CHARACTERS_MAX) {
+        // The checksum distinguishes keys that have the same prefix.
+        key = format!("{}...#{:08x}", &key[..end], crc32c::crc32c(key.as_bytes()));
+    }
+    if is_list { format!("({key})") } else { key }
 }
 
 /// Builds the WHERE clause for one key. An empty key yields no clause, so the statement matches all
@@ -278,7 +275,12 @@ fn filter(key: &[KeyPart], value: impl Fn(usize) -> String) -> String {
 }
 
 fn is_same(row: &Row<'_>, pair: &Row<'_>, at: usize) -> bool {
-    match (row.get_ref_unwrap(at), pair.get_ref_unwrap(at)) {
+    is_identical(row.get_ref_unwrap(at), pair.get_ref_unwrap(at))
+}
+
+/// Whether two values have the same type and the same bytes.
+pub(crate) fn is_identical(first: ValueRef<'_>, second: ValueRef<'_>) -> bool {
+    match (first, second) {
         (ValueRef::Real(a), ValueRef::Real(b)) => a.to_bits() == b.to_bits(),
         (a, b) => a == b,
     }

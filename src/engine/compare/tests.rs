@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
-use super::{Comparison, Purpose};
+use super::Comparison;
 
 /// Definitions of a table `t` with the columns `k`, `a` and `b`.
 const TABLES: &[&str] = &[
@@ -114,7 +114,7 @@ impl Files {
     }
 
     fn compare(&self) -> Comparison {
-        Comparison::of([&self.old, &self.new], &[], Purpose::Exact).unwrap()
+        Comparison::exact([&self.old, &self.new], &[]).unwrap()
     }
 
     /// Applies the SQL to the old file, checks the result, and returns the SQL.
@@ -196,7 +196,7 @@ fn text_after_a_definition_is_refused() {
     let change = "CREATE TABLE t(a); PRAGMA writable_schema=ON;
                   UPDATE sqlite_schema SET sql = sql || '; DROP TABLE log' WHERE name = 't'";
     let files = Files::new("CREATE TABLE log(what)", change);
-    assert!(Comparison::of([&files.old, &files.new], &[], Purpose::Exact).is_err());
+    assert!(Comparison::exact([&files.old, &files.new], &[]).is_err());
 }
 
 #[test]

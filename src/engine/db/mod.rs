@@ -26,7 +26,6 @@
 //! | `virtual_file/` | presents such a state to SQLite as a file with a path |
 //! | `vfs_adapter` | the safe interface that all our VFSes implement |
 //! | `temporary_vfs` | adds checksums to SQLite's temporary files |
-//! | `clock_reads` | detects whether SQL reads the clock |
 //! | `sql/` | analysis of SQL text: tokens, statement classes, pragmas |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
 //! | `running/` | the list of running work, and how to kill it |
@@ -65,7 +64,6 @@ pub(crate) mod btree_page;
 mod cache;
 pub mod capture;
 mod check;
-pub(crate) mod clock_reads;
 mod export;
 mod files;
 #[cfg(any(test, fuzzing))]
@@ -89,7 +87,6 @@ pub(crate) mod virtual_file;
 mod write;
 mod write_back;
 
-pub use crate::released::diff;
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub(crate) use check::{index_scan, untrusted};
 pub(crate) use export::pipe;
@@ -103,14 +100,12 @@ pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::session_reader;
 pub(crate) use run::raw::is_keyword;
-pub(crate) use run::{bind, codes, effects, extensions, heap, query_log, session_step};
+pub(crate) use run::{codes, effects, extensions, heap, query_log, session_step};
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
-pub(crate) use sql::{
-    assignment, class, decoder, lost_state, nesting, pragmas, raw_bytes, statement, tokens,
-};
+pub(crate) use sql::{class, decoder, lost_state, nesting, pragmas, raw_bytes, statement, tokens};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub(crate) use write::changes::database_bytes_after;
-pub(crate) use write::draft::{SpooledFile, unless_files_fail};
+pub(crate) use write::draft::unless_files_fail;
 pub use write::{apply, drafting};
 pub(crate) use write::{calls, idempotency, mirror, patched_file, redact, report, summary};
 pub(crate) use write_back::WriteBackGoal;

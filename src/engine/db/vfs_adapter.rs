@@ -13,7 +13,6 @@
 //! | `run::vfs` | `checksum_vfs` | write connections: the draft, and a frozen clock |
 //! | `cache::file` | the default | read connections: shows the write-back cache |
 //! | `virtual_file::vfs` | the default | shows a historical state as a database |
-//! | `clock_reads` | the default | finds out whether an expression reads the clock |
 //!
 //! The first two make themselves the default VFS. SQLite never calls two methods of one file at the
 //! same time, so the methods of a file take `&mut self`.

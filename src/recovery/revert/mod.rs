@@ -14,19 +14,19 @@
 //! | file | purpose |
 //! |---|---|
 //! | `steps` | plans, rehearses and applies a revert |
-//! | `rehearsal` | reads the later writes, and dry-runs the script |
 //! | `source` | reads states and statements from the undo log or from an archive |
 //! | `requests` | lists the reverted requests, and decides whether they belong together |
 //! | `last_write` | searches the history for the caller's last command (no I/O) |
+//! | `reused_keys` | finds the tables in which no id was reused, for a restore of tables |
 //! | `report` | the result that a node sends and the client prints |
 //! | `refusal` | the reasons why a revert stops early |
 //! | `sql/` | generates the script, for a revert and for a restore of tables |
 
 mod last_write;
 mod refusal;
-mod rehearsal;
 mod report;
 mod requests;
+mod reused_keys;
 mod source;
 mod sql;
 mod steps;
@@ -37,9 +37,10 @@ pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
 pub(crate) use report::{
     RevertFields, RevertReport, RevertStep, SameRowsRequest, SameRowsResponse,
 };
+pub(crate) use reused_keys::tables_with_same_rows;
 pub(crate) use source::{HostResult, RevertHost, RevertSource};
 pub(crate) use sql::{
-    ConflictCounts, ConflictTracker, NewId, Remedy, ReusedParents, RevertError, RevertOptions,
-    RevertPlan, RevertTarget, list_statements, tables_with_same_rows,
+    ConflictCounts, DryRun, NewId, Rehearsed, Resolution, RevertError, RevertOptions, RevertPlan,
+    RevertTarget, list_statements,
 };
 pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};

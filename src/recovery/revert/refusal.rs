@@ -121,12 +121,6 @@ impl RevertRefusal {
         }
     }
 
-    /// Whether regenerating the script may make the revert succeed.
-    pub(crate) fn may_be_outdated(&self) -> bool {
-        matches!(self, Self::Outdated)
-            || matches!(self, Self::Script(error) if error.may_be_outdated())
-    }
-
     /// Returns the refusal for a load (a replacement of the whole database) at or after the start
     /// of `target`.
     pub(super) fn for_load(load: u64, target: RevertTarget) -> Self {

@@ -9,9 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::refusal::{RefusalKind, RevertRefusal};
-use super::sql::{
-    ALREADY_REVERTED, ConflictCounts, NewId, Remedy, ReusedParents, RevertError, RevertTarget,
-};
+use super::sql::{ConflictCounts, Conflicts, NewId, Resolution, RevertError, RevertTarget};
 use crate::engine::compare::Difference;
 use crate::engine::compare::report::DiffReport;
 use crate::recovery::restore::Point;
@@ -24,16 +22,8 @@ pub(crate) struct RevertReport {
     /// The other parts (ranges of entries) of the last command, newest first. Writes by other
     /// senders lie between them.
     pub(crate) earlier_parts: Vec<RevertTarget>,
-    /// Whether `choice` mentions later commands that were not chosen.
-    pub(crate) has_skipped: bool,
-    /// The entry that the revert itself has written, if known.
-    pub(crate) revert_entry: Option<u64>,
-    /// A description of how the last write was chosen.
-    pub(crate) choice: String,
     /// Set if the choice is ambiguous: a line with the reason, then one line for each candidate.
     pub(crate) doubt: Option<String>,
-    /// For each candidate listed in `doubt`, its target if it can be reverted.
-    pub(crate) candidates: Vec<Option<RevertTarget>>,
     /// The requests and their changes, as text for the user.
     pub(crate) preview: String,
     /// The fields of `quorlite revert --json` that are known so far.
@@ -45,10 +35,10 @@ pub(crate) struct RevertReport {
     /// The numbers of conflict-free and conflicting rows. Set if `--conflicts` is given or would be
     /// accepted.
     pub(crate) doubts: Option<ConflictCounts>,
-    /// The alternative advice, if `--conflicts` would revert nothing.
-    pub(crate) remedy: Option<Remedy>,
-    /// Whether a concurrent write has invalidated the script.
-    pub(crate) is_outdated: bool,
+    /// The sets of further options with which nothing would conflict.
+    pub(crate) remedies: Vec<Vec<Resolution>>,
+    /// After a conflict, a table whose old rows can be put next to the present ones.
+    pub(crate) old_table: Option<String>,
     /// The entry of an earlier revert of the same target, if this run only writes its conflicts
     /// file again.
     pub(crate) reverted_by: Option<u64>,
@@ -69,10 +59,7 @@ pub(crate) struct RevertFields {
     pub(crate) requests: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) changes: Option<DiffReport>,
-    /// The later statements that wrote the entry's values again. The revert keeps those values.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) kept_statements: Option<Vec<String>>,
-    /// The later statements whose effect the revert may undo.
+    /// The later statements that may have depended on the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) doubtful_statements: Option<Vec<String>>,
     /// The newer rows to which `--new-ids` gives free ids.
@@ -109,50 +96,29 @@ pub(crate) struct SameRowsResponse {
     pub(crate) since: Point,
     /// The lower-case names of the tables in which no key has been reused by another row.
     pub(crate) same_rows: BTreeSet<String>,
-    #[serde(default)]
-    pub(crate) reused: ReusedParents,
 }
 
 impl RevertReport {
-    pub(crate) fn explain(&self, refusal: &RevertRefusal) -> String {
-        match (refusal, self.doubts) {
-            (RevertRefusal::Script(error), Some(counts)) if !self.is_outdated => {
-                error.explain_with_counts(counts, true)
-            }
-            _ => refusal.to_string(),
-        }
-    }
-
-    /// Whether `--conflicts` would get past the refusal in this report.
+    /// Whether `--conflicts` would get past the refusal in this report, and revert something.
     pub(crate) fn offers_conflicts(&self) -> bool {
-        !self.is_reverted && self.remedy.is_none() && (self.doubts.is_some() || self.is_outdated)
+        let mut changes = self.fields.iter().flat_map(|fields| &fields.changes);
+        !self.is_reverted
+            && self.doubts.is_some_and(ConflictCounts::has_conflicts)
+            && changes.any(|changes| !changes.is_equal)
     }
 
-    /// Records `refusal` in the report, together with the conflicts or statements that it lists.
+    /// Records `refusal` in the report, together with the conflicts that it lists.
     pub(crate) fn refuse(&mut self, refusal: &RevertRefusal) {
-        let mut reason = self.explain(refusal);
         match refusal {
-            RevertRefusal::Script(RevertError::Conflicts { count, first, .. }) => {
+            RevertRefusal::Script(RevertError::Conflicts(Conflicts { count, first, .. })) => {
                 let fields = self.fields.get_or_insert_default();
                 fields.conflicts = Some(first.iter().map(|conflict| json!(conflict)).collect());
                 fields.conflict_count = Some(*count);
-                // The target is already reverted, which causes all the other conflicts.
-                if let Some(reverted) =
-                    first.iter().find(|conflict| conflict.why.ends_with(ALREADY_REVERTED))
-                {
-                    self.preview.clear();
-                    reason = format!(
-                        "{}; quorlite history --grep revert lists the reverts",
-                        reverted.why
-                    );
-                }
             }
-            RevertRefusal::Script(RevertError::Hidden(statements)) => {
-                self.fields.get_or_insert_default().doubtful_statements = Some(statements.clone());
-            }
+            RevertRefusal::Script(RevertError::AlreadyReverted(_)) => self.preview.clear(),
             _ => {}
         }
-        self.refusal = Some((refusal.kind(), reason));
+        self.refusal = Some((refusal.kind(), refusal.to_string()));
     }
 
     /// Prefixes `refusal` with the list of candidates, if any, because its advice may refer to the
@@ -185,7 +151,7 @@ mod tests {
         // Release 0.5.0 wrote all of these keys except `newer`.
         let changes = json!({ "differences": [], "equal": true, "pragmas": {}, "newer": 1 });
         let all = json!({
-            "changes": changes, "conflict_count": 1, "doubtful_statements": [], "kept_statements": ["a"],
+            "changes": changes, "conflict_count": 1, "doubtful_statements": [],
             "conflicts": [{ "name": "t", "row": null, "why": "b" }],
             "new_ids": [{ "new": 9, "old": 2, "table": "t" }], "requests": [[]], "newer": 1,
         });

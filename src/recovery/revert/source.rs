@@ -9,8 +9,7 @@
 //! trigger has no index to use. A changed row that is longer than a page may require reading the
 //! whole database.
 //!
-//! With an archive, only the statements show whether a key was reused. An archive also cannot show
-//! that a load (a replacement of the whole database) was undone.
+//! An archive cannot show that a load (a replacement of the whole database) was undone.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -62,7 +61,7 @@ pub(crate) struct RevertSource {
     checked: u64,
     /// Keeps alive the states whose paths have been returned to callers.
     states: Vec<VirtualDatabase>,
-    /// The copy of the live database, kept until a dry run has modified it.
+    /// The copy of the live database, kept until other writes have outdated it.
     live: Option<TempCopy>,
     /// Ranges of entries without lasting effect. Each begins with a load and ends with the load
     /// that restored the previous database.
@@ -106,16 +105,15 @@ impl RevertSource {
         self.undo_log().map(|undo_log| undo_log.newest().entry.min(self.end))
     }
 
-    pub(super) fn undone(&self) -> &[RangeInclusive<u64>] {
-        &self.undone
-    }
-
     /// Ignores `entry` and all later entries. Returns false for an archive, which does not support
     /// this.
     pub(super) fn end_before(&mut self, entry: u64) -> bool {
-        self.end = entry - 1;
-        self.discard_live();
-        self.undo_log().is_some()
+        let is_local = self.undo_log().is_some();
+        if is_local {
+            self.end = entry - 1;
+            self.discard_live();
+        }
+        is_local
     }
 
     /// Drops the copy of the live database, and deletes its file if it has one.
@@ -125,7 +123,7 @@ impl RevertSource {
         }
     }
 
-    pub(super) fn undo_log(&self) -> Option<&UndoReader> {
+    fn undo_log(&self) -> Option<&UndoReader> {
         match &self.records {
             HistoryStore::Local { undo_log, .. } => Some(undo_log),
             HistoryStore::Archive(_) => None,

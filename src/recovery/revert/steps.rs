@@ -1,41 +1,43 @@
 //! Drives a revert through its three steps, each of which adds to the `RevertReport`.
 //!
 //! 1. `PlannedRevert::new` compares the states before and after the target entries.
-//! 2. `rehearse` generates the SQL script and dry-runs it on a copy of the live database. With
-//!    `--conflicts`, it excludes conflicting rows until the script succeeds.
+//! 2. `rehearse` reads the later writes, generates the SQL script and dry-runs it on a copy of the
+//!    live database.
 //! 3. `apply` runs the script on the cluster.
 //!
-//! Other clients may write between these steps. `apply` therefore reads the later writes again
-//! before the script runs, and once more afterwards if another entry came just before it.
+//! Other clients may write between these steps. `apply` therefore reads the newest writes before
+//! the script runs, and once more afterwards if another entry came just before it.
 
 use std::io::Write as _;
+use std::path::PathBuf;
 
 use super::refusal::{RevertFailure, RevertRefusal};
-use super::rehearsal::RevertRehearsal;
 use super::report::RevertReport;
-use super::requests::RevertedRequests;
+use super::requests::{RevertedRequests, command_of};
 use super::source::{HostResult, RevertHost, RevertSource};
-use super::sql::{
-    ConflictTracker, RemedySearch, RevertError, RevertOptions, RevertPlan, RevertTarget,
-};
+use super::sql::{DryRun, Rehearsed, RevertError, RevertOptions, RevertPlan, RevertTarget};
 use crate::engine::compare::report as differences;
 use crate::engine::db::history::LoggedStatement;
 use crate::engine::db::virtual_file::TempCopy;
 
-/// With `--conflicts`, a script that a concurrent write has invalidated is regenerated, up to this
-/// many attempts. On a node that happens at most once, because other writes are then blocked.
+/// A script that a concurrent write has invalidated is regenerated, up to this many attempts. On a
+/// node, other writes are blocked from the first attempt on.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
 
 pub(crate) struct PlannedRevert {
-    pub(crate) plan: RevertPlan,
+    plan: RevertPlan,
     pub(crate) requests: RevertedRequests,
     target: RevertTarget,
-    rehearsal: RevertRehearsal,
-    conflicts: ConflictTracker,
+    options: RevertOptions,
+    /// The statements of the same entry that came after the reverted request, newest first.
+    following: Vec<LoggedStatement>,
+    /// The temporary files for the script and for the conflicts.
+    files: [PathBuf; 2],
+    rehearsed: Option<Rehearsed>,
+    /// The last entry of the undo log that the plan has taken into account.
+    last_read: Option<u64>,
     /// Keeps alive the states before and after one request, if only that request is reverted.
     _separated: Option<[TempCopy; 2]>,
-    /// False if the script was written without a dry run.
-    is_rehearsed: bool,
 }
 
 impl PlannedRevert {
@@ -78,33 +80,33 @@ impl PlannedRevert {
             following = entry.requests.drain(number..).flatten().rev().collect();
             entry.requests.drain(..index);
         }
-        let whole_command = options.whole_command;
-        let mut plan = RevertPlan::for_entry((target.last, request), states, options)?;
-        plan.begin_at(target.first);
-        let mut conflicts = ConflictTracker::new([temp_file()?, temp_file()?, temp_file()?]);
-        let (replay_file, script) = (temp_file()?, temp_file()?);
+        // VACUUM changes only row ids.
+        let is_maintenance =
+            |change: &LoggedStatement| change.is_recorded() && !change.may_have_changed();
+        if !target.is_range()
+            && !entry.requests.is_empty()
+            && entry.requests.iter().flatten().all(is_maintenance)
+        {
+            return Err(RevertError::Nothing.into());
+        }
+        let plan =
+            RevertPlan::for_entry(RevertTarget { request, ..target }, states, entry.foreign_keys)?;
+        let files = [temp_file()?, temp_file()?];
         let requests = if target.is_range() {
-            requests_of_range(target, plan.may_hide_changes(), &mut conflicts, source, host)?
+            requests_of_range(target, plan.may_hide_changes(), source, host)?
         } else {
-            entry
-                .requests
-                .iter()
-                .flatten()
-                .rev()
-                .for_each(|change| conflicts.record_reverted(change));
             RevertedRequests::for_entry(entry.requests, plan.may_hide_changes())
         };
-        let command = requests.only_command().filter(|_| whole_command);
-        let rehearsal =
-            RevertRehearsal { target, command, following, replay_file, script, last_read: None };
         Ok(Self {
             plan,
             requests,
             target,
-            rehearsal,
-            conflicts,
+            options,
+            following,
+            files,
+            rehearsed: None,
+            last_read: None,
             _separated: separated,
-            is_rehearsed: false,
         })
     }
 
@@ -120,120 +122,108 @@ impl PlannedRevert {
         }
     }
 
-    /// Writes the script and checks that it works on the live data, without modifying that data. If
-    /// `is_applied_next`, the dry run of a large script may be skipped.
+    /// Writes the script and checks that it works on the live data, without modifying that data.
     pub(crate) fn rehearse<H: RevertHost>(
         &mut self,
-        is_applied_next: bool,
+        dry_run: DryRun,
         source: &mut RevertSource,
         host: &mut H,
         report: &mut RevertReport,
     ) -> HostResult<(), H> {
-        let Self { plan, rehearsal, conflicts, .. } = self;
-        let mut live = rehearsal.prepare(plan, source, host)?;
+        host.begin_step("reading the later writes")?;
+        self.read_later(source, host, None)?;
         // The response to the earlier revert may have been lost, along with its conflicts file.
-        if plan.writes_conflicts()
-            && let Some(earlier) = plan.reverted_with_file()
+        if let Some(earlier) = self.plan.reverted_with_file().filter(|_| self.options.conflicts)
             && source.end_before(earlier)
         {
             report.reverted_by = Some(earlier);
-            live = rehearsal.prepare(plan, source, host)?;
+            self.plan.forget_later();
+            self.read_later(source, host, None)?;
         }
-        if conflicts.adopt_recreated(plan, &live)? {
-            rehearsal.prepare(plan, source, host)?;
-        }
-        self.is_rehearsed = !(is_applied_next
-            && report.reverted_by.is_none()
-            && plan.can_skip_dry_run()
-            && plan.write_script(&live, &rehearsal.script).is_ok());
-        let outcome = if self.is_rehearsed { rehearsal.run(plan, source, host)? } else { Ok(()) };
+        host.begin_step(&format!("rehearsing {} rows", self.plan.rows()))?;
+        let live = source.live(host)?;
+        let files = [live.as_path(), &self.files[0]];
+        // Without the dry run, a row that a constraint refuses would be missing from the file.
+        let dry_run = if self.options.conflicts { DryRun::Always } else { dry_run };
+        let rehearsed = self.plan.rehearse(&self.options, files, dry_run);
         source.check_reads()?;
-        self.report_preview(report)?;
-        self.report_later(report);
-        if let Err(error) = outcome {
-            self.exclude_conflicts(error, source, host, report)?;
-            self.report_preview(report)?;
-            self.report_later(report);
-        }
-        if self.plan.writes_conflicts() {
-            report.doubts = Some(self.conflicts.counts(&self.plan)?);
-        }
-        Ok(())
-    }
-
-    /// Excludes the conflicting rows from the plan after the dry run has failed with `error`.
-    /// Without `--conflicts`, it only counts them for the refusal, and looks for another remedy if
-    /// that option would revert nothing.
-    fn exclude_conflicts<H: RevertHost>(
-        &mut self,
-        error: RevertError,
-        source: &mut RevertSource,
-        host: &mut H,
-        report: &mut RevertReport,
-    ) -> HostResult<(), H> {
-        let Self { plan, rehearsal, conflicts, .. } = self;
-        if !plan.can_exclude_rows(&error) {
-            return Err(error.into());
-        }
-        let search = RemedySearch::new(plan, &error);
-        let excluded = conflicts
-            .exclude_conflicts(plan, &error, |plan| rehearsal.prepare_and_run(plan, source, host));
-        source.check_reads()?;
-        let counts = excluded.and_then(|()| Ok(conflicts.counts(plan)?));
-        // If only schema definitions conflict, `--conflicts` has nothing to do.
-        report.doubts =
-            counts.as_ref().ok().copied().filter(|counts| counts.in_doubt > 0 || !plan.is_empty());
-        if plan.writes_conflicts() {
-            return if counts.map(|_| report.doubts.is_some())? {
-                Ok(())
-            } else {
-                Err(error.into())
-            };
-        }
-        if report.doubts.is_some() && plan.is_empty() {
-            report.remedy = Some(search.finish(plan, |plan| {
-                matches!(rehearsal.prepare_and_run(plan, source, host), Ok(Ok(())))
-            }));
+        self.report_preview(rehearsed.as_ref().ok(), report)?;
+        let (rehearsed, error) = match rehearsed.map(|done| (done.check(&self.options), done)) {
+            Ok((Ok(()), done)) => {
+                self.rehearsed = Some(done);
+                return Ok(());
+            }
+            Ok((Err(error), done)) => (Some(done), error),
+            Err(error) => (None, error),
+        };
+        if matches!(error, RevertError::Conflicts(_) | RevertError::Failed(_)) {
+            host.begin_step("looking for a way around the conflicts")?;
+            report.remedies = self.plan.find_remedies(&self.options, files, rehearsed.as_ref());
+            report.old_table = self.plan.old_table().map(str::to_owned);
+            source.check_reads()?;
         }
         Err(error.into())
     }
 
-    /// Runs the script, unless writes during the rehearsal or the user's confirmation have
-    /// invalidated it. [`RevertSource::check`] must have succeeded just before.
+    /// Passes the new later writes to the plan, and returns whether its script is still valid. Once
+    /// the script has been applied, only the writes before its `comment` count.
+    fn read_later<H: RevertHost>(
+        &mut self,
+        source: &mut RevertSource,
+        host: &mut H,
+        comment: Option<&str>,
+    ) -> HostResult<bool, H> {
+        let live = source.live(host)?;
+        let command = self.requests.only_command().filter(|_| self.options.whole_command);
+        // A request of the reverted command that changed nothing has nothing to revert, and must
+        // not be preserved as a later write either.
+        let is_reverted_too = |change: &LoggedStatement| {
+            command.is_some()
+                && (change.is_unchanged || !change.may_have_changed())
+                && command_of(std::slice::from_ref(change)) == command
+        };
+        let Self { plan, target, following, .. } = self;
+        let is_valid = plan.read_later(&live, &mut |known, record| -> HostResult<(), H> {
+            let mut counts = comment.is_none();
+            source.visit((known.max(target.last), u64::MAX), host, &mut |change| {
+                if counts && !is_reverted_too(&change) {
+                    record(&change);
+                }
+                counts |= change.script_comment() == comment;
+            })?;
+            following
+                .iter()
+                .filter(|change| known == 0 && !is_reverted_too(change))
+                .for_each(record);
+            Ok(())
+        });
+        self.last_read = source.newest();
+        source.check_reads()?;
+        Ok(is_valid??)
+    }
+
+    /// Runs the script. If writes during the rehearsal or the user's confirmation have invalidated
+    /// it, it is generated again.
     pub(crate) fn apply<H: RevertHost>(
         &mut self,
         source: &mut RevertSource,
         host: &mut H,
         report: &mut RevertReport,
     ) -> HostResult<(), H> {
-        let writes_file = self.plan.writes_conflicts();
-        if writes_file && self.has_work(report) {
+        if report.reverted_by.is_none() {
             host.hold_writes()?;
-            source.check(self.target, host)?;
         }
-        // A script whose dry run was skipped gets a second attempt, which is rehearsed.
-        let mut attempts =
-            if writes_file { ATTEMPTS_MAX } else { 1 + u32::from(!self.is_rehearsed) };
-        loop {
-            attempts -= 1;
+        for attempts_left in (0..ATTEMPTS_MAX).rev() {
+            source.check(self.target, host)?;
             match self.attempt(source, host, report) {
-                Err(RevertFailure::Refused(error)) if error.may_be_outdated() => {
-                    if attempts == 0 {
-                        report.is_outdated = true;
-                        return Err(error.into());
-                    }
-                }
+                Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::Outdated(_))))
+                    if attempts_left > 0 => {}
                 done => return done,
             }
-            source.check(self.target, host)?;
             source.discard_live();
-            self.plan.renew()?;
-            self.rehearse(false, source, host, report)?;
+            self.rehearse(DryRun::Always, source, host, report)?;
         }
-    }
-
-    fn has_work(&self, report: &RevertReport) -> bool {
-        report.reverted_by.is_none() && !self.plan.is_empty()
+        Ok(())
     }
 
     /// Runs the script once, unless later writes have invalidated it, and checks them again
@@ -244,37 +234,35 @@ impl PlannedRevert {
         host: &mut H,
         report: &mut RevertReport,
     ) -> HostResult<(), H> {
-        let has_work = self.has_work(report) || !self.plan.writes_conflicts();
-        let Self { plan, rehearsal, conflicts, .. } = self;
-        if has_work
-            && !rehearsal.has_read_up_to(source.newest())
-            && !rehearsal.read_later(plan, source, host, None)?
-        {
-            return Err(RevertRefusal::Outdated.into());
+        let is_current = self.last_read.is_some() && self.last_read == source.newest();
+        if !is_current && !self.read_later(source, host, None)? {
+            // They were read with an outdated schema.
+            self.plan.forget_later();
+            return Err(RevertError::Outdated(
+                "a write since the preview concerns its rows".to_owned(),
+            )
+            .into());
         }
-        source.discard_live();
-        if plan.writes_conflicts() {
+        let rehearsed = self.rehearsed.take().ok_or(RevertRefusal::Outdated)?;
+        if self.options.conflicts {
             host.begin_step("writing the conflicting rows")?;
-            let file = conflicts.write_file(plan, &source.live(host)?);
+            let file = self.plan.write_conflicts(&rehearsed, [&source.live(host)?, &self.files[1]]);
             source.check_reads()?;
             host.keep_conflicts(file?)?;
+            if rehearsed.is_empty || report.reverted_by.is_some() {
+                return Ok(());
+            }
         }
-        if !has_work {
+        host.begin_step(&format!("writing {} rows", rehearsed.counts.proved))?;
+        let entry = host.apply(&self.files[0])?;
+        report.is_reverted = true;
+        if entry.is_some() && entry == self.last_read.map(|last| last + 1) {
             return Ok(());
         }
-        host.begin_step(&format!("writing {} rows", plan.rows()))?;
-        report.revert_entry = host.apply(&rehearsal.script)?;
-        let previous = report.revert_entry.map(|entry| entry.saturating_sub(1));
-        report.is_reverted = true;
         // A write that invalidates the script may also have been committed just before it.
-        let is_valid = if rehearsal.has_read_up_to(previous) {
-            Ok(true)
-        } else {
-            let caught_up = source.catch_up::<H>();
-            caught_up
-                .and_then(|end| rehearsal.read_later(plan, source, host, previous.or(Some(end))))
-        };
-        self.report_later(report);
+        let is_valid = source
+            .catch_up::<H>()
+            .and_then(|_| self.read_later(source, host, Some(&rehearsed.comment)));
         let reason = match is_valid {
             Ok(true) => return Ok(()),
             Ok(false) => return Err(RevertRefusal::ConcurrentWrite(self.target).into()),
@@ -284,18 +272,31 @@ impl PlannedRevert {
         Err(RevertRefusal::Unchecked { target: self.target, reason }.into())
     }
 
-    fn report_preview(&self, report: &mut RevertReport) -> Result<(), RevertError> {
-        let (mut text, fields) = (Vec::new(), report.fields.get_or_insert_default());
+    /// Reports what the script does or, without one, what the target has changed.
+    fn report_preview(
+        &self,
+        rehearsed: Option<&Rehearsed>,
+        report: &mut RevertReport,
+    ) -> Result<(), RevertError> {
+        let (mut text, fields, preview) =
+            (Vec::new(), report.fields.get_or_insert_default(), &self.plan.preview);
+        let changes = rehearsed.map_or(&preview.differences, |done| &done.differences);
         let object = if self.target.is_range() { "them" } else { "it" };
         writeln!(text, "{}:\n{}reverting {object}:", self.target, self.requests.lines())?;
-        differences::write(&self.plan.preview, &mut text)?;
+        differences::write_lists(changes, &preview.pragmas, &mut text)?;
+        if changes.is_empty() && preview.pragmas.is_empty() {
+            writeln!(text, "  changes nothing")?;
+        }
         report.preview = String::from_utf8_lossy(&text).into_owned();
-        fields.changes = Some(differences::describe(&self.plan.preview));
-        report.differences.clone_from(&self.plan.preview.differences);
-        text.extend(self.plan.kept_statements().concat().bytes());
+        fields.changes = Some(differences::describe_lists(changes, &preview.pragmas));
+        fields.doubtful_statements = rehearsed.map(|done| done.statements.clone());
+        fields.new_ids = rehearsed.map(|done| done.new_ids.clone());
+        report.differences.clone_from(changes);
+        let counts = rehearsed.map(|done| done.counts);
+        report.doubts = counts.filter(|counts| self.options.conflicts || counts.has_conflicts());
         // The checksum omits the rows, because the user has agreed to leave conflicting rows
         // unchanged, and each write by the application may add one.
-        if self.plan.writes_conflicts() {
+        if self.options.conflicts {
             text.clear();
         }
         // The requests include their times, which distinguish them from those of another timeline.
@@ -303,21 +304,12 @@ impl PlannedRevert {
         report.shown = format!("{:08x}", crc32c::crc32c(&text));
         Ok(())
     }
-
-    /// Reports how the revert affects later writes.
-    fn report_later(&self, report: &mut RevertReport) {
-        let fields = report.fields.get_or_insert_default();
-        fields.kept_statements = Some(self.plan.kept_statements());
-        fields.doubtful_statements = Some(self.plan.uncertain_statements());
-        fields.new_ids = Some(self.plan.new_ids());
-    }
 }
 
-/// Collects the requests of a range of entries, and also records their statements in `conflicts`.
+/// Collects the requests of a range of entries.
 fn requests_of_range<H: RevertHost>(
     target: RevertTarget,
     may_hide_changes: bool,
-    conflicts: &mut ConflictTracker,
     source: &RevertSource,
     host: &mut H,
 ) -> HostResult<RevertedRequests, H> {
@@ -329,7 +321,6 @@ fn requests_of_range<H: RevertHost>(
         if backwards.last().is_some_and(|later| !change.is_in_same_request(later)) {
             count(&mut backwards);
         }
-        conflicts.record_reverted(&change);
         backwards.push(change);
     })?;
     count(&mut backwards);

@@ -27,6 +27,10 @@ const EDIT: &str = "UPDATE t SET n = 7 WHERE id = 5";
 const BY_NAME: &str = "UPDATE t SET n = 0 WHERE id IN
     (SELECT u.id FROM t u JOIN p ON p.id = u.p WHERE name = 'a')";
 
+const ASSUME: &str = "--assume-unaffected";
+const MAY_BE_ANOTHER: &str = "may be another row that has taken the same key";
+const LISTED: &str = "may have done something else";
+
 /// Runs `start`, then `mistake`, then the `later` statements. Returns the entry of the mistake.
 fn make_mistake(server: &Server, start: &str, mistake: &str, later: &[&str]) -> String {
     server.execute(&[start]);
@@ -68,8 +72,6 @@ fn later_changes_to_other_rows_are_no_conflict() {
             (ZERO, &["INSERT INTO t VALUES(4, 1, 1)", "DELETE FROM t WHERE id = 4", ADD][..]),
             (ZERO, &["REPLACE INTO t VALUES(4, 1, 1)", ADD, "REPLACE INTO t VALUES(4, 1, 2)"]),
             (DELETE, &["REPLACE INTO p VALUES(3, 'c')", "UPDATE p SET name = 'x' WHERE id = 2"]),
-            (ZERO, &[BY_NAME, "UPDATE p SET name = 'a'", ADD]),
-            (DELETE, &[BY_NAME]),
             (DELETE, &["DELETE FROM t WHERE p = 1"]),
         ] {
             run(&server, &["revert", &make_mistake(&server, start, mistake, later)], "");
@@ -82,22 +84,87 @@ fn later_changes_to_other_rows_are_no_conflict() {
 fn a_new_row_never_gets_the_values_of_the_one_whose_key_it_took() {
     let server = Options::default().start();
     let later = ["DELETE FROM t WHERE id = 3", "INSERT INTO t(p, n) VALUES(1, 0)"];
-    let entry = make_mistake(&server, START, ZERO, &later);
-    run(&server, &["revert", &entry], "row 3: it has been deleted, and a newer row has its key");
-    run(&server, &["revert", &entry, "--skip-rows"], "");
-    assert_as_without_mistake(&server, START, &later);
-    run(
-        &server,
-        &["revert", &make_mistake(&server, START, ZERO, &[&later.join(";")])],
-        "--same-rows",
+    for later in [&later[..], &[&later.join(";")]] {
+        let entry = make_mistake(&server, START, ZERO, later);
+        run(&server, &["revert", &entry], &format!("row 3: it {MAY_BE_ANOTHER}"));
+        let reply = server.post_bytes(&format!("/db/archive/revert?conflicts&index={entry}"), b"");
+        assert_eq!(reply.status(), 200);
+        assert_as_without_mistake(&server, START, later);
+    }
+}
+
+#[test]
+fn a_row_whose_key_the_mistake_has_changed_is_not_doubled() {
+    let server = Options::default().start();
+    let entry = make_mistake(&server, START, "UPDATE t SET id = id + 2 WHERE id = 3", &[EDIT]);
+    run(&server, &["revert", &entry, "--keep-later"], "row 5: it has been edited");
+    run(&server, &["revert", &entry, "--overwrite"], "");
+    assert_as_without_mistake(&server, START, &[EDIT]);
+}
+
+#[test]
+fn new_ids_do_not_hide_that_a_trigger_has_missed_a_deleted_row() {
+    let server = Options::default().start();
+    let start = format!(
+        "{START}; CREATE TRIGGER a AFTER INSERT ON p BEGIN UPDATE t SET n = n + 5 WHERE id = 2; END"
     );
+    let later = ["INSERT INTO p VALUES(3, 'c')", "INSERT INTO t(n) VALUES(0)"];
+    let entry = make_mistake(&server, &start, "DELETE FROM t", &later);
+    run(&server, &["revert", &entry, "--new-ids"], "INSERT INTO p");
+}
+
+#[test]
+fn the_deeper_work_of_recursive_triggers_counts() {
+    let server = Options::default().start();
+    run(&server, &["settings", "set", "recursive-triggers", "true"], "");
+    for (action, later) in [
+        ("DELETE FROM t WHERE id = old.id + 1", "DELETE FROM t WHERE id = 1"),
+        ("DELETE FROM t WHERE p = old.id", "DELETE FROM t WHERE id = 1"),
+        ("UPDATE t SET n = n + 1 WHERE id = 3", "REPLACE INTO t VALUES(1, 1, 1)"),
+    ] {
+        let start = format!(
+            "{START}; UPDATE t SET p = id - 1; CREATE TRIGGER d AFTER DELETE ON t BEGIN {action}; END"
+        );
+        let mistake = "UPDATE t SET id = 9, p = NULL WHERE id = 3";
+        run(&server, &["revert", &make_mistake(&server, &start, mistake, &[later])], LISTED);
+    }
+}
+
+#[test]
+fn a_write_to_unknown_rows_keeps_only_the_values_that_have_changed() {
+    let server = Options::default().start();
+    let later = ["UPDATE t SET p = 1 WHERE id = 2", "UPDATE t SET n = 5 WHERE id IN (SELECT 1)"];
+    let entry = make_mistake(&server, START, ZERO, &later);
+    run(&server, &["revert", &entry, "--keep-later", ASSUME], "");
+    assert_as_without_mistake(&server, START, &later);
+}
+
+#[test]
+fn a_revert_of_an_older_mistake_is_reported_when_a_newer_one_is_reverted() {
+    let server = Options::default().start();
+    let start = format!(
+        "{START}; CREATE TRIGGER a AFTER UPDATE OF p ON t
+         BEGIN UPDATE t SET n = new.p * 100 WHERE id = new.id; END"
+    );
+    let older = make_mistake(&server, &start, ZERO, &["UPDATE t SET p = 2 WHERE id = 1"]);
+    let newer = applied_index(&server).to_string();
+    run(&server, &["revert", &older], "");
+    run(&server, &["revert", &newer], "/* revert of entry");
+}
+
+#[test]
+fn a_later_foreign_key_does_not_lose_its_unique_index() {
+    let server = Options::default().start();
+    let later = ["CREATE TABLE c(name REFERENCES p(name))"];
+    let entry = make_mistake(&server, START, "CREATE UNIQUE INDEX i ON p(name)", &later);
+    run(&server, &["revert", &entry], "writes to c would fail: foreign key mismatch");
 }
 
 #[test]
 fn a_write_to_a_newer_row_by_its_id_moves_with_that_row() {
     let server = Options::default().start();
-    let add = ADD.replace('3', "2");
-    for (write, refusal) in [("UPDATE t SET n = 7 WHERE id IN (2, 3)", "n = 7"), (&add, "")] {
+    let add = "UPDATE t SET n = n + 1 WHERE id = 2";
+    for (write, refusal) in [("UPDATE t SET n = 7 WHERE id IN (2, 3)", "n = 7"), (add, "")] {
         let later = ["INSERT INTO t VALUES(NULL, 1, 5)", write];
         let entry = make_mistake(&server, START, "DELETE FROM t WHERE id > 1", &later);
         run(&server, &["revert", &entry, "--new-ids"], refusal);
@@ -108,27 +175,45 @@ fn a_write_to_a_newer_row_by_its_id_moves_with_that_row() {
 #[test]
 fn a_row_that_was_saved_again_under_its_id_is_not_doubled() {
     let server = Options::default().start();
+    let saved = "has saved a row under its key";
+    for (later, refusal) in [
+        (&["REPLACE INTO t VALUES(3, 2, 35)"][..], saved),
+        (&["INSERT INTO t(id, p, n) VALUES(3, 2, 30)"], "an equal row has been inserted"),
+        (
+            &["INSERT INTO t VALUES(NULL, 1, 1), (3, 2, 35) ON CONFLICT DO UPDATE SET n = 35"],
+            "row 3",
+        ),
+    ] {
+        let entry = make_mistake(&server, START, "DELETE FROM t WHERE id = 3", later);
+        run(&server, &["revert", &entry, "--new-ids"], refusal);
+    }
+    let upsert = "INSERT INTO t VALUES(2, 1, 1) ON CONFLICT DO UPDATE SET n = n + 1";
+    let entry = make_mistake(&server, START, "DELETE FROM t WHERE id < 3", &[upsert]);
+    run(&server, &["revert", &entry, "--new-ids", "--keep-later"], "");
+    assert_eq!(server.value(ROWS), "[1,1,10],[2,1,1],[3,2,30]");
+    // These rows may or may not be the deleted one, which only the user can know.
     for later in [
-        &["REPLACE INTO t VALUES(3, 2, 35)"][..],
-        &["INSERT INTO t(id, p, n) VALUES(3, 2, 30)", ADD],
-        &["INSERT INTO t VALUES(NULL, 1, 1), (3, 2, 35) ON CONFLICT DO UPDATE SET n = 35"],
+        &["INSERT INTO t(id, p, n) VALUES(3, 2, 30)", ADD][..],
         &["UPDATE t SET id = 3 WHERE id = 1"],
     ] {
         let entry = make_mistake(&server, START, "DELETE FROM t WHERE id = 3", later);
-        run(&server, &["revert", &entry, "--new-ids"], "may have named the id");
+        run(&server, &["revert", &entry], "another row has taken its key");
     }
 }
 
 #[test]
-fn a_child_that_is_older_than_the_newer_parent_stays_with_the_old_one() {
+fn only_the_children_since_the_mistake_follow_a_parent_to_its_new_id() {
     let server = Options::default().start();
-    let later = [
-        "INSERT INTO t VALUES(4, 2, 40)",
-        "INSERT INTO p(id, name) VALUES(NULL, 'c')",
-        "INSERT INTO t SELECT 5, max(id), 50 FROM p",
-    ];
+    let later =
+        ["INSERT INTO p(id, name) VALUES(NULL, 'c')", "INSERT INTO t SELECT 5, max(id), 50 FROM p"];
     let entry = make_mistake(&server, START, "DELETE FROM p WHERE id = 2", &later);
-    run(&server, &["revert", &entry, "--new-ids", "--same-rows"], "");
+    run(
+        &server,
+        &["revert", &entry],
+        "t, if newer rows get other ids: foreign keys are not enforced",
+    );
+    run(&server, &["revert", &entry, "--new-ids"], "foreign keys are not enforced");
+    run(&server, &["revert", &entry, "--new-ids", ASSUME], "");
     assert_as_without_mistake(&server, START, &later);
 }
 
@@ -136,22 +221,22 @@ fn a_child_that_is_older_than_the_newer_parent_stays_with_the_old_one() {
 fn a_deleted_parent_comes_back_to_edited_children_unless_its_key_was_used_again() {
     let server = Options::default().start();
     let (mistake, edit) = ("DELETE FROM p WHERE id = 2", "UPDATE t SET n = 7 WHERE id = 2");
-    let (child, refusal) = ("INSERT INTO t VALUES(4, 2, 40)", "p, row ");
-    let [other, same] = [9, 2].map(|id| {
-        [format!("INSERT INTO p VALUES({id}, 'c')"), "DELETE FROM p WHERE name = 'c'".to_owned()]
-    });
+    let (child, refusal) = ("INSERT INTO t VALUES(4, 2, 40)", LISTED);
+    let other = ["INSERT INTO p VALUES(9, 'c')", "DELETE FROM p WHERE id = '9'"];
+    let same = ["INSERT INTO p VALUES(2, 'c')", "DELETE FROM p WHERE name = 'c'"];
     let in_one_entry = format!("{}; {child}; {}", same[0], same[1]);
     let moved = ["UPDATE p SET id = 2 WHERE id = 1", child, "UPDATE p SET id = 1 WHERE id = 2"];
     let without_rowid = START.replace("name);", "name) WITHOUT ROWID;");
     for start in [START, &without_rowid, &START.replace("INTEGER", "TEXT")] {
+        let nine = if start.contains("INTEGER") { "9" } else { "'9'" };
         for (later, refusal) in [
             (&[edit][..], ""),
             (&[child], ""),
-            (&[&other[0], edit, &other[1], child], ""),
+            (&[other[0], edit, &other[1].replace("'9'", nine), child], ""),
             (&[edit, "REPLACE INTO p VALUES(1, 'x')"], ""),
-            (&[&same[0], child, &same[1]], refusal),
+            (&[same[0], child, same[1]], refusal),
             (&[&in_one_entry], refusal),
-            (&moved, refusal),
+            (&moved, "p, row "),
         ] {
             run(&server, &["revert", &make_mistake(&server, start, mistake, later)], refusal);
             if refusal.is_empty() {
@@ -168,8 +253,8 @@ fn restoring_a_deleted_row_with_a_reverted_value_needs_an_option() {
     let mistake = make_mistake(&server, START, ZERO, &[DELETE]);
     let deletion = applied_index(&server).to_string();
     run(&server, &["revert", &mistake], "");
-    run(&server, &["revert", &deletion], "--keep-computed accepts that");
-    run(&server, &["revert", &deletion, "--keep-computed"], "");
+    run(&server, &["revert", &deletion], "except deleted rows");
+    run(&server, &["revert", &deletion, ASSUME], "");
     assert_eq!(server.value(ROWS), "[1,1,10],[2,2,0],[3,2,30]");
 }
 
@@ -184,30 +269,33 @@ fn a_subquery_that_the_entry_affected_is_reported() {
 }
 
 #[test]
-fn a_subquery_runs_again_only_if_it_does_not_read_the_clock() {
+fn a_write_whose_rows_a_subquery_selects_is_reported() {
     let server = Options::default().start();
-    for (date, refusal) in [("date('2020-01-01')", ""), ("date()", "JOIN p")] {
-        let later = BY_NAME.replace("'a'", &format!("'a' AND {date} > '2000'"));
-        run(&server, &["revert", &make_mistake(&server, START, ZERO, &[&later])], refusal);
-        if refusal.is_empty() {
-            assert_as_without_mistake(&server, START, &[&later]);
-        }
+    for mistake in [ZERO, DELETE] {
+        run(&server, &["revert", &make_mistake(&server, START, mistake, &[BY_NAME])], "JOIN p");
     }
 }
 
 #[test]
-fn a_trigger_that_stores_the_time_does_not_make_a_later_addition_conflict() {
+fn a_value_that_a_trigger_has_recomputed_stays_unless_it_comes_from_a_wrong_one() {
     let server = Options::default().start();
-    for time in ["CURRENT_TIMESTAMP", "datetime()", "julianday()", "strftime('%s')"] {
+    for (value, refusal) in [
+        ("random()", ""),
+        ("random() + new.p", ""),
+        ("random() + new.n", "has read the wrong value of \"n\""),
+        ("coalesce(stamp, 1) * 2", "has set \"stamp\" again"),
+        ("'the same each time'", "has set \"stamp\" again"),
+    ] {
         let start = format!(
-            "{START}; ALTER TABLE t ADD updated_at;
+            "{START}; ALTER TABLE t ADD stamp;
              CREATE TRIGGER touch AFTER UPDATE ON t
-             BEGIN UPDATE t SET updated_at = {time} WHERE id = new.id; END"
+             BEGIN UPDATE t SET stamp = {value} WHERE id = new.id; END"
         );
-        // Without options, the revert succeeds only if no statement needs to be repeated.
-        run(&server, &["revert", &make_mistake(&server, &start, ZERO, &[ADD])], "");
-        assert_as_without_mistake(&server, &start, &[ADD]);
-        assert_eq!(server.value("SELECT group_concat(id) FROM t WHERE updated_at NOTNULL"), "3");
+        run(&server, &["revert", &make_mistake(&server, &start, ZERO, &[ADD])], refusal);
+        if refusal.is_empty() {
+            assert_as_without_mistake(&server, &start, &[ADD]);
+            assert_eq!(server.value("SELECT group_concat(id) FROM t WHERE stamp NOTNULL"), "3");
+        }
     }
 }
 
@@ -235,8 +323,15 @@ fn a_table_restore_is_refused_only_if_a_key_was_reused() {
     let server = Options::default().start();
     for (later, refusal) in [
         (&[ADD, "ALTER TABLE p ADD more", "UPDATE p SET name = 'x'"][..], ""),
-        (&["DELETE FROM t WHERE id = 3", "INSERT INTO t(p) VALUES(1)"], "differs from the file"),
-        (&["DELETE FROM p WHERE id = 2", "INSERT INTO p(name) VALUES('c')"], "the wrong parent"),
+        (
+            &["UPDATE p SET id = id + 10; UPDATE p SET id = 13 - id"],
+            "its parent may be another row",
+        ),
+        (&["DELETE FROM t WHERE id = 3", "INSERT INTO t(p) VALUES(1)"], MAY_BE_ANOTHER),
+        (
+            &["DELETE FROM p WHERE id = 2", "INSERT INTO p(name) VALUES('c')"],
+            "its parent may be another row",
+        ),
     ] {
         let entry = make_mistake(&server, START, DELETE, later);
         run(&server, &["restore", "--before", &entry, "--table", "t", "--only-missing"], refusal);
@@ -249,7 +344,7 @@ fn a_table_restore_is_refused_only_if_a_key_was_reused() {
 #[test]
 fn an_entry_that_a_restore_has_undone_is_not_reverted_again() {
     let server = Options::default().start();
-    for (table, refusal) in [("t", "a restore, which may have taken it back"), ("p", "")] {
+    for (table, refusal) in [("t", "/* restore of tables */"), ("p", "")] {
         let entry = make_mistake(&server, START, ADD, &["INSERT INTO p VALUES(3, 'c')"]);
         run(&server, &["restore", "--before", &entry, "--table", table], "");
         server.execute(&[ADD]);
@@ -259,10 +354,9 @@ fn an_entry_that_a_restore_has_undone_is_not_reverted_again() {
 }
 
 #[test]
-fn neither_a_revert_nor_a_filled_column_blocks_a_restore() {
+fn a_filled_column_does_not_block_a_restore() {
     let server = Options::default().start();
-    let entry = make_mistake(&server, START, DELETE, &[ZERO, ADD]);
-    run(&server, &["revert", &applied_index(&server).to_string()], "");
+    let entry = make_mistake(&server, START, DELETE, &[ZERO]);
     run(&server, &["restore", "--before", &entry, "--table", "t", "--only-missing"], "");
     assert_eq!(server.value(ROWS), "[1,1,0],[2,2,20],[3,2,0]");
 }
@@ -270,22 +364,22 @@ fn neither_a_revert_nor_a_filled_column_blocks_a_restore() {
 #[test]
 fn a_row_that_would_be_gone_without_the_entry_too_is_no_conflict() {
     let server = Options::default().start();
-    let (last, deleted) = ("DELETE FROM t WHERE id = 5", "it has been deleted");
+    let (last, read) = ("DELETE FROM t WHERE id = 5", "has read the wrong value");
     let logged = format!(
         "{START}; CREATE TRIGGER d AFTER DELETE ON t BEGIN INSERT INTO p(name) VALUES(old.n); END"
     );
     for (start, mistake, later, refusal) in [
         (START, ZERO, &[DELETE, ADD][..], ""),
-        (START, ZERO, &["DELETE FROM t WHERE n < 25 AND id < 3"], ""),
         (START, INSERT, &[EDIT, last], ""),
         (START, INSERT, &["DELETE FROM t WHERE id > 2"], ""),
-        (START, INSERT, &[last, "INSERT INTO t VALUES(5, 1, 50)"], ""),
-        (START, ZERO, &["DELETE FROM t WHERE n < 25"], "row 3: it has been deleted"),
-        (START, ZERO, &["UPDATE t SET p = 1 WHERE n = 20", "DELETE FROM t WHERE p = 2"], deleted),
-        (START, ZERO, &["UPDATE t SET id = 9, n = n WHERE id = 2"], deleted),
-        (START, INSERT, &["UPDATE t SET id = 9 WHERE id = 5"], deleted),
-        (START, "UPDATE t SET id = 5 WHERE id = 1", &[last], deleted),
-        (logged.as_str(), ZERO, &[DELETE], deleted),
+        (START, "UPDATE t SET id = 5 WHERE id = 1", &[last], ""),
+        (START, INSERT, &[last, "INSERT INTO t VALUES(5, 1, 50)"], MAY_BE_ANOTHER),
+        (START, ZERO, &["DELETE FROM t WHERE n < 25 AND id < 3"], read),
+        (START, ZERO, &["DELETE FROM t WHERE n < 25"], read),
+        (START, ZERO, &["UPDATE t SET p = 1 WHERE n = 20", "DELETE FROM t WHERE p = 2"], LISTED),
+        (START, ZERO, &["UPDATE t SET id = 9, n = n WHERE id = 2"], read),
+        (START, INSERT, &["UPDATE t SET id = 9 WHERE id = 5"], "row 5"),
+        (logged.as_str(), ZERO, &[DELETE], read),
     ] {
         run(&server, &["revert", &make_mistake(&server, start, mistake, later)], refusal);
         if refusal.is_empty() {
@@ -295,23 +389,27 @@ fn a_row_that_would_be_gone_without_the_entry_too_is_no_conflict() {
 }
 
 #[test]
-fn an_edit_of_an_inserted_row_is_dropped_only_with_drop_edits() {
+fn an_edit_of_an_inserted_row_is_dropped_only_with_overwrite() {
     let server = Options::default().start();
     for start in [START, &START.replace("INTEGER", "TEXT")] {
         let later = [EDIT, ADD, DELETE, "INSERT INTO t VALUES(6, 1, 60)"];
         let entry = make_mistake(&server, start, INSERT, &later);
-        let others = ["revert", &entry, "--same-rows", "--skip-rows", "--keep-columns"];
-        run(&server, &others, "see --drop-edits in");
-        run(&server, &["revert", &entry, "--drop-edits"], "");
+        run(&server, &["revert", &entry, ASSUME], "it has been edited");
+        run(&server, &["revert", &entry, "--overwrite"], "");
         assert_as_without_mistake(&server, start, &later);
     }
-    let (parent, changed) = ("INSERT INTO p VALUES(3, 'c')", "row 5: it has been changed\n");
+    let parent = "INSERT INTO p VALUES(3, 'c')";
     for (mistake, later, refusal) in [
-        (INSERT, "DELETE FROM t WHERE id = 5; INSERT INTO t(n) VALUES(1)", changed),
-        (INSERT, "INSERT INTO t(id) VALUES(5) ON CONFLICT DO UPDATE SET n = 1", changed),
-        (parent, "UPDATE p SET name = 'x'; INSERT INTO t(p) VALUES(3)", "no parent 3"),
+        (INSERT, "DELETE FROM t WHERE id = 5; INSERT INTO t(n) VALUES(1)", MAY_BE_ANOTHER),
+        (
+            parent,
+            "UPDATE p SET name = 'x'; INSERT INTO t(p) VALUES(3)",
+            "other rows refer to it (table t)",
+        ),
     ] {
         let entry = make_mistake(&server, START, mistake, &[later]);
-        run(&server, &["revert", &entry, "--drop-edits"], refusal);
+        run(&server, &["revert", &entry, "--overwrite"], refusal);
     }
+    let upsert = "INSERT INTO t(id) VALUES(5) ON CONFLICT DO UPDATE SET n = 1";
+    run(&server, &["revert", &make_mistake(&server, START, INSERT, &[upsert])], "has saved a row");
 }

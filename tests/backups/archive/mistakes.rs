@@ -19,16 +19,9 @@ use crate::support::{Random, database, environment_number};
 
 const LATER_WRITES: usize = 20;
 
-/// The options that a refusal may advise, in the order in which a user tries them. No later write
-/// reuses a key.
-const ADVICE: [&str; 6] = [
-    "--same-rows",
-    "--same-parents",
-    "--trust-keys",
-    "--keep-columns",
-    "--skip-rows",
-    "--skip-statements",
-];
+/// The only advice that is followed. No later write computes a value from a wrong one, so this
+/// option must give the right result, whereas the others need the user's judgement.
+const ADVICE: &str = "--keep-later";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
@@ -176,7 +169,7 @@ impl Trial {
             .collect()
     }
 
-    /// Runs a client command, and repeats it with each option that a refusal advises.
+    /// Runs a client command, and repeats it with [`ADVICE`] if a refusal advises that.
     fn run_with_advice(&mut self, words: Vec<&str>, is_restore: bool) -> Outcome {
         let (host, mut outcome) = (self.server.http().to_string(), Outcome::AtOnce);
         let mut words: Vec<String> =
@@ -205,17 +198,13 @@ impl Trial {
                 ));
                 return Outcome::Wrong;
             }
-            let advice = |option: &&str| {
-                let (_, rest) = stderr.split_once(option)?;
-                let table =
-                    rest.split([' ', ';', '\n']).nth(1).filter(|_| *option == "--trust-keys");
-                Some(table.map_or(option.to_string(), |table| format!("{option}={table}")))
-            };
-            match ADVICE.iter().filter_map(advice).find(|option| !words.contains(option)) {
-                _ if status == 0 => return outcome,
-                Some(option) => words.push(option),
-                None => return Outcome::Refused,
+            if status == 0 {
+                return outcome;
             }
+            if outcome != Outcome::AtOnce || !stderr.contains(&format!("{ADVICE}\n")) {
+                return Outcome::Refused;
+            }
+            words.push(ADVICE.to_owned());
             outcome = Outcome::WithAdvice;
         }
     }

@@ -1,6 +1,5 @@
 //! Tests later writes that changed nothing only because a mistake had already made the same change.
-//! Such a write appears in the history, and a `revert` of the mistake either preserves its effect
-//! or reports it.
+//! Such a write appears in the history, and a `revert` of the mistake reports it as a conflict.
 
 use serde_json::{Value, json};
 
@@ -52,7 +51,7 @@ impl Incident {
 }
 
 #[test]
-fn the_intended_update_is_kept_whichever_api_sent_it() {
+fn the_intended_update_is_noticed_whichever_api_sent_it() {
     let incident = Incident::new(LOCK_ALL, &[]);
     let (server, lock) = (&incident.server, |id: &str| LOCK.replace('?', id));
     server.execute(&[&lock("1")]);
@@ -75,32 +74,29 @@ fn the_intended_update_is_kept_whichever_api_sent_it() {
         let (_, listed) = incident.run(words);
         assert!(listed.contains("WHERE id = 1  -- changed nothing"), "{listed}");
     }
-    incident.revert(&[], 0, "WHERE id = ? [5]");
+    incident.revert(&[], 1, "3 rows conflict-free, 6 conflicting");
+    incident.revert(&["--keep-later"], 0, "3 rows changed");
     assert_eq!(incident.active(), "789");
     assert_eq!(incident.run(&["revert", &applied_index(server).to_string()]).0, 0);
-    incident.revert(&["--reset-columns"], 0, "");
+    incident.revert(&["--overwrite"], 0, "");
     assert_eq!(incident.active(), "123456789");
 }
 
 #[test]
-fn the_intended_delete_is_reported_once_and_the_advice_leads_to_the_right_rows() {
+fn the_intended_delete_is_reported_and_the_advice_leads_to_the_right_rows() {
     let (incident, meant) =
         (Incident::new("DELETE FROM users", &[]), "DELETE FROM users WHERE id = 7");
     (0..3).for_each(|_| incident.server.execute(&[meant]));
     assert_eq!(incident.run(&["history"]).1.matches("WHERE id = ?").count(), 1);
-    incident.revert(
-        &[],
-        1,
-        "DELETE FROM users WHERE id = ?\nIf you know more, see --skip-statements",
-    );
+    incident.revert(&[], 1, "DELETE FROM users WHERE id = ?\nIf you have checked what is listed:");
     assert_eq!(incident.active(), "");
-    incident.revert(&["--skip-statements"], 0, "DELETE FROM users WHERE id = ?");
+    incident.revert(&["--assume-unaffected"], 0, "DELETE FROM users WHERE id = ?");
     incident.server.execute(&[meant]);
     assert_eq!(incident.active(), "12345689");
 }
 
 #[test]
-fn the_routes_keep_fully_logged_statements_and_report_the_others() {
+fn the_routes_report_the_statements_whose_values_are_not_logged() {
     let incident = Incident::new(LOCK_ALL, &["-history-no-parameters"]);
     let Incident { server, entry, .. } = &incident;
     server.post("/db/execute", &json!([LOCK.replace('?', "1"), [LOCK, 2]]));
@@ -109,11 +105,11 @@ fn the_routes_keep_fully_logged_statements_and_report_the_others() {
     await_archived(server);
     let post = |route: &str| server.post_bytes(&format!("/db/archive/{route}index={entry}"), b"");
     let preview = post("preview?").json();
-    let count = |key: &str| preview[key].as_array().unwrap().len();
-    assert_eq!(["kept_statements", "doubtful_statements"].map(count), [1, 2], "{preview}");
+    assert_eq!(preview["doubtful_statements"].as_array().unwrap().len(), 2, "{preview}");
+    assert_eq!(preview["remedies"][0], json!(["keep_later", "assume_unaffected"]), "{preview}");
     assert_eq!((post("revert?").status(), incident.active()), (409, json!("")));
     assert_eq!(
-        (post("revert?skip_statements&").status(), incident.active()),
+        (post("revert?keep_later&assume_unaffected&").status(), incident.active()),
         (200, json!("23456789"))
     );
 }
@@ -138,14 +134,12 @@ fn a_write_to_a_renamed_table_or_column_is_reported() {
         ],
     ] {
         let incident = Incident::new(LOCK_ALL, &[]);
-        incident.server.execute(&[rename, back]);
-        incident.revert(&["--dry-run"], 0, "");
         incident.server.execute(&[rename]);
         incident.server.execute(&[write]);
         incident.revert(&[], 1, "rename it back");
         incident.server.execute(&[back]);
-        incident.revert(&[], 1, write);
-        incident.revert(&["--skip-statements"], 0, write);
+        incident.revert(&[], 1, "a later migration may have given its name");
+        incident.revert(&["--assume-unaffected"], 0, "RENAME");
         incident.server.execute(&[rename, write, back]);
         assert_eq!(incident.active(), "13456789");
     }
@@ -155,7 +149,7 @@ fn a_write_to_a_renamed_table_or_column_is_reported() {
 fn a_wrong_value_that_was_saved_again_can_be_reset_after_the_revert() {
     let incident = Incident::new(LOCK_ALL, &[]);
     incident.server.post("/db/execute", &json!([[LOCK, 2]]));
-    incident.revert(&["-y"], 0, "own entry, which quorlite history --grep revert lists");
+    incident.revert(&["--keep-later"], 0, "8 rows changed");
     assert_eq!(incident.active(), "13456789");
     let revert_entry = applied_index(&incident.server).to_string();
     let (_, listed) = incident.run(&["history", "--grep", "revert"]);
@@ -165,12 +159,12 @@ fn a_wrong_value_that_was_saved_again_can_be_reset_after_the_revert() {
         "{listed}"
     );
     assert_eq!(incident.run(&["revert", &revert_entry]).0, 0);
-    incident.revert(&["--reset-columns"], 0, "");
+    incident.revert(&["--overwrite"], 0, "");
     assert_eq!(incident.active(), "123456789");
 }
 
 #[test]
-fn a_statement_that_cannot_run_again_does_not_affect_the_others() {
+fn only_the_statements_that_may_have_missed_a_deleted_row_are_reported() {
     let incident = Incident::new("DELETE FROM users WHERE id = 2", &[]);
     incident.server.execute(&[
         "ALTER TABLE users ADD z",
@@ -178,31 +172,26 @@ fn a_statement_that_cannot_run_again_does_not_affect_the_others() {
         "UPDATE users SET active = active - 10 WHERE id = 4",
         "UPDATE users SET active = 5 WHERE id < 3",
     ]);
-    for (option, status, advice) in
-        [("-y", 1, "may need repeating"), ("--skip-statements", 0, "already run on the others")]
-    {
+    for (option, status) in [("-y", 1), ("--assume-unaffected", 0)] {
         let (code, output) = incident.run(&["revert", &incident.entry, option]);
-        assert!(code == status && !output.contains("active - 10"), "{output}");
-        for text in ["z = 1", "active = 5", advice] {
-            assert!(output.contains(text), "{output}");
-        }
+        assert!(code == status && output.contains("active = 5"), "{output}");
+        assert!(!output.contains("active - 10") && !output.contains("z = 1"), "{output}");
     }
 }
 
 #[test]
 fn an_incremented_row_is_corrected_even_if_another_was_overwritten() {
-    for option in ["--keep-columns", "--skip-rows"] {
+    for (option, expected) in [("--keep-later", "1,9,50,100"), ("--overwrite", "1,9,1,1")] {
         let incident = Incident::new("UPDATE users SET active = 100 WHERE id < 5", &[]);
         for (value, id) in [("active + 8", 2), ("50", 3), ("100", 4)] {
             incident
                 .server
                 .execute(&[&format!("UPDATE users SET active = {value} WHERE id = {id}")]);
         }
-        let only = "1 conflicting:\n  users, row 3: it has been changed again in \"active\"\n\
-            If you know more, see --keep-columns and --skip-rows in";
-        incident.revert(&[], 1, only);
-        incident.revert(&[option], 0, "  2 rows changed: 1, 2\n");
+        let conflicts = "2 conflicting:\n  users, row 3: a later write has set \"active\" again\n";
+        incident.revert(&[], 1, conflicts);
+        incident.revert(&[option], 0, "");
         let values = incident.server.value("SELECT group_concat(active) FROM users WHERE id < 5");
-        assert_eq!(values, "1,9,50,100");
+        assert_eq!(values, expected);
     }
 }

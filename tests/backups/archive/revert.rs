@@ -53,7 +53,7 @@ fn the_customers_come_back_while_others_write() {
     assert!(status == 0 && stdout.contains("2 rows added: 1, 2"), "{stdout}{stderr}");
     assert_eq!(["customers", "notes", "t"].map(|table| count(&server, table)), [2, 0, written]);
     let (status, _, stderr) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && stderr.contains("it is taken back already"), "{stderr}");
+    assert!(status == 1 && stderr.contains("has already reverted it"), "{stderr}");
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn a_column_that_was_dropped_and_added_again_blocks_the_revert() {
     server.execute(&["ALTER TABLE goods DROP price", "ALTER TABLE goods ADD price"]);
     let migration = applied_index(&server).to_string();
     let (status, _, stderr) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && stderr.contains("column price was dropped"), "{stderr}");
-    assert_eq!(revert(&target, &server, &[&entry, "--same-columns", "--dry-run"]).0, 0);
+    assert!(status == 1 && stderr.contains("goods: a later migration"), "{stderr}");
+    assert_eq!(revert(&target, &server, &[&entry, "--assume-unaffected", "--dry-run"]).0, 0);
     assert_eq!(revert(&target, &server, &[&migration]).0, 0);
     let (status, _, stderr) = revert(&target, &server, &[&entry]);
     assert!(status == 0 && count(&server, "goods") == 2, "{stderr}");
@@ -120,15 +120,11 @@ fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
         "UPDATE customers SET name = 'Fiona' WHERE id = 1",
         "DELETE FROM customers WHERE id = 3",
         "INSERT INTO customers(name) VALUES ('eve')",
-        "CREATE VIRTUAL TABLE words USING fts5(word)",
-        "CREATE TRIGGER feed AFTER INSERT ON orders BEGIN INSERT INTO words VALUES(new.id); END",
     ]);
     let (status, _, stderr) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && stderr.contains("feed: the trigger is newer"), "{stderr}");
-    server.execute(&["DROP TRIGGER feed"]);
-    let (status, _, stderr) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && stderr.contains("customers, row 3"), "{stderr}");
-    assert_eq!(revert(&target, &server, &[&entry, "--same-parents"]).0, 0);
+    let only = "1 conflicting:\n  orders, row 2: its parent may be another row";
+    assert!(status == 1 && stderr.contains(only), "{stderr}");
+    assert_eq!(revert(&target, &server, &[&entry, "--assume-unaffected"]).0, 0);
     assert_eq!(count(&server, "orders"), 2);
 }
 

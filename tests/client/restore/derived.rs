@@ -36,6 +36,7 @@ const FEES: &str = "
     CREATE TRIGGER d AFTER DELETE ON line BEGIN UPDATE total SET n = n - old.amount; END";
 
 const RESTORE: &str = "restore --table line good.db --yes";
+const RESTORE_BOTH: &str = "restore --table line --table total good.db --yes";
 const REVERT: &str = "revert ENTRY --yes";
 
 /// Runs `start`, takes a backup, and runs `mistake`, `later` and `command`. Returns the total, or
@@ -52,7 +53,7 @@ fn total_after([start, mistake, later]: [&str; 3], command: &str) -> Option<f64>
     let digest = || server.get("/db/digest").json()["digest"].take();
     let (before, command) = (digest(), command.replace("ENTRY", &entry));
     let output = quorlite(&server, &command.split(' ').collect::<Vec<_>>()).run();
-    if output.status == Some(0) {
+    if output.status == Some(if command.contains("--conflicts") { 14 } else { 0 }) {
         return Some(server.value("SELECT n FROM total").as_f64().expect("a number"));
     }
     assert_eq!((output.status, digest()), (Some(1), before), "{output:?}");
@@ -68,13 +69,15 @@ fn a_total_depends_on_the_columns_behind_generated_columns_and_views() {
     let if_listed = "UPDATE total SET n = n - 1 WHERE id = (SELECT id FROM listed)";
     for (steps, command, expected) in [
         ([INVOICES, price, ""], REVERT, Some(20.0)),
-        ([INVOICES, price, ""], RESTORE, Some(20.0)),
+        ([INVOICES, price, ""], RESTORE, None),
+        ([INVOICES, price, ""], RESTORE_BOTH, Some(20.0)),
         ([INVOICES, price, "UPDATE line SET qty = 3"], REVERT, None),
         ([THROUGH_VIEW, delete, ""], REVERT, Some(30.0)),
         ([THROUGH_VIEW, delete, ""], RESTORE, None),
+        ([THROUGH_VIEW, delete, ""], RESTORE_BOTH, Some(30.0)),
         ([STOCK, "UPDATE total SET n = 0", sell], REVERT, None),
         ([STOCK, "UPDATE total SET n = 99", if_stocked], REVERT, None),
-        ([STOCK, "UPDATE total SET n = 99", if_listed], REVERT, Some(19.0)),
+        ([STOCK, "UPDATE total SET n = 99", if_listed], REVERT, None),
         ([STOCK, "UPDATE total SET n = 99", "UPDATE total SET n = n + free"], REVERT, None),
         ([STOCK, "UPDATE total SET n = 99", "UPDATE total SET n = n - 1"], REVERT, Some(19.0)),
     ] {
@@ -94,7 +97,8 @@ fn a_small_amount_is_not_mistaken_for_rounding() {
     assert_eq!(total_after([decimal, huge, cents], REVERT), None);
     let start = format!("{LARGE_TOTAL}; UPDATE total SET n = 5e12");
     let steps = [&start, "UPDATE total SET n = n + 1000", "UPDATE total SET n = n + 5"];
-    assert_eq!(total_after(steps, REVERT), Some(5e12 + 5.0));
+    assert_eq!(total_after(steps, REVERT), None);
+    assert_eq!(total_after([LARGE_TOTAL, steps[1], steps[2]], REVERT), Some(2e9 + 5.0));
 
     let payments = format!(
         "{LARGE_TOTAL}; CREATE TABLE line(id INTEGER PRIMARY KEY, amount, paid, note);

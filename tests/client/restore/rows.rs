@@ -5,6 +5,7 @@
 use super::tables::start_until_prompt;
 use super::{digest, put_database, restore};
 use crate::client::program::quorlite;
+use crate::promises::terminal::enter;
 use crate::support::server::Server;
 
 const SHOP: &str = "
@@ -41,11 +42,21 @@ impl RowsFixture {
         restore(&self.0, &words(options)).expect();
     }
 
-    fn assert_refuses(&self, options: &str, reason: &str) {
+    /// Returns the message.
+    fn assert_refuses(&self, options: &str, reason: &str) -> String {
         let before = digest(&self.0);
         let ran = restore(&self.0, &words(options));
         assert!(ran.status == Some(1) && ran.stderr.contains(reason), "{reason}: {ran:?}");
         assert_eq!(digest(&self.0), before);
+        ran.stderr
+    }
+
+    /// Asserts a refusal for `reason`, and runs the first command in it that contains `remedy`.
+    fn follow_refusal(&self, options: &str, reason: &str, remedy: &str) {
+        let refusal = self.assert_refuses(options, reason);
+        let command =
+            refusal.lines().find(|line| line.starts_with("  quorlite") && line.contains(remedy));
+        enter(&self.0, command.unwrap_or_else(|| panic!("{remedy}: {refusal}"))).expect();
     }
 
     /// Runs the SQL `meanwhile` while the client waits for confirmation. Asserts that the restore
@@ -61,6 +72,8 @@ impl RowsFixture {
     }
 }
 
+const ASSUME: &str = "--assume-unaffected";
+
 fn words(options: &str) -> Vec<&str> {
     options.split(' ').chain(["file"]).collect()
 }
@@ -72,11 +85,14 @@ fn a_reused_key_gets_no_children_of_another_row() {
     let reuse = "DELETE FROM customers WHERE id > 1; INSERT INTO customers(name) VALUES('zed')";
     fixture.0.execute(&["PRAGMA foreign_keys=ON"]);
     fixture.begin(SHOP, reuse);
-    fixture.assert_refuses(both, "row 2 of customers differs");
+    fixture.assert_refuses(both, "customers, row 2: it may be another row");
     fixture.write("INSERT INTO orders VALUES(9, 2, 'z')");
-    for options in ["--table orders --only-missing", "--table orders", "--table customers"] {
-        fixture
-            .assert_refuses(options, "customers, row 2: a row of orders may get the wrong parent");
+    for (options, reason) in [
+        ("--table orders --only-missing", "orders, row 2: its parent may be another row"),
+        ("--table orders", "orders, row 2: its parent may be another row"),
+        ("--table customers", "customers, row 2: it may be another row"),
+    ] {
+        fixture.assert_refuses(options, reason);
     }
     fixture.write(
         "BEGIN; PRAGMA defer_foreign_keys=ON; UPDATE customers SET id = 1000 WHERE id = 2;
@@ -87,7 +103,7 @@ fn a_reused_key_gets_no_children_of_another_row() {
 
     fixture.begin(SHOP, "DELETE FROM orders WHERE id = 3");
     let reuse = "REPLACE INTO customers VALUES(3, 'zed')";
-    fixture.assert_stops_after("--table orders --only-missing", reuse, "wrong parent");
+    fixture.assert_stops_after("--table orders --only-missing", reuse, "its parent may be another");
 }
 
 #[test]
@@ -98,8 +114,7 @@ fn an_updated_parent_matters_only_if_its_children_differ() {
     fixture.write("UPDATE customers SET name = 'fi' WHERE id = 1; DELETE FROM orders WHERE id = 2");
     fixture.assert_restores("--table customers --table orders --only-missing");
     fixture.write("DELETE FROM orders");
-    fixture.assert_refuses("--table orders", "a reused key\nIf you know more, see --same-rows");
-    fixture.assert_restores("--table orders --trust-keys customers");
+    fixture.follow_refusal("--table orders", "its parent may be another row", ASSUME);
     assert_eq!(fixture.0.value(OWNERS), "ann:a,declan:d,fi:f");
 }
 
@@ -123,12 +138,13 @@ fn rows_without_a_key_are_restored_once() {
         assert_eq!(fixture.0.value(all), expected, "twice after {since}");
     }
     fixture.begin(saved, "DELETE FROM t WHERE v > 'c'; INSERT INTO t(v) VALUES('f')");
-    fixture.assert_refuses(missing, "the place of old rows\nIf you know more, see --same-rows");
-    fixture.assert_restores("--table t --only-missing --same-rows -y");
+    fixture.follow_refusal(missing, "may be changed rows of the file", ASSUME);
     assert_eq!(fixture.0.value(all), "abbcdef");
 
+    fixture.begin(saved, "DELETE FROM t WHERE v = 'a'");
+    fixture.assert_stops_after(missing, "INSERT INTO t(v) VALUES('a')", "since the preview");
     fixture.begin(saved, "DELETE FROM t WHERE rowid < 3; INSERT INTO t(v) VALUES('f'), ('g')");
-    fixture.assert_stops_after(missing, "INSERT INTO t(v) VALUES('b')", "since the preview");
+    fixture.assert_stops_after(missing, "INSERT INTO t(v) VALUES('b')", "may be changed rows");
     fixture.assert_stops_after("--table t", "VACUUM", "since the preview");
     fixture.assert_restores("--table t");
     assert_eq!(fixture.0.value(all), "abbcde");
@@ -150,18 +166,19 @@ fn rows_are_restored_into_the_columns_that_both_sides_have() {
     let all = "SELECT group_concat(name || bought ORDER BY id) FROM customers";
     for options in ["--table customers --only-missing", "--table customers"] {
         fixture.begin(SHOP, since);
-        fixture.assert_restores(options);
+        // The file does not have the count of the customer who comes back.
+        fixture.follow_refusal(options, "customers: it may no longer match orders", ASSUME);
         fixture.write("INSERT INTO orders(customer) VALUES(1)");
         assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
     }
     fixture.write("UPDATE customers SET name = 'x' WHERE id = 1");
-    fixture.assert_restores("--table customers --trust-keys customers");
+    fixture.assert_restores("--table customers --assume-unaffected");
     assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
 
     fixture
         .write("DELETE FROM customers WHERE id = 2; ALTER TABLE customers RENAME name TO called");
     fixture.assert_refuses("--table customers --only-missing", "rename it back");
-    let trusting = "--table customers --trust-keys customers";
+    let trusting = "--table customers --assume-unaffected";
     fixture.assert_refuses(trusting, "trigger counts would fail: no such column: bought");
     fixture.write("DROP TRIGGER counts; CREATE VIEW v AS SELECT called FROM customers");
     fixture.assert_refuses(&format!("{trusting} --dry-run"), "view v would fail");
@@ -181,7 +198,7 @@ fn a_parent_that_cannot_be_compared_gets_no_children() {
             fixture.write("INSERT INTO orders VALUES(9, 3, 'z')");
             fixture.assert_refuses("--table customers", "cannot be compared");
         }
-        fixture.assert_restores(&format!("--table orders --only-missing --trust-keys {parent}"));
+        fixture.follow_refusal("--table orders --only-missing", parent, ASSUME);
     }
 }
 
@@ -198,8 +215,7 @@ fn a_reused_column_or_table_name_is_refused() {
          ALTER TABLE t RENAME z TO b",
     ] {
         fixture.begin(saved, &format!("DELETE FROM t WHERE id = 2; {migration}"));
-        fixture.assert_refuses("--table t --only-missing", "may be another column");
-        fixture.assert_restores("--table t --only-missing --same-columns");
+        fixture.follow_refusal("--table t --only-missing", "may be another column", ASSUME);
     }
     fixture.begin(saved, "DELETE FROM t WHERE id = 2; ALTER TABLE t RENAME TO u");
     fixture.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)");
@@ -241,15 +257,26 @@ const FOUND: &str = "SELECT group_concat(rowid) FROM words('fog')";
 fn an_index_that_triggers_fill_finds_the_rows() {
     let fixture = RowsFixture::new();
     let since = "INSERT INTO a VALUES(4, 'fog four'); DELETE FROM a WHERE id < 3";
-    for (options, when, old) in [
-        ("", "", "1,2"),
-        (", content=''", "", "1,2"),
-        (", content=a, content_rowid=id", "", "1,2"),
-        (", content=a, content_rowid=id", "WHEN ROW.id > 1", "2"),
+    for (options, when, can_merge, old) in [
+        ("", "", true, "1,2"),
+        (", content=''", "", false, "1,2"),
+        (", content=a, content_rowid=id", "", true, "1,2"),
+        (", content=a, content_rowid=id", "WHEN ROW.id > 1", false, "2"),
     ] {
         fixture.begin(&articles(options, when), since);
+        if can_merge {
+            fixture.assert_restores("--table a --only-missing");
+        } else {
+            fixture.assert_refuses("--table a --table words --only-missing", "words: it ");
+            fixture.follow_refusal(
+                "--table a --only-missing",
+                "may no longer match a",
+                "--as a_old",
+            );
+            fixture.write("INSERT OR IGNORE INTO a SELECT * FROM a_old");
+        }
         let logged = fixture.0.value("SELECT count(*) FROM log");
-        fixture.assert_restores("--table a --only-missing");
+        assert!(!can_merge || logged == 4, "{options}: {logged}");
         assert_eq!(fixture.0.value(FOUND), format!("{old},4"), "{options}");
         fixture.write("DELETE FROM a WHERE id = 2");
         fixture.assert_restores("--table a");
@@ -272,8 +299,7 @@ fn an_index_that_triggers_cannot_repair_is_reported() {
         + "CREATE TABLE b(body);
            CREATE TRIGGER too AFTER INSERT ON b BEGIN INSERT INTO words VALUES(new.body); END";
     fixture.begin(&saved, "DELETE FROM a; DROP TABLE a");
-    fixture.assert_refuses("--table a", "index words consistent; add --table b --table words");
-    fixture.assert_restores("--table a --table b --table words");
+    fixture.follow_refusal("--table a", "words: it may no longer match a", "--table words");
     assert_eq!(fixture.0.value(FOUND), "1,2");
 
     fixture
@@ -283,18 +309,26 @@ fn an_index_that_triggers_cannot_repair_is_reported() {
 
     for options in ["", ", content=''"] {
         fixture.begin(&articles(options, ""), "INSERT INTO a VALUES(4, 'fog'); DROP TABLE a");
-        fixture.assert_refuses("--table a --only-missing", "leave out --only-missing");
+        fixture.assert_refuses("--table a --only-missing", "words: it may no longer match a");
         fixture.assert_restores("--table a --table words");
         assert_eq!(fixture.0.value(FOUND), "1,2");
     }
 
     let plain = "CREATE TABLE a(id INTEGER PRIMARY KEY, body); INSERT INTO a VALUES(7, 'fog')";
     fixture.begin(plain, &format!("DROP TABLE a; {}", articles("", "")));
+    fixture.follow_refusal("--table a", "words: it may no longer match a", "--as a_old");
+    fixture.write("DELETE FROM a; INSERT INTO a SELECT * FROM a_old");
+    assert_eq!(fixture.0.value(FOUND), "7");
+
+    let mirror = articles(", content=a, content_rowid=id", "");
+    fixture.begin(plain, &format!("DROP TABLE a; {mirror}"));
     fixture.assert_restores("--table a");
     fixture.write("INSERT INTO a VALUES(8, 'fog')");
     assert_eq!(fixture.0.value(FOUND), "7,8");
+
+    fixture.begin(plain, &format!("DROP TABLE a; {}", articles("", "")));
     fixture.write("ALTER TABLE a RENAME body TO text");
-    fixture.assert_refuses("--table a", "drop it and its triggers");
+    fixture.assert_refuses("--table a", "trigger put would fail");
     fixture.write("DROP TRIGGER put; DROP TRIGGER take; DROP TABLE words");
     fixture.assert_restores("--table a");
 }
@@ -309,8 +343,7 @@ fn an_index_that_the_application_fills_gets_no_other_rows() {
     fixture.assert_restores("--table a --only-missing");
     assert_eq!(fixture.0.value(FOUND), "1");
     fixture.write("DELETE FROM a; INSERT INTO words(words) VALUES('delete-all')");
-    fixture.assert_refuses("--table a", "restore --table it with its table");
-    fixture.assert_restores("--table a --table words");
+    fixture.follow_refusal("--table a", "cannot be rebuilt", "--table words");
     assert_eq!(fixture.0.value(FOUND), "1");
 }
 
@@ -320,11 +353,11 @@ fn a_fixed_orphan_does_not_hide_a_new_one_without_row_ids() {
     let saved = "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO u VALUES(1);
         CREATE TABLE m(u REFERENCES u PRIMARY KEY) WITHOUT ROWID; INSERT INTO m VALUES(1)";
     fixture.begin(saved, "DELETE FROM u; INSERT INTO u VALUES(2); INSERT INTO m VALUES(2)");
-    fixture.assert_refuses("--table u", "m, row 2: it would have no parent 2 in u");
+    fixture.assert_refuses("--table u", "u, row 2: other rows refer to it");
 }
 
 #[test]
-fn a_balance_follows_restored_rows_or_its_trigger_is_reported() {
+fn a_balance_is_restored_only_together_with_its_rows() {
     let fixture = RowsFixture::new();
     let saved = "CREATE TABLE a(id INTEGER PRIMARY KEY, sum); INSERT INTO a VALUES(1, 0), (2, 0);
         CREATE TABLE m(id INTEGER PRIMARY KEY AUTOINCREMENT, a REFERENCES a ON DELETE CASCADE, n);
@@ -333,15 +366,32 @@ fn a_balance_follows_restored_rows_or_its_trigger_is_reported() {
         INSERT INTO m(a, n) VALUES(1, 600), (2, 400)";
     let sums = || fixture.0.value("SELECT group_concat(sum) FROM a");
     let since = "DELETE FROM m; INSERT INTO m(a, n) VALUES(1, 5)";
-    for (options, expected) in [("--table m --only-missing", "605,400"), ("--table m", "600,400")] {
-        fixture.begin(saved, since);
-        fixture.assert_restores(&format!("{options} --same-rows"));
-        assert_eq!(sums(), expected);
-    }
-    fixture.begin(saved, &format!("{since}; DELETE FROM a WHERE id = 2"));
-    fixture.assert_refuses("--table a --only-missing --same-rows", "the trigger paid keeps a.sum");
-    fixture.assert_restores("--table a --table m --only-missing --same-rows");
+    let reason = "a: it may no longer match m, because the trigger paid does not fire";
+    fixture.begin(saved, since);
+    fixture.follow_refusal("--table m", reason, "--table m --table a");
+    assert_eq!(sums(), "600,400");
+
+    fixture.begin(saved, since);
+    fixture.assert_refuses("--table a --table m --only-missing", reason);
+    fixture.follow_refusal("--table m --only-missing", reason, "--as m_old");
+    fixture.write("INSERT INTO m SELECT * FROM m_old");
     assert_eq!(sums(), "605,400");
+
+    let since =
+        "DELETE FROM m WHERE a = 2; DELETE FROM a WHERE id = 2; INSERT INTO m(a, n) VALUES(1, 5)";
+    // With AUTOINCREMENT, the changed account cannot be another one.
+    fixture.begin(&saved.replace("KEY, sum", "KEY AUTOINCREMENT, sum"), since);
+    fixture.follow_refusal("--table a --only-missing", reason, "--table a --table m");
+    assert_eq!(sums(), "605,400");
+}
+
+#[test]
+fn a_newer_total_does_not_lose_its_rows() {
+    let fixture = RowsFixture::new();
+    let saved = format!("{CHAIN}{ITEM_TRIGGERS} INSERT INTO c(id) VALUES(1)");
+    fixture.begin(&saved, "INSERT INTO o(c) VALUES(1); INSERT INTO i(o, cents) VALUES(1, 5)");
+    fixture.follow_refusal("--table i", "o: it may no longer match i", "--table o --table c");
+    assert_eq!(fixture.0.value("SELECT n + (SELECT count(*) FROM o) FROM c"), 0);
 }
 
 #[test]
@@ -355,7 +405,7 @@ fn rows_are_restored_from_a_file_in_another_encoding() {
 }
 
 #[test]
-fn a_copy_table_follows_and_other_derived_data_is_refused() {
+fn derived_data_is_not_left_behind() {
     let fixture = RowsFixture::new();
     let saved = |put: &str, take: &str| {
         format!(
@@ -370,14 +420,17 @@ fn a_copy_table_follows_and_other_derived_data_is_refused() {
     let (since, options) = ("DELETE FROM m WHERE id = 2", "--table m --only-missing");
     fixture
         .begin(&saved("INSERT INTO c VALUES(new.id, 1)", "DELETE FROM c WHERE id = old.id"), since);
-    fixture.assert_restores(options);
+    fixture.follow_refusal(options, "c: it may no longer match m", "--table c");
     assert_eq!(fixture.0.value("SELECT sum(n) FROM c"), 2);
+    let recount = "REPLACE INTO a SELECT 0, count(*) FROM m";
     for (put, take) in [
         ("INSERT INTO v VALUES(0, 1)", "INSERT INTO v VALUES(0, -1)"),
         ("UPDATE m SET n = n + 1 WHERE id = new.up", "UPDATE m SET n = n - 1 WHERE id = old.up"),
+        (recount, recount),
     ] {
         fixture.begin(&saved(put, take), since);
-        fixture.assert_refuses(options, "the trigger take keeps");
+        fixture.assert_refuses(options, "it may no longer match m");
+        fixture.assert_refuses(&format!("{options} --table a"), "it may no longer match m");
     }
 }
 
@@ -417,25 +470,25 @@ fn no_row_counts_twice_in_a_sum() {
         (recreate.as_str(), "--table i --only-missing", "1:100,1:7"),
         (cascade, "--table c --table o --table i --only-missing", "1:100,1:7"),
         ("DELETE FROM i; DROP TABLE o", "--table o --table i --only-missing", "1:100,1:7"),
-        (unrelated, "--table i", "1:100,1:9"),
     ] {
         fixture.begin(&saved, since);
         fixture.assert_restores(options);
         assert_eq!(sums(), expected, "{since}: {options}");
     }
-    fixture.write("DELETE FROM i WHERE o = 1");
-    let ran = restore(&fixture.0, &words("--table i --dry-run"));
-    assert!(format!("{ran:?}").contains("table o: its data from triggers follows"), "{ran:?}");
+    let reason = "o: it may no longer match i";
+    fixture.begin(&saved, unrelated);
+    fixture.follow_refusal("--table i", reason, "--table i --table o");
+    assert_eq!(sums(), "1:100,1:7");
 
     fixture.begin(&saved, &format!("{recreate} INSERT INTO i VALUES(9, 1, 5)"));
-    fixture.assert_refuses("--table i --only-missing", "the trigger i2 keeps o.total");
+    fixture.assert_refuses("--table i --only-missing", reason);
     fixture.write("DROP TRIGGER i1; DROP TRIGGER i2");
-    fixture.assert_restores("--table i --only-missing");
+    fixture.follow_refusal("--table i --only-missing", reason, ASSUME);
     assert_eq!(sums(), "1:105,1:7");
 }
 
 #[test]
-fn a_direct_change_of_a_sum_stays_unless_rows_might_count_twice() {
+fn a_sum_that_was_changed_directly_is_not_adjusted() {
     let fixture = RowsFixture::new();
     fixture.write(&format!(
         "{CHAIN}{ITEM_TRIGGERS} INSERT INTO c(id) VALUES(1); INSERT INTO o(c) VALUES(1), (1);
@@ -447,35 +500,35 @@ fn a_direct_change_of_a_sum_stays_unless_rows_might_count_twice() {
     };
     let totals = || fixture.0.value("SELECT group_concat(total) FROM o");
     let fee = "DELETE FROM i WHERE o = 1; UPDATE o SET total = total + 5 WHERE id = 1";
-    for (since, options, expected) in [
-        (fee.to_owned(), "--table i", "105,7"),
-        (format!("{fee}; INSERT INTO i(o, cents) VALUES(1, 20)"), "--table i", "110,7"),
-        (format!("{fee}; CREATE INDEX n ON c(n)"), "--table i --only-missing", "115,7"),
+    let reason = "o: it may no longer match i";
+    for (since, options) in [
+        (fee.to_owned(), "--table i"),
+        (format!("{fee}; INSERT INTO i(o, cents) VALUES(1, 20)"), "--table i"),
+        (format!("{fee}; CREATE INDEX n ON c(n)"), "--table i --only-missing"),
     ] {
         begin(&since);
-        let ran = restore(&fixture.0, &words(options));
-        assert!(ran.stderr.contains("the sums in o were also changed directly"), "{ran:?}");
-        ran.expect();
-        assert_eq!(totals(), expected, "{since}");
+        fixture.assert_refuses(options, reason);
+        fixture.assert_restores("--table i --table o");
+        assert_eq!(totals(), "100,7", "{since}");
     }
     let corrected = "DELETE FROM i WHERE o = 1; UPDATE o SET total = total + 100 WHERE id = 1";
     begin(corrected);
     fixture.assert_restores("--table i");
-    assert_eq!(totals(), "115,7");
+    assert_eq!(totals(), "100,7");
 
     begin(&format!("{corrected}; INSERT INTO i(o, cents) VALUES(1, 20)"));
-    fixture.assert_refuses("--table i --only-missing", "keeps o.total");
+    fixture.assert_refuses("--table i --only-missing", reason);
     begin(&format!("DROP TRIGGER i1; DROP TRIGGER i2; {fee}; {ITEM_TRIGGERS}"));
-    fixture.assert_refuses("--table i --only-missing", "keeps o.total");
+    fixture.assert_refuses("--table i --only-missing", reason);
 }
 
 #[test]
 fn a_missing_row_is_refused_if_its_trigger_affects_newer_rows() {
     let fixture = RowsFixture::new();
     let since = "DELETE FROM t; INSERT INTO t(k) VALUES(1)";
-    for step in [
-        "UPDATE t SET until = 1 WHERE k = new.k AND until IS NULL",
-        "SELECT RAISE(ABORT, 'taken') FROM t WHERE k = new.k",
+    for (step, is_linked) in [
+        ("UPDATE t SET until = 1 WHERE k = new.k AND until IS NULL", true),
+        ("SELECT RAISE(ABORT, 'taken') FROM t WHERE k = new.k", false),
     ] {
         let saved = format!(
             "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, k, until);
@@ -484,6 +537,11 @@ fn a_missing_row_is_refused_if_its_trigger_affects_newer_rows() {
         fixture.begin(&saved, since);
         fixture.assert_refuses("--table t --only-missing", "the trigger one");
         fixture.write("UPDATE t SET k = 3");
-        fixture.assert_restores("--table t --only-missing");
+        if is_linked {
+            fixture.assert_restores("--table t --only-missing");
+        } else {
+            fixture.follow_refusal("--table t --only-missing", "might refuse a row", ASSUME);
+        }
+        assert_eq!(fixture.0.value("SELECT group_concat(k) FROM t"), "1,2,3");
     }
 }

@@ -67,13 +67,13 @@ fn no_row_becomes_an_orphan() {
         "DELETE FROM users WHERE id = 1",
     ]);
     let before = digest(&server);
-    for (table, way) in [("users", "--yes"), ("orders", "--yes"), ("users", "--dry-run")] {
-        let ran = restore(&server, &["--table", table, way, "file"]);
-        assert_eq!(ran.status, Some(1), "{ran:?}");
-        assert!(
-            ran.stderr.contains("orders, row with ") && ran.stderr.contains("no parent"),
-            "{ran:?}"
-        );
+    let has_children = "users, row 4: other rows refer to it";
+    for (table, way, reason) in [
+        ("users", "--yes", has_children),
+        ("orders", "--yes", "orders, row 1: it would have no parent"),
+        ("users", "--dry-run", has_children),
+    ] {
+        restore(&server, &["--table", table, way, "file"]).fails(1, reason);
     }
     assert_eq!(digest(&server), before);
     restore(&server, &["--table", "users", "--table", "orders", "file"]).expect();
@@ -89,17 +89,17 @@ fn writes_after_the_preview_stay_or_stop_the_restore() {
     let (rename, update) =
         ("ALTER TABLE users RENAME id TO Id", "UPDATE users SET name = 'cyd' WHERE id = 3");
     let insert = "INSERT INTO users(name) VALUES('di')";
-    let (changed, in_the_way) = ("has changed since the preview", "has taken its key");
+    let changed = "changed since the preview";
     for (damage, meanwhile, typed, status, words, names) in [
         (delete, insert, "y\n", 0, "restored users", "1ann,2bob,3cy,4di"),
         (delete, insert, "n\n", 9, "nothing was changed", "1ann,2bob,4di"),
-        (delete, "INSERT INTO users VALUES(3, 'di')", "y\n", 1, in_the_way, "1ann,2bob,3di"),
+        (delete, "INSERT INTO users VALUES(3, 'di')", "y\n", 1, changed, "1ann,2bob,3di"),
         (delete, alter, "y\n", 1, changed, "1ann,2bob"),
         (rename, insert, "y\n", 1, changed, "1ann,2bob,3cy,4di"),
         (delete, "CREATE VIEW v AS SELECT 1", "y\n", 1, changed, "1ann,2bob"),
         (update, "REPLACE INTO users VALUES(3, 'di')", "y\n", 1, changed, "1ann,2bob,3di"),
-        (update, "INSERT INTO orders VALUES(3)", "y\n", 1, "wrong parent", "1ann,2bob,3cyd"),
-        (insert, "INSERT INTO orders VALUES(4)", "y\n", 1, "no parent", "1ann,2bob,3cy,4di"),
+        (update, "INSERT INTO orders VALUES(3)", "y\n", 0, "restored users", "1ann,2bob,3cy"),
+        (insert, "INSERT INTO orders VALUES(4)", "y\n", 1, "refer to it", "1ann,2bob,3cy,4di"),
     ] {
         restore(&server, &["file"]).expect();
         server.execute(&[damage]);
@@ -110,6 +110,19 @@ fn writes_after_the_preview_stay_or_stop_the_restore() {
         terminal.assert_exits(status);
         assert_eq!(server.value(NAMES), names);
     }
+}
+
+#[test]
+fn a_row_that_is_inserted_after_the_preview_does_not_stop_missing_rows() {
+    let server = shop();
+    server.execute(&["DELETE FROM users WHERE id = 3"]);
+    let words = ["restore", "--table", "users", "--only-missing", "file"];
+    let mut terminal = start_until_prompt(&server, &words);
+    server.execute(&["INSERT INTO users(name) VALUES('di')"]);
+    terminal.press("y\n");
+    terminal.expect("restored users");
+    terminal.assert_exits(0);
+    assert_eq!(server.value(NAMES), "1ann,2bob,3cy,4di");
 }
 
 #[test]

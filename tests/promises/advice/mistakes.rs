@@ -25,13 +25,13 @@ fn assert_rows(server: &Server, rows: &str) {
     assert_eq!(server.value("SELECT concat(group_concat(v)) FROM [Order Details]"), rows);
 }
 
-/// Drops a table and creates it again with a new row 1, so that only the old row 2 can be restored.
-/// `revert` must try to revert the given entry, and follow the advice in the refusal.
-fn table_was_created_again(revert: impl Fn(&Server, &str)) {
+/// Deletes all rows and inserts a new row 1, so that only the old row 2 can be restored. `revert`
+/// must try to revert the given entry, and follow the advice in the refusal.
+fn key_was_taken(revert: impl Fn(&Server, &str)) {
     let server = shop();
     server.execute(&["INSERT INTO [Order Details] VALUES(2, 'b')"]);
-    let entry = write(&server, "DROP TABLE [Order Details]");
-    server.execute(&[CREATE, "INSERT INTO [Order Details] VALUES(1, 'c')"]);
+    let entry = write(&server, DELETE);
+    server.execute(&["INSERT INTO [Order Details] VALUES(1, 'c')"]);
     revert(&server, &entry);
     assert_rows(&server, "c,b");
 }
@@ -46,7 +46,7 @@ fn post(server: &Server, route: &str, entry: &str) {
 fn client_revert() {
     for command in ["revert ENTRY", "restore --before ENTRY --table 'Order Details' --only-missing"]
     {
-        table_was_created_again(|node, entry| {
+        key_was_taken(|node, entry| {
             let stderr =
                 enter(node, &format!("quorlite {}", command.replace("ENTRY", entry))).stderr;
             let stderr = enter(node, stderr.lines().last().unwrap()).stderr;
@@ -56,13 +56,24 @@ fn client_revert() {
 }
 
 #[test]
+fn client_revert_with_the_table_created_again() {
+    let server = shop();
+    let entry = write(&server, "DROP TABLE [Order Details]");
+    server.execute(&[CREATE, "INSERT INTO [Order Details] VALUES(1, 'c')"]);
+    let stderr = enter(&server, &format!("quorlite revert {entry}")).stderr;
+    enter(&server, &advised(&stderr, "quorlite restore")).expect();
+    assert_rows(&server, "c");
+    assert_eq!(server.value("SELECT v FROM [Order Details_old]"), "a");
+}
+
+#[test]
 fn post_db_archive_revert() {
-    table_was_created_again(|server, entry| post(server, "revert", entry));
+    key_was_taken(|server, entry| post(server, "revert", entry));
 }
 
 #[test]
 fn post_db_archive_preview() {
-    table_was_created_again(|server, entry| post(server, "preview", entry));
+    key_was_taken(|server, entry| post(server, "preview", entry));
 }
 
 #[test]
@@ -109,6 +120,9 @@ fn client_revert_with_a_revert_since() {
 fn client_undo_with_no_restore() {
     let server = shop();
     let stderr = enter(&server, &format!("quorlite execute '{DELETE}'; quorlite undo")).stderr;
-    enter(&server, &advised(&stderr, "quorlite revert")).expect();
+    // In a script, `revert last` lists the newest writes, each with its command.
+    let stderr = enter(&server, &advised(&stderr, "quorlite revert")).stderr;
+    let (_, stderr) = stderr.split_once(": DELETE").expect(&stderr);
+    enter(&server, &advised(stderr, "quorlite revert")).expect();
     assert_rows(&server, "a");
 }

@@ -244,11 +244,11 @@ function detailView(overview, onChange) {
     const reverts = query.startsWith("index=");
     const path = `db/archive/${reverts ? "preview" : "state"}?${query}`;
     const failed = reverts ? "Cannot revert this entry" : "Cannot show this point";
-    /** @param {string} parameter */
-    const choose = (parameter) => open(`${query}&${parameter}`, title, sql);
+    /** @param {string} parameters */
+    const choose = (parameters) => open(`${query}&${parameters}`, title, sql);
     const shown = await readPast(path, stopper.signal, sign)
       .then((past) =>
-        reverts ? [revertView(past, onChange, choose)] : stateView(past, sql, onChange),
+        reverts ? [revertView(past, query, onChange, choose)] : stateView(past, sql, onChange),
       )
       .catch((error) => unavailable(error, failed, () => open(query, title, sql), open));
     fill(content, ...shown);

@@ -65,7 +65,6 @@ pub(crate) struct RowFinder {
 
 /// How the tables of two states differ.
 pub(crate) struct ChangedRows {
-    pub(crate) is_schema_changed: bool,
     /// Keyed by the table name in lower case.
     tables: BTreeMap<String, TableRows>,
     trees: Arc<SchemaTrees>,
@@ -75,8 +74,8 @@ impl RowFinder {
     /// Compares two states. `changed` must include every page that exists in both states and
     /// differs between them. `wants` selects tables by their lower-case names.
     ///
-    /// If the b-trees cannot be compared directly, the result reports a changed schema and
-    /// `TableRows::Any` for every table.
+    /// If the b-trees cannot be compared directly, the result reports `TableRows::Any` for every
+    /// table.
     pub(crate) fn compare(
         &mut self,
         states: [&Arc<dyn StatePages>; 2],
@@ -88,7 +87,7 @@ impl RowFinder {
             Err(BtreeError::Read(error)) => Err(error),
             Err(BtreeError::Unusual) => {
                 let (tables, trees) = (BTreeMap::new(), Arc::default());
-                Ok(ChangedRows { is_schema_changed: true, tables, trees })
+                Ok(ChangedRows { tables, trees })
             }
         }
     }
@@ -127,7 +126,7 @@ impl RowFinder {
                 break;
             }
         }
-        Ok(ChangedRows { is_schema_changed: !Arc::ptr_eq(&first, &second), tables, trees: second })
+        Ok(ChangedRows { tables, trees: second })
     }
 }
 

@@ -109,15 +109,17 @@ fn changed_pages_yield_exactly_the_changed_rows() {
         let settings =
             format!("PRAGMA auto_vacuum={}; PRAGMA secure_delete={}", seed % 3, seed % 2);
         let connection = create(&file, &settings);
-        let mut history: Vec<(Arc<MemoryState>, Vec<StoredRows>)> = Vec::new();
+        let mut history: Vec<(Arc<MemoryState>, Vec<StoredRows>, String)> = Vec::new();
         for step in 0..40_usize {
             let sql = statement(&mut dice);
             connection.execute_batch(&sql).unwrap();
             let rows = TABLES[..4].iter().map(|table| stored(&connection, table)).collect();
-            history.push((MemoryState::from_file(&file), rows));
+            let schema = "SELECT group_concat(rootpage || sql) FROM sqlite_schema";
+            let schema = connection.query_row(schema, [], |row| row.get(0)).unwrap();
+            history.push((MemoryState::from_file(&file), rows, schema));
             // Comparing distant states, and in both directions, leaves the finder with wrong hints.
             let earlier = step.saturating_sub(dice.pick(&[1, 1, 1, 3, 20]));
-            let [(a, first), (b, second)] =
+            let [(a, first, old_schema), (b, second, new_schema)] =
                 dice.pick(&[[earlier, step], [step, earlier]]).map(|at| &history[at]);
             let pages = a.changed(b).collect();
             let changed = finder.compare([&a.shared(), &b.shared()], &pages, &|_| true).unwrap();
@@ -128,7 +130,7 @@ fn changed_pages_yield_exactly_the_changed_rows() {
                     TableRows::Only(rows) => {
                         assert_eq!(*rows, differing(first, second), "{context}");
                     }
-                    TableRows::Any => assert!(changed.is_schema_changed, "{context}"),
+                    TableRows::Any => assert_ne!(old_schema, new_schema, "{context}"),
                 }
             }
             if step % 4 == 3 {

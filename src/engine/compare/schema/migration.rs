@@ -52,15 +52,6 @@ impl<'s> TableMigration<'s> {
             && self.new.iter().any(|col| !self.then.has(&col.0))
     }
 
-    /// Whether the columns common to both versions are too few to distinguish two different rows
-    /// that have the same key.
-    pub(crate) fn hides_rows(&self) -> bool {
-        let is_in_key = |name: &String| self.then.key.iter().any(|part| part.column == *name);
-        let shared = self.then.shared_with(&self.now);
-        self.may_rename()
-            || (shared.len() < self.then.columns.len() && shared.iter().all(is_in_key))
-    }
-
     /// Returns the first column whose name may now belong to a different column.
     pub(crate) fn moved(&self) -> Result<Option<String>> {
         let kept = self.old.iter().filter(|col| self.now.has(&col.0));

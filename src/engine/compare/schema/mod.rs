@@ -10,10 +10,10 @@
 //! | `table` | a table's columns and key |
 //! | `row_pairs` | pairs the rows of a table without a key, by their values and order |
 //! | `migration` | decides whether a name still refers to the same column |
-//! | `indirect` | finds what is read through generated columns and views |
+//! | `generated` | finds the inputs of generated columns |
 //! | `trigger` | parses triggers |
 
-mod indirect;
+mod generated;
 mod migration;
 mod row_pairs;
 mod table;
@@ -30,9 +30,6 @@ use crate::engine::db::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::engine::db::lexer::{Kind, Tokens};
 use crate::engine::db::scan;
 
-pub(crate) use crate::engine::db::assignment::{Assignment, Formula, RowLink, TriggerScope};
-pub(crate) use crate::engine::db::statement::{WriteStatement, WriteVerb};
-pub(crate) use crate::engine::db::tokens::{name_of, top_level};
 pub(crate) use migration::TableMigration;
 pub(crate) use row_pairs::RowPairs;
 pub(crate) use table::{KeyPart, TableInfo};
@@ -94,6 +91,9 @@ pub(crate) struct ForeignKey {
     pub(crate) parent: String,
     /// The referenced columns. Empty if the key refers to the parent's primary key.
     pub(crate) to: Vec<String>,
+    /// The actions as SQLite spells them, such as `CASCADE` and `NO ACTION`.
+    pub(crate) on_delete: String,
+    pub(crate) on_update: String,
 }
 
 impl FileSchema {
@@ -144,35 +144,45 @@ impl FileSchema {
         quoted_names(&self.connection, &sql, table)
     }
 
-    /// Whether these lower-case columns include the row id, the primary key or a unique key.
-    pub(crate) fn identifies_row(&self, table: &str, columns: &[String]) -> bool {
-        let has_all = |key: &[String]| {
-            let is_given = |part: &String| {
-                columns.iter().any(|column| quote_name(column).eq_ignore_ascii_case(part))
-            };
-            !key.is_empty() && key.iter().all(is_given)
-        };
-        let unique = || -> Result<Vec<Vec<String>>> {
-            let sql = "SELECT name FROM pragma_index_list(?1, 'main')
-                       WHERE \"unique\" AND NOT partial";
-            let parts = "SELECT coalesce(name, '') FROM pragma_index_info(?1, 'main')";
-            let mut select = self.connection.prepare(sql)?;
-            let names = select.query_map([table], |row| row.get::<_, String>(0))?;
-            names.map(|name| quoted_names(&self.connection, parts, &name?)).collect()
-        };
-        columns.iter().any(|column| table::ROWID_NAMES.contains(&column.as_str()))
-            || self.columns(table, "pk").is_ok_and(|key| has_all(&key))
-            || unique().is_ok_and(|keys| keys.iter().any(|key| has_all(key)))
+    /// Returns the columns of each unique index. A part that is an expression has the name `""`.
+    pub(crate) fn unique_keys(&self, table: &str) -> Result<Vec<Vec<KeyPart>>> {
+        let sql = "SELECT x.seqno, coalesce(x.name, ''), x.coll
+                   FROM pragma_index_list(?1, 'main') i, pragma_index_xinfo(i.name, 'main') x
+                   WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
+        let mut keys: Vec<Vec<KeyPart>> = Vec::new();
+        for part in self.connection.prepare(sql)?.query_map([table], |row| row.try_into())? {
+            let (position, column, collation): (i64, String, String) = part?;
+            let collate = format!(" COLLATE {}", quote_name(&collation));
+            let part = KeyPart { column: quote_name(&column), collate };
+            match keys.last_mut().filter(|_| position > 0) {
+                Some(key) => key.push(part),
+                None => keys.push(vec![part]),
+            }
+        }
+        Ok(keys)
     }
 
     pub(crate) fn foreign_keys(&self, child: &str) -> Result<Vec<ForeignKey>> {
-        let sql = "SELECT seq, \"table\", \"from\", \"to\"
+        let sql = "SELECT seq, \"table\", \"from\", \"to\", on_delete, on_update
                    FROM pragma_foreign_key_list(?1, 'main') ORDER BY id, seq";
         let mut links: Vec<ForeignKey> = Vec::new();
         for part in self.connection.prepare(sql)?.query_map([child], |row| row.try_into())? {
-            let (seq, parent, from, to): (i64, String, String, Option<String>) = part?;
+            let (seq, parent, from, to, on_delete, on_update): (
+                i64,
+                _,
+                String,
+                Option<String>,
+                _,
+                _,
+            ) = part?;
             if seq == 0 {
-                links.push(ForeignKey { from: Vec::new(), parent, to: Vec::new() });
+                links.push(ForeignKey {
+                    from: Vec::new(),
+                    parent,
+                    to: Vec::new(),
+                    on_delete,
+                    on_update,
+                });
             }
             if let Some(foreign_key) = links.last_mut() {
                 foreign_key.from.push(quote_name(&from));

@@ -11,7 +11,6 @@
 //! For example, with `a b c` in one file and `a x c` in the other, `b` is paired with `x`. With
 //! `a x y c`, the pairing is ambiguous. The work is done in a temporary database on disk.
 
-use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension as _, Result};
 use sha2::{Digest as _, Sha256};
 
@@ -68,13 +67,7 @@ impl RowPairs {
             while let Some(row) = rows.next()? {
                 let mut digest = Sha256::new();
                 for at in 1..=columns.len() {
-                    let value = match row.get_ref(at)? {
-                        // Normalise -0.0 to 0.0, because the guard statements of a restore count
-                        // rows in SQL, which cannot distinguish the two.
-                        ValueRef::Real(number) => ValueRef::Real(number + 0.0),
-                        other => other,
-                    };
-                    digest.update(literal_of(value) + ",");
+                    digest.update(literal_of(row.get_ref(at)?) + ",");
                 }
                 insert.execute((side, row.get::<_, i64>(0)?, &digest.finalize()[..]))?;
             }
@@ -97,13 +90,5 @@ impl RowPairs {
             "SELECT second FROM pairs WHERE first = ?"
         };
         self.0.prepare_cached(sql)?.query_row([id], |row| row.get(0)).optional()
-    }
-
-    /// Counts the rows of the first file that have the same values as an unpaired row of the
-    /// second.
-    pub(crate) fn copies_of_missing(&self) -> Result<i64> {
-        let sql = "SELECT count(*) FROM seen WHERE NOT side AND digest IN
-                   (SELECT digest FROM seen WHERE side AND id NOT IN (SELECT second FROM pairs))";
-        self.0.query_row(sql, [], |row| row.get(0))
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct TableInfo<'s> {
     pub(crate) changed: Option<&'s RowFilter>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct KeyPart {
     pub(crate) column: String,
     /// A COLLATE clause, or empty. The key's collation may differ from the column's.

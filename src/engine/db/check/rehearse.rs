@@ -127,17 +127,7 @@ fn without_wal(mut applier: Applier) -> Result<Applier, Fault> {
 
 /// Runs a script in a temporary copy of a database. Discard all its [`files`] afterwards.
 pub fn rehearse_on_copy(source: &mut dyn Read, path: &Path) -> Result<(), RehearsalError> {
-    rehearse_prepared(source, path, &|_| Ok(()))
-}
-
-/// Like [`rehearse_on_copy`], but first calls `prepare` with the connection.
-pub(crate) fn rehearse_prepared(
-    source: &mut dyn Read,
-    path: &Path,
-    prepare: &dyn Fn(&rusqlite::Connection) -> rusqlite::Result<()>,
-) -> Result<(), RehearsalError> {
-    let mut applier = Applier::open(path, WriterSettings::default(), Interrupter::default())?;
-    applier.as_trusted(prepare).map_err(|error| Fault::from_sqlite(&error))?;
+    let applier = Applier::open(path, WriterSettings::default(), Interrupter::default())?;
     run(applier, Statements::new(source), None)
 }
 

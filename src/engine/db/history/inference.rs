@@ -59,7 +59,7 @@ pub(super) fn statements<'t>(
         StatementOutcome::Changed if rows == Some(0) => StatementOutcome::Unmatched,
         outcome => outcome,
     };
-    pieces.iter().map(|sql| ExecutedStatement { sql, outcome: outcome(sql), rows }).collect()
+    pieces.iter().map(|sql| ExecutedStatement { sql, outcome: outcome(sql) }).collect()
 }
 
 /// Whether a text without a record was rolled back because its request failed. This applies to

@@ -113,8 +113,6 @@ pub(crate) struct LoggedStatement {
 pub(crate) struct ExecutedStatement<'t> {
     pub(crate) sql: &'t str,
     pub(crate) outcome: StatementOutcome,
-    /// The number of rows that the statement changed, if known.
-    pub(crate) rows: Option<u64>,
 }
 
 impl LoggedStatement {
@@ -168,15 +166,10 @@ impl LoggedStatement {
         if self.outcomes.len() != pieces.len() && !stopped_early {
             return inference::statements(self, &pieces);
         }
-        let never_ran = StatementRecord { outcome: StatementOutcome::Failed, rows: None };
-        let records = self.outcomes.iter().copied().chain(std::iter::repeat(never_ran));
-        let text_rows = self.rows.filter(|_| pieces.len() == 1);
-        let statement = |(sql, StatementRecord { outcome, rows })| ExecutedStatement {
-            sql,
-            outcome,
-            rows: rows.map(u64::from).or(text_rows),
-        };
-        pieces.into_iter().zip(records).map(statement).collect()
+        let recorded = self.outcomes.iter().map(|record| record.outcome);
+        let outcomes = recorded.chain(std::iter::repeat(StatementOutcome::Failed));
+        let statement = |(sql, outcome)| ExecutedStatement { sql, outcome };
+        pieces.into_iter().zip(outcomes).map(statement).collect()
     }
 
     /// Whether the outcome of any statement satisfies `is_wanted`. An omitted part counts as

@@ -13,6 +13,13 @@ pub(crate) fn top_level(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
     })
 }
 
+/// Splits a list at the commas that are not inside parentheses.
+pub(crate) fn split_list<'t, 'e>(list: &'t [Token<'e>]) -> Vec<&'t [Token<'e>]> {
+    let mut from = 0;
+    let ends = top_level(list).filter(|at| list[*at].is_sign(",")).chain([list.len()]);
+    ends.map(|to| &list[std::mem::replace(&mut from, to + 1)..to]).collect()
+}
+
 /// The `row` of `row.column`, where `at` is the position of the column.
 pub(crate) fn qualifier_of<'t, 'e>(tokens: &'t [Token<'e>], at: usize) -> Option<&'t Token<'e>> {
     match &tokens[..at] {

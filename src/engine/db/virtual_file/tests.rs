@@ -100,7 +100,9 @@ fn a_virtual_database_reads_like_its_file_and_only_a_copy_is_writable() {
     for sql in ["DELETE FROM t WHERE a <> 1", "INSERT INTO t VALUES(2), (zeroblob(6000000))"] {
         rehearse::rehearse_on_copy(&mut sql.as_bytes(), temp_copy.path()).unwrap();
     }
-    let counts = Comparison::exact([path, temp_copy.path()], &[]).unwrap().counts("t");
+    let comparison = Comparison::exact([path, temp_copy.path()], &[]).unwrap();
+    let counts = comparison.find("table", "t").unwrap().rows.clone().unwrap();
+    drop(comparison);
     assert_eq!([counts.added.rows, counts.changed.rows, counts.removed.rows], [1, 1, 0]);
     copy::vacuum_into(temp_copy.path(), &other, || true).unwrap();
     assert!(Comparison::exact([&other, temp_copy.path()], &[]).unwrap().is_empty());

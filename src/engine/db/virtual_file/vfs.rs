@@ -10,7 +10,6 @@ use std::sync::Once;
 use rusqlite::ffi;
 
 use super::registry::{PREFIX, VirtualState};
-use crate::engine::db::clock_reads;
 use crate::engine::db::run::vfs;
 use crate::engine::db::vfs_adapter::{OpenRequest, OpenResult, ResultCode, Vfs, VfsHandle};
 use crate::engine::db::write::draft;
@@ -52,9 +51,5 @@ impl Vfs for VirtualVfs {
     /// The real files are new or immutable, so SQLite does not need to find a journal for them.
     fn access(&self, _: VfsHandle, _: &CStr, _: c_int) -> Result<bool, ResultCode> {
         Ok(false)
-    }
-
-    fn current_time(&self, below: VfsHandle) -> Result<i64, ResultCode> {
-        clock_reads::current_time(below)
     }
 }

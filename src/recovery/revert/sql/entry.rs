@@ -1,180 +1,88 @@
 //! Plans the revert of a log entry, and checks that the live schema still allows it.
-//!
-//! `RevertPlan::for_entry` compares the states before the entry (`wanted`) and after it (`seen`).
-//! `read_later` then analyses the statements written since. Before a script is generated,
-//! `check_schema` refuses the revert if a later schema change makes the old rows or definitions
-//! unusable, for example because a column name now refers to another column.
-//!
-//! A dropped table that was recreated gets its old rows back. A later restore of the whole database
-//! does not block the revert once `undo` has reversed that restore.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::path::Path;
 
-use super::error::{LISTED_MAX, RENAMED, RevertConflict, RevertError};
-use super::hidden::{HiddenWrites, MatchedRows, ReplayCandidates, TableChanges};
-use super::later_rows::LaterRows;
-use super::later_writes::{LaterWrites, summarized};
+use super::error::{RevertConflict, RevertError};
+use super::indexes::{linked_by_rowid, unmirrored};
+use super::later::{LaterWrites, VisitLater};
 use super::plan::RevertPlan;
-use super::reverted_entry::RevertedEntry;
-use super::script::{RevertOptions, RevertScript};
-use super::staging::TableShape;
-use crate::common::util::advice::advice;
+use super::restore_tables::RestoreFacts;
+use super::script::RevertScript;
+use super::target::RevertTarget;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableMigration};
-use crate::engine::compare::{self, Change, Comparison, Difference};
+use crate::engine::compare::{Change, Comparison, Counts, Difference, Purpose, rows};
 use crate::engine::db::dump::RowStorage;
-use crate::engine::db::history::LoggedStatement;
-use crate::engine::db::undo_log::UndoReader;
 
-const REVERT_ADVICE: &str = "Revert the later entries first, or move what is in the way. Unless \
-    the entry has already been reverted, quorlite query --before ENTRY SQL shows the old rows";
+const RENAMED: &str = "; if it was renamed, rename it back with ALTER TABLE";
 
-const RESTORE_ADVICE: &str = "Name the tables that belong together with --table, or change what is in the \
-    way: a newer row that has taken a key can move with its children to a free one. quorlite query \
-    --in FILE SQL shows the rows of a file";
-
-const RENAME_BACK: &str = "If a table or a column was renamed since, rename it back, revert, and \
-    rename it again. If not, revert the later entries first";
-
-const NAME_REUSED: &str = "Move the newer table or column aside, rename the old one back, and revert. \
-    If the old values belong under these names as they are, give --same-columns to quorlite \
-    revert. Or else copy the rows with quorlite query --before ENTRY SQL";
+pub(super) struct RevertedEntry {
+    pub(super) target: RevertTarget,
+    /// Whether foreign keys were enforced when it ran.
+    pub(super) enforces_keys: bool,
+}
 
 impl RevertPlan {
-    /// Compares the states before and after an entry, or one of its requests. The files must not
-    /// change while the plan exists.
+    /// Compares the states before and after a target. The files must not change while the plan
+    /// exists.
     pub(crate) fn for_entry(
-        (number, request): (u64, Option<usize>),
+        target: RevertTarget,
         [before, after]: [&Path; 2],
-        options: RevertOptions,
+        enforces_keys: bool,
     ) -> Result<Self, RevertError> {
-        let preview = Comparison::exact([after, before], &[])?;
-        for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
-            compare::attach(&schema.connection, other, "other")?;
-        }
-        let mut plan = Self::new(preview, [before, after], options);
-        for mut difference in std::mem::take(&mut plan.preview.differences) {
+        let mut preview = Comparison::open([after, before], &[], Purpose::Exact)?;
+        preview.restore.copied = unmirrored(&preview);
+        preview.restore.by_rowid = linked_by_rowid(&preview);
+        preview.differences = preview.compare_elements(&[])?;
+        preview.differences.retain_mut(|difference| {
             // An AUTOINCREMENT id that was handed out must never be used again.
-            difference.counter.new = difference.counter.new.max(difference.counter.old);
-            if plan.is_real(&difference)? {
-                plan.preview.differences.push(difference);
+            let counter = &mut difference.counter;
+            counter.new = counter.new.max(counter.old);
+            counter.new > counter.old
+                || difference.change() != Change::Changed
+                || difference.rows != Some(Counts::default())
+        });
+        // The shadow tables of an extension look like ordinary ones.
+        let objects = || preview.old.objects.iter().chain(&preview.new.objects);
+        for unknown in objects().filter(|object| object.storage() == RowStorage::Unknown) {
+            let is_part = |table: &&Difference| {
+                format!("{}_", table.name.to_ascii_lowercase())
+                    .starts_with(&format!("{}_", unknown.owner))
+            };
+            if let Some(table) = preview.tables().find(is_part) {
+                return Err(RevertError::Opaque(table.name.clone()));
             }
         }
-        if plan.preview.is_empty() {
+        if preview.is_empty() {
             return Err(RevertError::Nothing);
         }
-        plan.entry = Some(RevertedEntry {
-            number,
-            first: number,
-            request,
-            later: LaterWrites::default(),
-            rows: LaterRows::default(),
-            reused: BTreeMap::new(),
-            matched: MatchedRows::default(),
-            table_changes: TableChanges::all(&plan.preview)?,
-            hidden: HiddenWrites::default(),
-            assumed: RefCell::default(),
-            new_ids: RefCell::default(),
-        });
-        Ok(plan)
+        let entry = Some(RevertedEntry { target, enforces_keys });
+        Ok(Self { preview, entry, later: LaterWrites::default(), restore: RestoreFacts::default() })
     }
 
-    /// Specifies that the plan covers a range of entries, and that its earlier state is the one
-    /// before the entry `first`.
-    pub(crate) fn begin_at(&mut self, first: u64) {
-        if let Some(entry) = &mut self.entry {
-            entry.first = first;
-        }
-    }
-
-    /// Gives the next [`Self::read_later`] the undo log, so that it can see which rows the entries
-    /// up to `up_to` have changed. The entries in `undone` had no lasting effect.
-    pub(crate) fn use_undo_log(
-        &mut self,
-        undo_log: Option<UndoReader>,
-        up_to: u64,
-        undone: &[RangeInclusive<u64>],
-    ) {
-        let Some(RevertedEntry { number, request, rows, matched, .. }) = &mut self.entry else {
-            return;
-        };
-        matched.undo_log.clone_from(&undo_log);
-        rows.undone = undone.to_vec();
-        // The undo log has no states between the requests of one entry.
-        if request.is_none() {
-            (rows.undo_log, rows.after, rows.up_to) = (undo_log, *number, up_to);
-        }
-    }
-
-    /// Analyses the statements since the entry, and returns whether a previously written script is
-    /// still valid.
-    ///
-    /// `read` must pass all those statements to its callback, newest first, as listed in the
-    /// history. It must run after the live database was copied. `temp_file` may be overwritten.
+    /// Analyses the later statements that are new since the last call, and returns whether a script
+    /// from before that call is still valid. `live` must be no newer than those statements.
     pub(crate) fn read_later<E>(
         &mut self,
-        temp_file: &Path,
-        read: impl FnOnce(&mut dyn FnMut(&LoggedStatement)) -> Result<(), E>,
+        live: &Path,
+        visit: VisitLater<'_, E>,
     ) -> Result<Result<bool, RevertError>, E> {
-        let Some(entry) = &mut self.entry else { return Ok(Ok(true)) };
-        let target = entry.target();
-        let RevertedEntry { later, table_changes, matched, .. } = &mut *entry;
-        *later = LaterWrites::default();
-        later.is_complete = true;
-        let mut candidates =
-            ReplayCandidates::new(&self.preview, table_changes, matched, self.options.new_ids);
-        read(&mut |change| {
-            for change in summarized(change).as_deref().unwrap_or(std::slice::from_ref(change)) {
-                later.record(target, change);
-                candidates.record(change, later);
-            }
-        })?;
-        Ok(HiddenWrites::find(candidates, later, (&self.preview, &self.states), temp_file).map(
-            |mut analysis| {
-                if self.options.reset_columns {
-                    analysis.keep_nothing();
-                }
-                entry.find_reused_keys(&self.preview.old);
-                let earlier = std::mem::replace(&mut entry.hidden, analysis);
-                let RevertedEntry { later, hidden, assumed, .. } = &*entry;
-                let is_listed = self.options.conflicts && hidden.uncertain == earlier.uncertain;
-                !later.is_reverted
-                    && hidden.keeps_the_same(&earlier)
-                    && (hidden.uncertain.is_empty() || self.options.skip_statements || is_listed)
-                    && assumed
-                        .borrow()
-                        .iter()
-                        .all(|assumption| entry.confirms(assumption, &self.preview.old))
-            },
-        ))
+        let (Some(entry), weight) = (&self.entry, self.later.weight()) else { return Ok(Ok(true)) };
+        let live = match self.open_live(live) {
+            Ok(live) => live,
+            Err(error) => return Ok(Err(error)),
+        };
+        let read = self.later.read(entry.target, (&self.preview, &live), visit)?;
+        Ok(read.map(|()| self.later.weight() == weight).map_err(RevertError::from))
     }
 
-    /// Returns the later statements that wrote the entry's values again. The revert keeps those
-    /// values.
-    pub(crate) fn kept_statements(&self) -> Vec<String> {
-        self.entry.iter().flat_map(|entry| entry.hidden.preserved.lines()).collect()
+    /// Makes the next [`Self::read_later`] start from the beginning.
+    pub(crate) fn forget_later(&mut self) {
+        self.later = LaterWrites::default();
     }
 
-    /// Returns the later statements whose effect the revert may undo.
-    pub(crate) fn uncertain_statements(&self) -> Vec<String> {
-        self.entry.iter().flat_map(|entry| entry.hidden.uncertain.lines()).collect()
-    }
-
-    /// Fails if the revert may undo the effect of a later statement (see the module `hidden`),
-    /// unless `--skip-statements` accepts that.
-    pub(super) fn check_hidden(&self) -> Result<(), RevertError> {
-        let uncertain = self.uncertain_statements();
-        if uncertain.is_empty() || self.options.skip_statements {
-            return Ok(());
-        }
-        Err(RevertError::Hidden(uncertain))
-    }
-
-    /// Returns the comment that begins the script and identifies it in the history.
-    pub(crate) fn comment(&self) -> String {
-        RevertScript::comment(self.entry.as_ref(), &self.options)
+    /// Returns the entry of an earlier revert of the same target that wrote a conflicts file.
+    pub(crate) fn reverted_with_file(&self) -> Option<u64> {
+        self.later.reverted_by.filter(|(_, has_file)| *has_file).map(|(entry, _)| entry)
     }
 
     /// Whether the schema allows a statement to change data even though it fails or reports zero
@@ -184,167 +92,79 @@ impl RevertPlan {
         self.preview.new.objects.iter().chain(&self.preview.old.objects).any(hides)
     }
 
-    /// Whether more differs than row ids, which VACUUM renumbers. Fails if SQL cannot revert the
-    /// difference.
-    fn is_real(&self, difference: &Difference) -> Result<bool, RevertError> {
-        let Difference { kind, name, counter, .. } = difference;
-        let sides = [&self.preview.new, &self.preview.old].map(|schema| schema.find(kind, name));
-        let lower = name.to_ascii_lowercase();
-        // The shadow tables of an extension look like ordinary ones.
-        let is_shadow = |table: &SchemaObject| {
-            table.storage() == RowStorage::Unknown
-                && lower.starts_with(&format!("{}_", table.owner))
-        };
-        let is_opaque = |side: &&SchemaObject| {
-            matches!(side.storage(), RowStorage::Contentless | RowStorage::Unknown)
-        };
-        if sides.iter().flatten().any(is_opaque)
-            || (kind == "table" && self.preview.old.objects.iter().any(is_shadow))
+    /// Returns the first changed table that has rows in the old state.
+    pub(crate) fn old_table(&self) -> Option<&str> {
+        let mut tables =
+            self.preview.tables().filter_map(|diff| self.preview.new.find("table", &diff.name));
+        tables.find(|table| table.storage() == RowStorage::Internal).map(|table| &*table.name)
+    }
+
+    /// Fails if the target has been reverted, or if the schema has changed incompatibly since.
+    pub(super) fn check_schema(&self, script: &RevertScript<'_>) -> Result<(), RevertError> {
+        if let Some((entry, _)) = self.later.reverted_by {
+            return Err(RevertError::AlreadyReverted(entry));
+        }
+        let mut conflicts = self.restore.obstacles.clone();
+        for difference in self.preview.differences.iter().filter(|_| self.entry.is_some()) {
+            if let Some(reason) = script.obstacle(difference)? {
+                conflicts.push(RevertConflict::for_object(
+                    &difference.name,
+                    format!("the {} {reason}", difference.kind),
+                ));
+            }
+        }
+        for (_, object) in
+            script.result().filter(|(_, object)| script.relation(&object.owner).is_none())
         {
-            return Err(RevertError::Opaque(name.clone()));
+            let why = format!("the {} would be left without {}", object.kind, object.owner);
+            conflicts.push(RevertConflict::for_object(&object.name, why));
         }
-        let ([Some(before), Some(after)], Change::Changed) = (sides, difference.change()) else {
-            return Ok(true);
-        };
-        let (mut before, mut after) = (
-            TableShape::read(&self.preview.new, before)?,
-            TableShape::read(&self.preview.old, after)?,
-        );
-        if before.key.is_empty() || after.key.is_empty() {
-            (before.key, after.key) = (Vec::new(), Vec::new());
-        }
-        Ok(counter.new > counter.old
-            || before.has_differing_rows(&self.preview.new)?
-            || after.has_differing_rows(&self.preview.old)?)
+        if conflicts.is_empty() { Ok(()) } else { Err(RevertError::for_objects(conflicts)) }
     }
 }
 
 impl RevertScript<'_> {
-    /// Returns the advice to print with the conflicts that the script finds.
-    pub(super) fn advice(&self) -> rusqlite::Result<&'static str> {
-        Ok(match self.entry {
-            None => RESTORE_ADVICE,
-            Some(_) if self.may_rename()? => RENAMED,
-            Some(_) => REVERT_ADVICE,
-        })
-    }
-
-    /// Whether the entry may have renamed a table or a column.
-    fn may_rename(&self) -> rusqlite::Result<bool> {
-        for table in self.preview.tables() {
-            if let [Some(now), Some(then)] = self.preview.sides("table", &table.name)
-                && TableMigration::read([(self.wanted, then), (self.seen, now)])?.may_rename()
-            {
-                return Ok(true);
-            }
-        }
-        let has = |change| self.preview.tables().any(|table| table.change() == change);
-        Ok(has(Change::Added) && has(Change::Removed))
-    }
-
-    /// Fails with a list of conflicts if the schema has changed incompatibly since the entry.
-    pub(super) fn check_schema(&self) -> Result<(), RevertError> {
-        let Some(entry) = self.entry else { return Ok(()) };
-        let (mut first, mut advice) = (Vec::new(), None);
-        let mut add_conflict = |name: &str, reason: String| {
-            first.push(RevertConflict { name: name.to_owned(), row: None, why: reason });
-        };
-        for difference in &self.preview.differences {
-            let Difference { kind, name, old_sql, new_sql, .. } = difference;
-            let (now, is_kept) =
-                (self.live.find(kind, name), difference.change() == Change::Changed);
-            if kind == "table"
-                && is_kept
-                && let Some(now) = now
-                && let Some(reason) = self.find_reused_name(now, entry)?
-            {
-                add_conflict(name, reason);
-                advice = Some(NAME_REUSED.to_owned());
-                continue;
-            }
-            let reason = match (old_sql, now) {
-                (None, None) => continue,
-                (Some(sql), Some(now)) if *sql == now.sql => continue,
-                (_, Some(now)) if is_kept && self.fits(now)? => continue,
-                (_, Some(now)) if new_sql.as_ref() == Some(&now.sql) => {
-                    "is defined as before again"
+    /// Returns what has happened to a changed object since, if that prevents the revert.
+    fn obstacle(&self, difference: &Difference) -> Result<Option<String>, RevertError> {
+        let Difference { kind, name, old_sql, new_sql, .. } = difference;
+        let (now, change) = (self.live.find(kind, name), difference.change());
+        let renamed = if kind == "table" { RENAMED } else { "" };
+        Ok(Some(match (old_sql, now) {
+            (None, None) => return Ok(None),
+            (Some(sql), Some(now)) if *sql == now.sql => {
+                if kind != "table"
+                    || change != Change::Redefined
+                    || !self.loses_later_writes(name)?
+                {
+                    return Ok(None);
                 }
-                (None, Some(_)) => "has been created anew",
-                (Some(_), None) => "has been dropped or renamed",
-                (Some(_), Some(_)) => "has another definition now",
-            };
-            add_conflict(name, format!("the {kind} {reason}"));
-            if kind == "table" && advice.is_none() {
-                advice = Some(match old_sql {
-                    _ if self.may_rename()? => RENAMED.to_owned(),
-                    Some(_) => RENAME_BACK.to_owned(),
-                    None => format!(
-                        "{} adds the old rows to the new table",
-                        advice!(
-                            "quorlite restore --before {} --table {} --only-missing",
-                            entry.first,
-                            name
-                        )
-                    ),
-                });
+                format!("has been written to since{renamed}")
             }
-        }
-        for (_, object) in
-            self.result().filter(|(_, object)| self.relation(&object.owner).is_none())
+            (_, Some(now)) if change == Change::Changed && self.fits(now)? => return Ok(None),
+            (_, Some(now)) if new_sql.as_ref() == Some(&now.sql) && change != Change::Added => {
+                "is defined as before again".to_owned()
+            }
+            (None, Some(_)) => "has been created anew".to_owned(),
+            (Some(_), None) => format!("has been dropped or renamed{renamed}"),
+            (Some(_), Some(_)) => format!("has another definition now{renamed}"),
+        }))
+    }
+
+    /// Whether a redefined table has changed since, and its rows cannot be carried over because its
+    /// key differs or a column may have been renamed.
+    fn loses_later_writes(&self, name: &str) -> Result<bool, RevertError> {
+        let ([Some(wrong), Some(old)], (Some(then), Some(before))) =
+            (self.preview.sides("table", name), self.preview.pair(name)?)
+        else {
+            return Ok(false);
+        };
+        let key = then.key_towards(&then);
+        let is_paired = !key.is_empty() && key == before.key_towards(&before);
+        if is_paired && !TableMigration::read([(self.old, old), (self.wrong, wrong)])?.may_rename()
         {
-            add_conflict(
-                &object.name,
-                format!("the {} would be left without {}", object.kind, object.owner),
-            );
+            return Ok(false);
         }
-        for trigger in self.live.objects.iter().filter(|object| self.feeds_new_index(object)) {
-            let reason =
-                "the trigger is newer and fills a virtual table, which would miss the changes";
-            add_conflict(&trigger.name, reason.to_owned());
-        }
-        let count = first.len() as u64;
-        first.truncate(LISTED_MAX);
-        let way = advice.unwrap_or_else(|| REVERT_ADVICE.to_owned());
-        if count == 0 { Ok(()) } else { Err(RevertError::Conflicts { count, first, way }) }
-    }
-
-    /// Returns a reason if the name of a changed table, or of one of its columns, may now refer to
-    /// something else.
-    fn find_reused_name(
-        &self,
-        now: &SchemaObject,
-        entry: &RevertedEntry,
-    ) -> Result<Option<String>, RevertError> {
-        if self.options.same_columns {
-            return Ok(None);
-        }
-        let after = self.seen;
-        let Some(then) = after.find("table", &now.name) else {
-            return Ok(None);
-        };
-        let reused = entry.later.reused_name(now, [after, self.live])?;
-        if reused.is_some() || then.sql == now.sql || !self.fits(now)? {
-            return Ok(reused);
-        }
-        let moved = TableMigration::read([(after, then), (self.live, now)])?.moved()?;
-        Ok(moved.map(|column| format!("{column} may be another column now")))
-    }
-
-    /// Whether `trigger` was created after the entry, belongs to a changed table, and writes to a
-    /// full-text index that cannot be rebuilt.
-    fn feeds_new_index(&self, trigger: &SchemaObject) -> bool {
-        let is_fed = |index: &SchemaObject| {
-            index.module.is_some()
-                && matches!(index.storage(), RowStorage::Internal | RowStorage::Contentless)
-                && self
-                    .live
-                    .triggers_writing_to(&index.owner)
-                    .any(|writer| writer.object.name == trigger.name)
-        };
-        trigger.kind == "trigger"
-            && self.preview.find("table", &trigger.owner).is_some()
-            && self.seen.find("trigger", &trigger.name).is_none()
-            && self.live.objects.iter().any(is_fed)
+        Ok(rows::count(Some(&then), self.live.table(name)?.as_ref())? != Counts::default())
     }
 
     /// Whether the old rows fit a table that was altered since. Columns may have been added or
@@ -356,11 +176,11 @@ impl RevertScript<'_> {
             let mut statement = schema.connection.prepare(sql)?;
             statement.query_map([&now.name], |row| row.try_into())?.collect()
         };
-        let (old, new) = (columns(self.seen)?, columns(self.live)?);
+        let (old, new) = (columns(self.wrong)?, columns(self.live)?);
         let (few, many) = if old.len() < new.len() { (old, new) } else { (new, old) };
         let shared = many.iter().filter(|column| column.1 || few.contains(column));
         let is_plain = |object: &SchemaObject| object.module.is_none();
-        let was_plain = self.seen.find("table", &now.name).is_some_and(is_plain);
+        let was_plain = self.wrong.find("table", &now.name).is_some_and(is_plain);
         Ok(was_plain && is_plain(now) && shared.eq(&few))
     }
 }

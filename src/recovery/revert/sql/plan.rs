@@ -1,240 +1,410 @@
 //! The plan of a revert or of a restore of tables, which writes the SQL script and dry-runs it.
-//!
-//! A plan holds the difference between two states: the *seen* state that it starts from, and the
-//! *wanted* state that it aims for. For a revert these are the states after and before the reverted
-//! entry (see `entry`). For a restore they are a copy of the live database and the backup (see
-//! `restore_tables`). The caller dry-runs the script on a copy of the live database, and then
-//! applies the same script to the cluster.
 
-use std::cell::Cell;
-use std::io::{self, BufWriter, Read as _, Write};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::io::{self, BufWriter, Read as _, Write as _};
+use std::path::Path;
 
-use super::bulk::MANY_ROWS;
-use super::error::RevertError;
-use super::guards::CompileChecks;
-use super::recount;
-use super::reverted_entry::RevertedEntry;
-use super::script::{RevertOptions, RevertScript};
-use super::suspects::{self, SuspectList};
-use super::taken_ids::{NewId, TakenIds};
-use crate::engine::compare::{self, Change, Comparison, DiffError, Purpose};
+use super::definitions;
+use super::entry::RevertedEntry;
+use super::error::{
+    BLAMED, ConflictCounts, Conflicts, RevertConflict, RevertError, without_position,
+};
+use super::findings::{Findings, Reasons, Summary};
+use super::foreign_keys::Reference;
+use super::later::LaterWrites;
+use super::new_ids::{NewId, NewIds};
+use super::options::{Resolution, RevertOptions};
+use super::restore_tables::RestoreFacts;
+use super::rows::MANY_ROWS;
+use super::script::{END, RevertScript};
+use super::table::ChangedTable;
+use super::target::RevertTarget;
+use super::verdict::Reason;
+use crate::common::text::escaped;
+use crate::engine::compare::schema::FileSchema;
+use crate::engine::compare::{self, Change, Comparison, Counts, Difference};
 use crate::engine::db::fault::FaultKind;
+use crate::engine::db::part::RESTORE_COMMENT;
 use crate::engine::db::rehearse::{self, RehearsalError};
 use crate::replication::storage::checked_file::CheckedFile;
 
 /// The buffer size for writing the script, which is enough for its longest usual statements.
 const WRITE_BYTES: usize = 128 << 10;
 
+/// After this many passes, ties join whole tables. A long chain of rows would need one pass each.
+const PRECISE_PASSES: u32 = 10;
+
+/// After this many passes, the plan is refused.
+const PASSES_MAX: u32 = 40;
+
+/// The error with which a dry run ends instead of committing, so that its copy can be used again.
+const REHEARSED: &str = "rehearsed";
+
+/// The length to which a listed statement is cut.
+const CHARACTERS_MAX: usize = 120;
+
 /// A planned revert of an entry, or a planned restore of tables from a file.
 pub(crate) struct RevertPlan {
-    /// The differences from the seen state to the wanted state. Its `old` is therefore the state
-    /// after the entry, and its `new` the state before.
+    /// The differences from the wrong state to the old state. Its `old` side is therefore the state
+    /// after the entry, and its `new` side the state before.
     pub(crate) preview: Comparison,
-    pub(super) options: RevertOptions,
     /// `None` for a restore.
     pub(super) entry: Option<RevertedEntry>,
-    /// Keeps the checksums of the last script available to the code that applies it.
-    pub(super) script: Cell<Option<CheckedFile>>,
-    /// The wanted and the seen state.
-    pub(super) states: [PathBuf; 2],
-    /// The tables that the user selected for a restore.
-    pub(super) tables: Vec<String>,
-    /// The table and the lowest key, if a restore is refused because keys may have been reused.
-    pub(super) reused_from: Option<(String, String)>,
-    /// The rows that the last dry run blamed for conflicts, if its script ran.
-    pub(super) suspects: Cell<Option<SuspectList>>,
+    pub(super) later: LaterWrites,
+    pub(super) restore: RestoreFacts,
 }
+
+/// When a script is run on the copy of the live database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DryRun {
+    Always,
+    /// Not for many rows without a conflict. The script makes the same checks when it is applied.
+    IfQuick,
+    Never,
+}
+
+/// A script, and what it does.
+pub(crate) struct Rehearsed {
+    /// The differences that the script removes.
+    pub(crate) differences: Vec<Difference>,
+    pub(crate) counts: ConflictCounts,
+    pub(crate) new_ids: Vec<NewId>,
+    /// The later statements that may have depended on the mistake.
+    pub(crate) statements: Vec<String>,
+    /// The comment that identifies the script in the history.
+    pub(crate) comment: String,
+    /// Whether the script changes nothing.
+    pub(crate) is_empty: bool,
+    pub(super) reasons: Reasons,
+    summary: Summary,
+    doubts_of_new_ids: Vec<RevertConflict>,
+    /// Keeps the checksums of the script available to the code that applies it.
+    _script: CheckedFile,
+}
+
+/// A row of a script's error: its table, slot, reason, foreign key and the value of that key.
+type BlamedRow = (usize, Option<usize>, usize, usize, Option<String>);
 
 impl RevertPlan {
-    pub(super) fn new(preview: Comparison, states: [&Path; 2], options: RevertOptions) -> Self {
-        Self {
-            preview,
-            options,
-            entry: None,
-            script: None.into(),
-            states: states.map(Path::to_owned),
-            tables: Vec::new(),
-            reused_from: None,
-            suspects: None.into(),
-        }
-    }
-
-    /// Regenerates the plan by comparing its states again. The later writes must then be read again
-    /// too.
-    pub(crate) fn renew(&mut self) -> Result<(), RevertError> {
-        let ([wanted, seen], options) = (&self.states, self.options.clone());
-        let Some(entry) = &mut self.entry else {
-            *self = Self::for_tables([seen, wanted], &self.tables, self.preview.purpose, options)?;
-            return Ok(());
-        };
-        match Self::for_entry((entry.number, entry.request), [wanted, seen], options) {
-            Err(RevertError::Nothing) => self.clear(),
-            renewed => {
-                let mut renewed = renewed?;
-                if let Some(renewed_entry) = &mut renewed.entry {
-                    (renewed_entry.first, renewed_entry.rows) =
-                        (entry.first, std::mem::take(&mut entry.rows));
-                }
-                *self = renewed;
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes all changes from the plan.
-    pub(super) fn clear(&mut self) {
-        let Comparison { differences, pragmas, restore, .. } = &mut self.preview;
-        (*differences, *pragmas, *restore) = Default::default();
-        if let Some(entry) = &mut self.entry {
-            entry.hidden.keep_nothing();
-            entry.new_ids.take();
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.preview.is_empty() && self.refusal().is_none()
-    }
-
-    /// Returns the number of rows that the plan changes.
+    /// Returns the number of rows that differ between the two states.
     pub(crate) fn rows(&self) -> u64 {
-        self.preview.tables().flat_map(|diff| &diff.rows).map(compare::Counts::total).sum()
+        self.preview.tables().flat_map(|diff| &diff.rows).map(Counts::total).sum()
     }
 
-    pub(crate) fn writes_conflicts(&self) -> bool {
-        self.options.conflicts
-    }
-
-    pub(super) fn is_already_reverted(&self) -> bool {
-        self.entry.as_ref().is_some_and(|entry| entry.later.is_reverted)
-    }
-
-    /// Returns the entry of an earlier revert of the same target that wrote a conflicts file.
-    pub(crate) fn reverted_with_file(&self) -> Option<u64> {
-        self.entry.as_ref()?.later.reverted_with_file
-    }
-
-    /// Whether excluding rows from the plan can fix this failure of a dry run.
-    pub(crate) fn can_exclude_rows(&self, failure: &RevertError) -> bool {
-        match failure {
-            _ if self.is_already_reverted() => false,
-            RevertError::Conflicts { .. } | RevertError::Hidden(_) | RevertError::Refused(_) => {
-                true
-            }
-            // Not for a restore, which dry-runs on its seen state, because the script may have run
-            // to its end and modified that state.
-            RevertError::Failed(reason) => {
-                self.entry.is_some() && !RevertError::is_resource_failure(reason)
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether the plan is large and nothing has written to its tables since, so that a dry run
-    /// would only double a long running time. The script checks the rows in the same way when it is
-    /// applied.
-    pub(crate) fn can_skip_dry_run(&self) -> bool {
-        let (Some(entry), preview) = (&self.entry, &self.preview) else { return false };
-        self.rows() >= MANY_ROWS
-            && entry.hidden.uncertain.is_empty()
-            && preview.differences.iter().all(|diff| {
-                diff.change() == Change::Changed
-                    && entry.later.is_untouched(&diff.name, &preview.old)
-            })
-    }
-
-    /// Returns the ids that the script of the last dry run changes.
-    pub(crate) fn new_ids(&self) -> Vec<NewId> {
-        self.entry.iter().flat_map(|entry| entry.new_ids.borrow().clone()).collect()
-    }
-
-    /// Writes the script into the file `script`, and runs it on `copy`, a disposable copy of the
-    /// live database. The caller must discard all the copy's [`rehearse::files`] afterwards.
-    pub(crate) fn dry_run(&self, copy: &Path, script: &Path) -> Result<(), RevertError> {
-        let (checks, advice, beginning) = self.write(copy, script)?;
-        let suspect_list = SuspectList::new(script.parent().unwrap_or(script));
-        self.suspects.set(Some(suspect_list.clone()));
-        let mut rest = CheckedFile::find(script).expect("the plan keeps its script").reader();
-        rest.read_exact(&mut vec![0; beginning.len()])?;
-        let end = if self.entry.is_some() { recount::SAVE } else { "" };
-        let mut text = beginning
-            .as_bytes()
-            .chain(suspects::EXPORT.as_bytes())
-            .chain(rest)
-            .chain(end.as_bytes());
-        match rehearse::rehearse_prepared(&mut text, copy, &|connection| {
-            suspect_list.collect_from(connection)
-        }) {
-            Ok(()) => checks.check(copy).and_then(|()| self.check_hidden()),
-            Err(RehearsalError::Failed(reason)) => {
-                Err(RevertError::from_script_error(&reason, advice))
-            }
-            Err(RehearsalError::Fault(fault)) => {
-                let kind = if fault.kind == FaultKind::DiskFull {
-                    io::ErrorKind::StorageFull
-                } else {
-                    io::ErrorKind::Other
-                };
-                Err(io::Error::new(kind, fault.to_string()).into())
-            }
-        }
-    }
-
-    /// Like [`Self::dry_run`], but does not run the script.
-    pub(crate) fn write_script(&self, copy: &Path, script: &Path) -> Result<(), RevertError> {
-        self.write(copy, script).map(drop)
-    }
-
-    /// Writes the script. Returns the statements that must compile afterwards, the advice for
-    /// conflicts, and the script's opening text.
-    fn write(
-        &self,
-        copy: &Path,
-        script: &Path,
-    ) -> Result<(CompileChecks, &'static str, String), RevertError> {
-        self.suspects.take();
-        if let Some(reason) = self.refusal() {
-            return Err(RevertError::Refused(reason.to_owned()));
-        }
+    pub(super) fn open_live(&self, copy: &Path) -> Result<FileSchema, RevertError> {
         let mut live = compare::open(copy)?;
         live.keyed.clone_from(&self.preview.old.keyed);
-        let mut writer =
-            RevertScript::new(&self.preview, &live, self.entry.as_ref(), &self.options)?;
-        writer.check_schema()?;
-        if self.options.new_ids
-            && let Some(entry) = &self.entry
-        {
-            writer.taken_ids = TakenIds::find(&self.preview, &live)?;
-            entry.new_ids.replace(writer.taken_ids.iter().flat_map(TakenIds::pairs).collect());
+        Ok(live)
+    }
+
+    /// Writes the script for the conflict-free rows into the file `script`, and runs it on `copy`,
+    /// a copy of the live database that keeps its data. The caller must discard all the copy's
+    /// [`rehearse::files`]. [`Rehearsed::check`] then decides whether the script may be applied.
+    pub(crate) fn rehearse(
+        &self,
+        options: &RevertOptions,
+        [copy, script]: [&Path; 2],
+        dry_run: DryRun,
+    ) -> Result<Rehearsed, RevertError> {
+        let (preview, live) = (&self.preview, &self.open_live(copy)?);
+        let (old, wrong) = (&preview.new, &preview.old);
+        let mut writer = RevertScript { preview, old, wrong, live, new_ids: &NewIds::default() };
+        self.check_schema(&writer)?;
+        definitions::check(&writer)?;
+        let tables = &ChangedTable::all(preview, live)?;
+        let has_new_ids = options.has(Resolution::NewIds);
+        let find_new_ids = || NewIds::find(tables, [old, live], &self.later);
+        let new_ids = &if has_new_ids { find_new_ids()? } else { NewIds::default() };
+        writer.new_ids = new_ids;
+        let assumes = options.has(Resolution::AssumeUnaffected);
+        let doubts = self.doubts(&writer);
+        if !assumes && !doubts.is_empty() {
+            return Err(RevertError::for_objects(doubts));
         }
-        let script = CheckedFile::rewrite(script)?;
-        self.script.set(Some(script.clone()));
-        let mut out = BufWriter::with_capacity(WRITE_BYTES, script);
-        writer.write(&mut out)?;
-        out.flush()?;
-        Ok((writer.compile_checks(), writer.advice()?, writer.beginning()))
+        let mut findings = Findings {
+            later: &self.later,
+            restore: &self.restore,
+            options,
+            new_ids,
+            reasons: Reasons::default(),
+            ties: if assumes { Default::default() } else { self.restore.ties.clone() },
+            orphans: BTreeSet::new(),
+            summary: Summary::default(),
+        };
+        findings.ties.connect(tables, [old, live])?;
+        let (references, statements) = (&writer.references()?, self.statements(has_new_ids));
+        let has_statements = !statements.is_empty() && !assumes;
+        for pass in 0..PASSES_MAX {
+            if pass >= PRECISE_PASSES {
+                findings.ties.widen();
+            }
+            let comment =
+                self.comment(options, &std::mem::take(&mut findings.summary), has_statements);
+            let file = CheckedFile::rewrite(script)?;
+            let mut out = BufWriter::with_capacity(WRITE_BYTES, file.clone());
+            let counts = writer.write(&comment, (tables, references), &mut findings, &mut out)?;
+            out.flush()?;
+            let summary = &findings.summary;
+            let is_copied =
+                |diff: &Difference| diff.rows.is_none() && diff.change() == Change::Changed;
+            // A copied index would also have the entries of the conflicting rows.
+            if summary.is_blocked || summary.rows > 0 && preview.tables().any(is_copied) {
+                let Summary { first, rows: count, .. } = findings.summary;
+                return Err(RevertError::Conflicts(Conflicts {
+                    first,
+                    count,
+                    ..Conflicts::default()
+                }));
+            }
+            if summary.has_new_ties || comment != self.comment(options, summary, has_statements) {
+                continue;
+            }
+            let proved = counts.iter().map(Counts::total).sum();
+            let differences = self.differences(tables, counts);
+            let is_empty = differences.is_empty() && preview.pragmas.is_empty();
+            let is_quick = proved < MANY_ROWS || summary.rows > 0 || has_statements;
+            if !is_empty && (dry_run == DryRun::Always || dry_run == DryRun::IfQuick && is_quick) {
+                let blamed = run(&file, copy)?;
+                if !blamed.is_empty() {
+                    self.add_blamed(blamed, (tables, references), &mut findings)?;
+                    continue;
+                }
+            }
+            let Findings { reasons, summary, .. } = findings;
+            let unproved = if has_statements { statements.len() as u64 } else { 0 };
+            let counts = ConflictCounts { proved, in_doubt: summary.rows, statements: unproved };
+            let needs_new_ids =
+                self.entry.is_some() && summary.resolutions.contains(&Resolution::NewIds);
+            let doubts_of_new_ids = if needs_new_ids && !assumes {
+                find_new_ids()?.doubts(live, self.enforces_keys())
+            } else {
+                Vec::new()
+            };
+            let new_ids = new_ids.list();
+            return Ok(Rehearsed {
+                differences,
+                counts,
+                new_ids,
+                statements,
+                comment,
+                is_empty,
+                reasons,
+                summary,
+                doubts_of_new_ids,
+                _script: file,
+            });
+        }
+        Err(RevertError::Failed(
+            "its rows depend on each other in a long chain of conflicts".to_owned(),
+        ))
+    }
+
+    /// Records the rows that a dry run has found to conflict.
+    fn add_blamed(
+        &self,
+        blamed: Vec<BlamedRow>,
+        (tables, references): (&[ChangedTable<'_>], &[Reference]),
+        findings: &mut Findings<'_>,
+    ) -> Result<(), RevertError> {
+        let (mut has_progress, mut obstacle) = (false, None);
+        for (number, slot, code, reference, value) in blamed {
+            let reason = Reason::OF_SCRIPT[code];
+            if let Some(value) =
+                value.filter(|value| references[reference].has_orphan(value, &self.preview.new))
+            {
+                has_progress |= findings.orphans.insert((reference, value));
+            } else if slot.is_some_and(|slot| findings.reasons.set(number, slot, reason)) {
+                has_progress = true;
+                let partner = match reason {
+                    Reason::NoParent => &references[reference].link.parent,
+                    Reason::HasChildren => &references[reference].child,
+                    _ => continue,
+                };
+                findings
+                    .reasons
+                    .partners
+                    .entry((number, reason))
+                    .or_default()
+                    .insert(partner.clone());
+            } else if reason == Reason::HasChildren {
+                let why =
+                    format!("rows of {} would lose their parents", references[reference].child);
+                obstacle = Some(RevertConflict::for_object(&tables[number].name, why));
+            } else {
+                let why =
+                    format!("a row cannot be kept, because {}", reason.describe(&tables[number]));
+                obstacle = Some(RevertConflict::for_object(&tables[number].name, why));
+            }
+        }
+        if has_progress {
+            Ok(())
+        } else {
+            Err(RevertError::for_objects(obstacle.into_iter().collect()))
+        }
+    }
+
+    /// Returns the differences with the numbers of rows that the script really changes.
+    fn differences(&self, tables: &[ChangedTable<'_>], counts: Vec<Counts>) -> Vec<Difference> {
+        let mut differences = self.preview.differences.clone();
+        let counted =
+            differences.iter_mut().filter(|diff| diff.kind == "table" && diff.rows.is_some());
+        for ((difference, table), counts) in counted.zip(tables).zip(counts) {
+            if !table.is_rebuilt || difference.change() == Change::Added {
+                difference.rows = Some(counts);
+            }
+        }
+        differences.retain(|diff| {
+            diff.change() != Change::Changed
+                || diff.rows != Some(Counts::default())
+                || diff.counter.old != diff.counter.new
+        });
+        differences
+    }
+
+    /// Returns what cannot be proved about whole tables.
+    fn doubts(&self, writer: &RevertScript<'_>) -> Vec<RevertConflict> {
+        let why = "a later migration may have given its name, or that of a column, to another one";
+        let altered =
+            self.later.altered.iter().map(|name| RevertConflict::for_object(name, why.to_owned()));
+        altered
+            .chain(self.restore.doubts.clone())
+            .chain(writer.new_ids.doubts(writer.live, self.enforces_keys()))
+            .collect()
+    }
+
+    fn enforces_keys(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.enforces_keys)
+    }
+
+    fn statements(&self, has_new_ids: bool) -> Vec<String> {
+        let lines = self.later.unproved(has_new_ids).map(|statement| {
+            let words: Vec<_> = statement
+                .sql
+                .split_whitespace()
+                .chain(statement.parameters.split_whitespace())
+                .collect();
+            let text: String = words.join(" ").chars().take(CHARACTERS_MAX).collect();
+            format!("entry {}: {}", statement.entry, escaped(text.into(), char::is_control))
+        });
+        lines.collect()
+    }
+
+    /// Returns the comment that begins the script. A later revert reads it to find out whether the
+    /// entry was reverted exactly.
+    fn comment(&self, options: &RevertOptions, summary: &Summary, has_statements: bool) -> String {
+        let Some(entry) = &self.entry else { return RESTORE_COMMENT.to_owned() };
+        let remarks = [
+            (options.resolutions.iter().any(|own| *own != Resolution::NewIds), "in part "),
+            (options.has(Resolution::NewIds), "with new ids "),
+            (options.conflicts && (summary.rows > 0 || has_statements), RevertTarget::WITH_FILE),
+            (summary.has_gone_rows, "except deleted rows "),
+        ];
+        entry.target.comment(
+            &remarks.iter().filter(|remark| remark.0).map(|remark| remark.1).collect::<String>(),
+        )
+    }
+
+    /// Returns the sets of further options with which nothing conflicts. `refused` is the result of
+    /// [`Self::rehearse`] with `options`. This overwrites the script.
+    pub(crate) fn find_remedies(
+        &self,
+        options: &RevertOptions,
+        files: [&Path; 2],
+        refused: Option<&Rehearsed>,
+    ) -> Vec<Vec<Resolution>> {
+        let options = &RevertOptions { conflicts: false, ..options.clone() };
+        // Each attempt shows which further options are needed.
+        let search = |choice: Resolution| {
+            let (mut more, mut needed) = (Vec::new(), refused.map(Rehearsed::needed_options));
+            loop {
+                let mut new = needed.unwrap_or_else(|| vec![Resolution::AssumeUnaffected]);
+                new.iter_mut()
+                    .filter(|own| **own == Resolution::KeepLater)
+                    .for_each(|own| *own = choice);
+                new.retain(|own| !options.with(&more).has(*own));
+                // New ids may make the other options unnecessary.
+                more.extend(if new.contains(&Resolution::NewIds) {
+                    vec![Resolution::NewIds]
+                } else {
+                    new.first().map(|_| new.clone())?
+                });
+                needed = match self.rehearse(&options.with(&more), files, DryRun::Always) {
+                    Ok(done) if !done.counts.has_conflicts() => {
+                        return (!done.is_empty).then_some(more);
+                    }
+                    done => done.ok().map(|done| done.needed_options()),
+                };
+            }
+        };
+        let choices = [Resolution::KeepLater, Resolution::Overwrite];
+        let mut remedies = Vec::new();
+        for choice in choices
+            .into_iter()
+            .filter(|own| options.has(*own) || !choices.iter().any(|other| options.has(*other)))
+        {
+            let found = search(choice);
+            let is_final = found.as_ref().is_some_and(|more| !more.contains(&choice));
+            remedies.extend(found);
+            if is_final {
+                break;
+            }
+        }
+        remedies
     }
 }
 
-impl Comparison {
-    /// Compares `tables` with their indexes and triggers, or everything if `tables` is empty. The
-    /// files must not change while the comparison exists.
-    pub fn of(files: [&Path; 2], tables: &[String], purpose: Purpose) -> Result<Self, DiffError> {
-        if purpose == Purpose::Exact {
-            return Self::exact(files, tables);
+impl Rehearsed {
+    /// Fails if anything conflicts, unless the user has asked for a file of the conflicts.
+    pub(crate) fn check(&self, options: &RevertOptions) -> Result<(), RevertError> {
+        if options.conflicts || !self.counts.has_conflicts() {
+            return Ok(());
         }
-        Ok(RevertPlan::for_tables(files, tables, purpose, RevertOptions::default())?.preview)
+        let statements =
+            if self.counts.statements > 0 { self.statements.clone() } else { Vec::new() };
+        let (first, count) = (self.summary.first.clone(), self.summary.rows);
+        Err(RevertError::Conflicts(Conflicts {
+            first,
+            count,
+            statements,
+            doubts_of_new_ids: self.doubts_of_new_ids.clone(),
+            counts: Some(self.counts),
+        }))
     }
 
-    /// Writes the SQL that turns the first file into the second. After an error, the output has
-    /// no COMMIT.
-    pub fn write_sql(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        if self.purpose == Purpose::Exact {
-            return self.write_exact(out);
+    fn needed_options(&self) -> Vec<Resolution> {
+        let assumes = self.counts.statements > 0;
+        let is_needed = |own: &Resolution| {
+            self.summary.resolutions.contains(own)
+                || assumes && *own == Resolution::AssumeUnaffected
+        };
+        Resolution::ALL.into_iter().filter(is_needed).collect()
+    }
+}
+
+/// Runs a script on `copy` and rolls it back. Returns the rows that it has found to conflict.
+fn run(script: &CheckedFile, copy: &Path) -> Result<Vec<BlamedRow>, RevertError> {
+    let end = format!("INSERT INTO quorlite_refusals VALUES('{REHEARSED}');");
+    let mut text = script.reader().take(script.length() - END.len() as u64).chain(end.as_bytes());
+    match rehearse::rehearse_on_copy(&mut text, copy) {
+        Ok(()) => Ok(Vec::new()),
+        Err(RehearsalError::Failed(message)) => {
+            let message = without_position(&message);
+            let blamed = if message == REHEARSED {
+                Some("[]")
+            } else {
+                message.split_once(BLAMED).map(|(_, list)| list)
+            };
+            blamed
+                .and_then(|list| serde_json::from_str(list).ok())
+                .ok_or_else(|| RevertError::Failed(message.to_owned()))
         }
-        match &self.restore.refusal {
-            Some(reason) => Err(DiffError::Unreadable(reason.clone())),
-            None => RevertScript::new(self, &self.old, None, &RevertOptions::default())?.write(out),
+        Err(RehearsalError::Fault(fault)) => {
+            let kind = if fault.kind == FaultKind::DiskFull {
+                io::ErrorKind::StorageFull
+            } else {
+                io::ErrorKind::Other
+            };
+            Err(io::Error::new(kind, fault.to_string()).into())
         }
     }
 }

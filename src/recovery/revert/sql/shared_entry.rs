@@ -178,7 +178,7 @@ fn to_replay(change: &LoggedStatement) -> Result<Option<ReplayedText>, RevertErr
     }
     // The log has the values of the statements that changed rows, unless they were parameters.
     let mut committed = String::new();
-    for ExecutedStatement { sql, outcome, .. } in change.statements() {
+    for ExecutedStatement { sql, outcome } in change.statements() {
         let lacks_values = || lexer::non_blank(sql).any(redact::is_variable);
         if outcome == StatementOutcome::Changed && !lacks_values() {
             committed += sql;

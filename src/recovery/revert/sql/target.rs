@@ -1,16 +1,21 @@
 //! Identifies the log entries that a revert undoes.
 //!
 //! A revert's script begins with a comment such as `/* revert of entry 7 */`, which is recorded in
-//! the history. This module also parses that comment, so that later reverts know what has already
-//! been reverted.
+//! the history. This module also writes and parses that comment, so that later reverts know what
+//! has already been reverted. A second comment lists the tables that the script may write.
 
 use std::fmt;
-use std::ops::RangeInclusive;
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::db::history::LoggedStatement;
 use crate::engine::db::part::REVERT_COMMENT;
+
+const TABLES_COMMENT: &str = "/* tables: ";
+
+/// Follows the list of tables if no later write has built on a value that the script reverts.
+pub(super) const UNMERGED_COMMENT: &str = "/* nothing merged */";
 
 /// One entry, one of its requests, or a range of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,20 +27,14 @@ pub(crate) struct RevertTarget {
 }
 
 impl RevertTarget {
-    /// Ends the comment of a revert that could not reset some rows because they had been deleted.
-    pub(super) const EXCEPT_DELETED: &str = "except deleted rows ";
-
     /// Marks a revert that has written rows or statements to the file of `--conflicts`.
     pub(super) const WITH_FILE: &str = "with conflicts ";
 
-    /// Returns the target that `script` reverted, if its comment ends with `EXCEPT_DELETED`.
-    pub(super) fn except_deleted(script: &LoggedStatement) -> Option<Self> {
-        let (target, _) = Self::reverted_by(script)?;
-        script
-            .script_comment()?
-            .strip_suffix("*/")?
-            .ends_with(Self::EXCEPT_DELETED)
-            .then_some(target)
+    /// Returns the comment that begins the script. `remarks` is empty if the script takes back
+    /// exactly what the target did, and otherwise ends with a space.
+    pub(super) fn comment(self, remarks: &str) -> String {
+        let request = self.request.map(|number| format!("request {number} ")).unwrap_or_default();
+        format!("{REVERT_COMMENT}{} {request}{remarks}*/", self.numbers())
     }
 
     pub(crate) fn entry(entry: u64, request: Option<usize>) -> Self {
@@ -77,16 +76,27 @@ impl RevertTarget {
         self.first < self.last
     }
 
-    pub(crate) fn entries(self) -> RangeInclusive<u64> {
-        self.first..=self.last
-    }
-
     /// Whether any request belongs to both targets.
     pub(crate) fn overlaps(self, other: Self) -> bool {
         self.first <= other.last
             && other.first <= self.last
             && self.request.zip(other.request).is_none_or(|(request, other)| request == other)
     }
+}
+
+/// Returns the comment that lists the lower-case `tables`.
+pub(super) fn tables_comment<'n>(tables: impl Iterator<Item = &'n str>) -> String {
+    let names = tables.map(|name| format!("{} ", utf8_percent_encode(name, NON_ALPHANUMERIC)));
+    format!("{TABLES_COMMENT}{}*/", names.collect::<String>())
+}
+
+/// Returns the tables that a script lists. `None` if the log has cut off the list, or if the script
+/// is from a release that wrote none.
+pub(super) fn listed_tables(script: &LoggedStatement) -> Option<Vec<String>> {
+    let rest = script.sql.strip_prefix(script.script_comment()?)?;
+    let (list, _) = rest.strip_prefix(TABLES_COMMENT)?.split_once("*/")?;
+    let decode = |name| percent_decode_str(name).decode_utf8_lossy().into_owned();
+    Some(list.split_terminator(' ').map(decode).collect())
 }
 
 /// Shows the entries, without the request number.

@@ -1,0 +1,295 @@
+//! Finds what a restore of tables cannot prove about the rows that belong together.
+//!
+//! Two files do not show whether a row was updated, or was deleted and another row took its id. A
+//! child is therefore not attached to a parent that differs between them. Nor does any trigger fire
+//! in a restore, so the rows that a trigger ties together, such as an invoice's total and its lines,
+//! must either all end up as they are in the file, or all stay as they are. In the comparison, `old`
+//! is the live database and `new` is the file.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use super::indexes::is_mirror;
+use super::restore_tables::RestorePlanner;
+use super::table::{ChangedTable, values};
+use super::ties::{Tie, is_plain_insert, linking_hash};
+use super::verdict::Reason;
+use crate::engine::compare::schema::{SchemaObject, TableMigration};
+use crate::engine::compare::{DiffError, rows};
+use crate::engine::db::dump::RowStorage;
+use crate::engine::db::dump::literal::quote_name;
+use crate::engine::db::statement::WriteVerb;
+
+/// A table, and the table from which it is maintained. The names are in lower case.
+#[derive(Default)]
+struct Pair {
+    target: String,
+    source: String,
+    /// The quoted columns of the target and of the source that are equal in the rows that belong
+    /// together. Without any, all rows do.
+    links: (Vec<String>, Vec<String>),
+    /// The columns of the target that are maintained. Empty if its whole rows are.
+    sums: Vec<String>,
+}
+
+impl Pair {
+    fn new(source: &str, target: &str) -> Self {
+        Self { target: target.to_owned(), source: source.to_owned(), ..Self::default() }
+    }
+}
+
+impl RestorePlanner<'_> {
+    /// Whether SQLite may have given the id of a deleted row of a table to a newer one.
+    fn may_reuse_ids(&self, name: &str) -> Result<bool, DiffError> {
+        let (live, file) = (&self.comparison.old, &self.comparison.new);
+        let Some(table) = live.find("table", name).filter(|table| table.module.is_none()) else {
+            return Ok(false);
+        };
+        let never_reuses =
+            table.has_word("autoincrement") && live.counter(name)? >= file.counter(name)?;
+        Ok(!never_reuses
+            && !self.trusted.contains(&table.owner)
+            && live.table(name)?.is_some_and(|own| own.is_numbered))
+    }
+
+    /// Finds the rows of a table that may be other rows than the file's. SQLite reuses an id only
+    /// after all higher ids are gone, so these are the changed rows above the last unchanged one.
+    pub(super) fn find_reused_ids(&mut self, name: &str) -> Result<(), DiffError> {
+        if let (Some(live), Some(file)) = self.comparison.pair(name)?
+            && self.may_reuse_ids(name)?
+            && let Some(lowest) = rows::first_trailing_change(&live, &file)?
+        {
+            self.facts.reused_from.insert(name.to_owned(), lowest);
+        }
+        Ok(())
+    }
+
+    /// Blocks the children whose parent differs in the live database, and the parents that would
+    /// get the live children of another row.
+    pub(super) fn check_parents(&mut self) -> Result<(), DiffError> {
+        let (comparison, mut ties, mut doubts) = (&self.comparison, Vec::new(), Vec::new());
+        let (live, file) = (&comparison.old, &comparison.new);
+        let is_written = |name: &str| comparison.find("table", name).is_some();
+        let is_overwritten =
+            |name: &str| self.is_whole() && self.tables.contains(&name.to_ascii_lowercase());
+        let newer = file.objects.iter().filter(|object| live.find("table", &object.name).is_none());
+        for (schema, child) in
+            live.objects.iter().map(|now| (live, now)).chain(newer.map(|then| (file, then)))
+        {
+            for link in
+                if child.kind == "table" { schema.foreign_keys(&child.name)? } else { Vec::new() }
+            {
+                let (has_child, has_parent) =
+                    (is_overwritten(&child.name), is_overwritten(&link.parent));
+                let is_at_risk = if has_parent {
+                    !has_child && is_written(&link.parent)
+                } else {
+                    is_written(&child.name)
+                };
+                if !is_at_risk || !self.may_reuse_ids(&link.parent)? {
+                    continue;
+                }
+                let is_comparable = match comparison.sides("table", &link.parent) {
+                    [Some(now), Some(then)] => {
+                        !TableMigration::read([(file, then), (live, now)])?.may_rename()
+                    }
+                    _ => false,
+                };
+                let (Some(parent), Some(to), true) =
+                    (self.difference(&link.parent)?, live.key_of(&link)?, is_comparable)
+                else {
+                    doubts.push((child.name.clone(), link.parent));
+                    continue;
+                };
+                let mut differing = Tie::fixed(
+                    (child.owner.clone(), link.from.clone()),
+                    true,
+                    Reason::ParentReplaced,
+                );
+                let parent = ChangedTable::new(comparison, &parent, live)?;
+                let key = parent.positions(&to).unwrap_or_default();
+                parent.visit(&mut |slot| {
+                    differing
+                        .values
+                        .extend(slot.old.and(slot.wrong).map(|row| linking_hash(row, &key)));
+                    Ok(())
+                })?;
+                if !has_parent {
+                    ties.push(differing);
+                    continue;
+                }
+                let mut adopting = Tie::fixed((parent.lower.clone(), to), false, Reason::Replaced);
+                let sql =
+                    format!("SELECT {} FROM main.{}", link.from.join(","), quote_name(&child.name));
+                if let Some(children) = self.difference(&child.name)? {
+                    let children = ChangedTable::new(comparison, &children, live)?;
+                    let from = children.positions(&link.from).unwrap_or_default();
+                    children.visit(&mut |slot| {
+                        let [old, wrong] = [slot.old, slot.wrong]
+                            .map(|row| row.map(|row| linking_hash(row, &from)));
+                        adopting.values.extend(
+                            wrong.filter(|hash| old != wrong && differing.values.contains(hash)),
+                        );
+                        Ok(())
+                    })?;
+                } else if let Ok(mut select) = live.connection.prepare(&sql) {
+                    let (mut rows, all) = (select.query([])?, Vec::from_iter(0..link.from.len()));
+                    while let Some(row) = rows.next()? {
+                        let hash = linking_hash(&values(row), &all);
+                        adopting.values.extend(differing.values.get(&hash));
+                    }
+                }
+                ties.push(adopting);
+            }
+        }
+        self.facts.ties.0 = ties;
+        for (child, parent) in doubts {
+            self.doubt(&child, format!("its parent {parent} cannot be compared with the file, so an id may belong to another row"));
+        }
+        Ok(())
+    }
+
+    /// Checks each pair of a table and another one that is maintained from it. A table to which
+    /// triggers only append, such as an audit log, claims nothing about the present rows.
+    pub(super) fn check_triggers(&mut self) -> Result<(), DiffError> {
+        let (comparison, mut doubts) = (&self.comparison, BTreeMap::new());
+        let (live, file) = (&comparison.old, &comparison.new);
+        let mut check = |pair: Pair, why: String| -> Result<(), DiffError> {
+            let names = [pair.target.clone(), pair.source.clone()];
+            if !doubts.contains_key(&names) && self.may_mismatch(pair)? {
+                doubts.insert(names, why);
+            }
+            Ok(())
+        };
+        // A user who has dropped a trigger but not its table is responsible for what it maintained.
+        let returning = file.triggers().filter(|trigger| {
+            live.find("table", &trigger.object.owner).is_none()
+                || comparison.replaces("trigger", &trigger.object.name)
+        });
+        let triggers: Vec<_> = live.triggers().chain(returning).collect();
+        for trigger in &triggers {
+            let SchemaObject { name, owner, .. } = trigger.object;
+            let has = |word| trigger.object.has_word(word);
+            if trigger.event == WriteVerb::Insert && has("raise") && has("from") && !self.is_whole()
+            {
+                let why = format!("the trigger {name} might refuse a row, but does not fire");
+                check(Pair::new(owner, owner), why)?;
+            }
+            let is_view = live.find("view", owner).is_some();
+            let sources = if is_view {
+                &live.sources_of(owner) | &file.sources_of(owner)
+            } else {
+                BTreeSet::from([owner.clone()])
+            };
+            for step in &trigger.steps {
+                let Some(target) =
+                    live.find("table", &step.target).or(file.find("table", &step.target))
+                else {
+                    continue;
+                };
+                let links = if is_view { Vec::new() } else { step.links() };
+                let is_own_row = *owner == step.target
+                    && links.iter().any(|(own, other)| own == other && self.is_key(owner, own));
+                // The link of a DELETE also holds for the INSERT that it mirrors.
+                let siblings = triggers.iter().filter(|other| other.object.owner == *owner);
+                let mut steps = siblings.flat_map(|other| other.steps_to(&step.target));
+                let is_covered = target.module.is_none() || !steps.all(is_plain_insert);
+                if is_plain_insert(step) && is_covered
+                    || is_own_row
+                    || is_mirror(target, &[live, file])
+                {
+                    continue;
+                }
+                for source in &sources {
+                    let mut pair = Pair::new(source, &step.target);
+                    pair.links = links
+                        .iter()
+                        .map(|(own, other)| (quote_name(own), quote_name(other)))
+                        .collect();
+                    if step.verb == WriteVerb::Update && target.module.is_none() {
+                        pair.sums = step.assignments().into_iter().map(|own| own.column).collect();
+                    }
+                    let why = format!(
+                        "it may no longer match {source}, because the trigger {name} does not fire"
+                    );
+                    check(pair, why)?;
+                }
+            }
+        }
+        for index in live.objects.iter().filter(|index| !is_mirror(index, &[live, file])) {
+            if let RowStorage::External(content) = index.storage() {
+                let why =
+                    format!("it may no longer match {content}, and cannot be rebuilt from it");
+                check(Pair::new(&content.to_ascii_lowercase(), &index.owner), why)?;
+            }
+        }
+        for (names, why) in doubts {
+            self.doubt(&names[0], why);
+            self.facts.partners.extend(names.into_iter().filter(|own| !self.tables.contains(own)));
+        }
+        Ok(())
+    }
+
+    fn is_key(&self, table: &str, column: &str) -> bool {
+        let key = self.comparison.old.columns(table, "pk").unwrap_or_default();
+        column == "rowid"
+            || matches!(&key[..], [only] if only.eq_ignore_ascii_case(&quote_name(column)))
+    }
+
+    /// Whether the restore writes one of the rows that belong together, while another one keeps
+    /// differing from the file.
+    fn may_mismatch(&self, pair: Pair) -> Result<bool, DiffError> {
+        let (comparison, names) = (&self.comparison, [&pair.target, &pair.source]);
+        let is_written = |name: &str| comparison.find("table", name).is_some();
+        if !names.iter().any(|name| is_written(name)) {
+            return Ok(false);
+        }
+        let sums: Vec<_> = pair.sums.iter().map(|name| quote_name(name)).collect();
+        let [target, source] = [self.differing_rows(names[0])?, self.differing_rows(names[1])?];
+        let is_new = target.is_some() && !comparison.new.has(names[0], &sums);
+        let keys = [(&target, &pair.links.0), (&source, &pair.links.1)]
+            .map(|(table, link)| table.as_ref()?.positions(link));
+        let keys = if is_new || keys.contains(&None) { Default::default() } else { keys };
+        // The linking values of the rows that stay different, and of those that are written.
+        let (mut groups, all) = ([HashSet::new(), HashSet::new()], linking_hash(&[], &[]));
+        groups[0].extend(is_new.then_some(all));
+        for (side, (table, key)) in [target, source].into_iter().zip(keys).enumerate() {
+            let (name, is_target) = (names[side], side == 0);
+            let Some(table) = table else {
+                let is_same = match comparison.sides("table", name) {
+                    [Some(now), Some(then)] if now.storage() != RowStorage::Internal => {
+                        now.sql == then.sql && !comparison.shadows_differ(then)?
+                    }
+                    _ => false,
+                };
+                // An index that is as in the file already has the rows that come back.
+                if is_same && !self.is_whole() {
+                    return Ok(false);
+                }
+                groups[usize::from(is_written(name))].extend((!is_same).then_some(all));
+                continue;
+            };
+            let (key, has_sums) = (key.unwrap_or_default(), is_target && !sums.is_empty());
+            let mask = if has_sums { table.mask(&pair.sums) } else { u64::MAX };
+            table.visit(&mut |slot| {
+                let writes =
+                    self.tables.contains(name) && (self.is_whole() || slot.wrong.is_none());
+                // A row that does not exist afterwards has no sum that could be wrong.
+                let matters = match (slot.old, slot.wrong) {
+                    (Some(_), Some(_)) => table.changed(slot) & mask != 0,
+                    (old, _) => !has_sums || old.is_some() == writes,
+                };
+                let rows = [slot.old, slot.wrong].into_iter().flatten().filter(|_| matters);
+                groups[usize::from(writes)].extend(rows.map(|row| linking_hash(row, &key)));
+                Ok(())
+            })?;
+        }
+        Ok(!groups[0].is_disjoint(&groups[1]))
+    }
+
+    /// Returns `None` for a table that is replaced, or whose rows cannot be paired with the file's.
+    fn differing_rows(&self, name: &str) -> Result<Option<ChangedTable<'_>>, DiffError> {
+        let comparison = &self.comparison;
+        let difference = self.difference(name)?.filter(|_| !comparison.replaces("table", name));
+        Ok(difference.and_then(|diff| ChangedTable::new(comparison, &diff, &comparison.old).ok()))
+    }
+}

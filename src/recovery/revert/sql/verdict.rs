@@ -1,0 +1,318 @@
+//! Decides what happens to one row. These are the rules of a revert:
+//!
+//! * A row that the mistake deleted is inserted again, and one that it inserted is deleted.
+//! * A cell that it changed gets its old value.
+//! * If later statements have only added to such a cell, it gets the old value plus the additions,
+//!   provided that this arithmetic is exact.
+//! * If only triggers have given it another value, as for `updated_at`, it keeps that value.
+//! * Anything else that a later statement did, or may have done, to such a row is a conflict.
+
+use rusqlite::types::ValueRef;
+
+use super::later::Marks;
+use super::options::{Resolution, RevertOptions};
+use super::table::{ChangedTable, Slot, Values};
+use crate::engine::compare::rows::is_identical;
+
+/// Up to this size, a floating-point number keeps the millionths of an amount that is added to it.
+const PRECISE_MAX: f64 = 8_589_934_592.0;
+
+/// Sums of multiples of this fraction's inverse are exact below [`PRECISE_MAX`].
+const EXACT_FRACTION: f64 = 1024.0;
+
+pub(super) enum Verdict<'r> {
+    /// The row stays as it is.
+    Keep,
+    /// The row has been deleted since, so there is nothing to revert.
+    Gone,
+    Insert(Values<'r>),
+    Delete,
+    Update(Vec<ValueRef<'r>>),
+    Conflict(Reason),
+}
+
+/// Why a row conflicts. The numbers are positions in `ChangedTable::columns`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reason {
+    SetAgain(u16),
+    Inexact(u16),
+    Read(u16),
+    Edited,
+    Needed,
+    Back,
+    KeyTaken,
+    Replaced,
+    ParentReplaced,
+    Renumbered,
+    LosesValues,
+    Tied,
+    // A script finds the remaining ones.
+    Changed,
+    Refused,
+    NoParent,
+    HasChildren,
+}
+
+/// Judges the slots of one table.
+pub(super) struct Judge<'j> {
+    pub(super) table: &'j ChangedTable<'j>,
+    pub(super) options: &'j RevertOptions,
+    /// The marks of the later statements whose rows are not known.
+    pub(super) any: Marks,
+    /// Whether a row that was removed may have been inserted again.
+    pub(super) has_new_rows: bool,
+    /// Whether the row ids of the wrong state may belong to other rows now.
+    pub(super) is_renumbered: bool,
+}
+
+impl Reason {
+    /// The reasons that a script reports, by their position in this list.
+    pub(super) const OF_SCRIPT: [Self; 4] =
+        [Self::Changed, Self::Refused, Self::NoParent, Self::HasChildren];
+
+    pub(super) fn code(self) -> usize {
+        Self::OF_SCRIPT.iter().position(|reason| *reason == self).unwrap_or(0)
+    }
+
+    pub(super) fn describe(self, table: &ChangedTable<'_>) -> String {
+        let name = |at: u16| &table.columns[usize::from(at)].name;
+        match self {
+            Self::SetAgain(at) => return format!("a later write has set {} again", name(at)),
+            Self::Inexact(at) => {
+                return format!(
+                    "later additions to {} cannot be repeated exactly on its old value",
+                    name(at)
+                );
+            }
+            Self::Read(at) => {
+                return format!("a later statement has read the wrong value of {}", name(at));
+            }
+            Self::Edited => "it has been edited since it was inserted",
+            Self::Needed => "a later statement has saved a row under its key or its unique value",
+            Self::Back => "an equal row has been inserted since",
+            Self::KeyTaken => "another row has taken its key",
+            Self::Replaced => "it may be another row that has taken the same key",
+            Self::ParentReplaced => "its parent may be another row that has taken the same key",
+            Self::Renumbered => "it has no primary key, and VACUUM has changed the row ids",
+            Self::LosesValues => "it has later values that would go with their column or table",
+            Self::Tied => "a foreign key or a trigger ties it to a conflicting row",
+            Self::Changed => "it has been changed since the preview",
+            Self::Refused => "another row has taken a unique value, or a constraint refuses it",
+            Self::NoParent => "it would have no parent",
+            Self::HasChildren => "other rows refer to it",
+        }
+        .to_owned()
+    }
+
+    /// The option that may resolve the conflict. `KeepLater` also stands for `Overwrite`.
+    pub(super) fn resolution(self, table: &ChangedTable<'_>) -> Option<Resolution> {
+        match self {
+            Self::KeyTaken if table.is_numbered => Some(Resolution::NewIds),
+            Self::Back if table.is_keyless => Some(Resolution::AssumeUnaffected),
+            Self::SetAgain(_)
+            | Self::Inexact(_)
+            | Self::Edited
+            | Self::Needed
+            | Self::Back
+            | Self::KeyTaken => Some(Resolution::KeepLater),
+            Self::Read(_) | Self::Replaced | Self::ParentReplaced => {
+                Some(Resolution::AssumeUnaffected)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Judge<'_> {
+    /// `marks` are those of the later statements that are known to concern this row.
+    pub(super) fn judge<'r>(&self, slot: &Slot<'r>, mut marks: Marks) -> Verdict<'r> {
+        let table = self.table;
+        let is_unchanged = slot
+            .wrong
+            .zip(slot.present)
+            .is_some_and(|(wrong, present)| table.is_same(wrong, present));
+        // A statement whose rows are not known is reported itself, so it need not block a value that
+        // shows no trace of it.
+        let edited = slot.wrong.zip(slot.present).map_or(u64::MAX, |(wrong, present)| {
+            table.changed(&Slot { old: Some(wrong), wrong: Some(present), present: None })
+        });
+        marks |= Marks {
+            read: if is_unchanged { 0 } else { self.any.read },
+            set: self.any.set & edited,
+            recomputed: self.any.recomputed & edited,
+            ..self.any
+        };
+        marks.is_needed &= !self.any.is_needed || !is_unchanged && slot.present.is_some();
+        if self.options.has(Resolution::AssumeUnaffected) {
+            (marks.read, marks.is_removed, marks.is_orphaned) = (0, false, false);
+        }
+        if self.is_renumbered
+            && slot.wrong.is_some()
+            && !(is_unchanged && marks == Marks::default())
+        {
+            return Verdict::Conflict(Reason::Renumbered);
+        }
+        let is_replaced = marks.is_removed && self.has_new_rows;
+        match (slot.old, slot.wrong, slot.present) {
+            (Some(_), None, _) if marks.is_orphaned => Verdict::Conflict(Reason::ParentReplaced),
+            (Some(old), None, None) if marks.is_needed => {
+                self.resolve(Reason::Needed, Verdict::Insert(old))
+            }
+            (Some(old), None, None) => Verdict::Insert(old),
+            (Some(old), None, Some(present))
+                if table.is_same(old, present) && !table.is_rebuilt =>
+            {
+                self.resolve(Reason::Back, Verdict::Keep)
+            }
+            // Under an id that SQLite chose, the newer row has nothing to do with the old one.
+            (Some(_), None, Some(_)) if table.is_numbered && !marks.is_needed => {
+                Verdict::Conflict(Reason::KeyTaken)
+            }
+            (Some(old), None, Some(_)) => {
+                let reason = if marks.is_needed { Reason::Needed } else { Reason::KeyTaken };
+                self.resolve(reason, Verdict::Update(old.to_vec()))
+            }
+            (None, Some(_), None) if marks.is_needed => self.resolve(Reason::Needed, Verdict::Gone),
+            (None, Some(_), None) => Verdict::Gone,
+            (None, Some(_), Some(_)) if marks.is_needed => self.resolve_inserted(Reason::Needed),
+            (None, Some(_), Some(_)) if is_replaced => Verdict::Conflict(Reason::Replaced),
+            (None, Some(_), Some(present))
+                if !is_unchanged || !table.is_rebuilt && self.has_new_values(present) =>
+            {
+                self.resolve_inserted(Reason::Edited)
+            }
+            (None, Some(_), Some(_)) => Verdict::Delete,
+            (None, None, Some(present)) if !table.remains() || self.has_new_values(present) => {
+                Verdict::Conflict(Reason::LosesValues)
+            }
+            (None, None, _) => Verdict::Keep,
+            (Some(old), Some(wrong), present) => {
+                let changed = table.changed(slot);
+                match (self.first_column(changed & marks.read, [old, wrong]), present) {
+                    (Some(at), _) => Verdict::Conflict(Reason::Read(at)),
+                    (None, None) if changed == 0 => Verdict::Keep,
+                    (None, None) => Verdict::Gone,
+                    _ if marks.is_orphaned && changed & marks.orphaned != 0 => {
+                        Verdict::Conflict(Reason::ParentReplaced)
+                    }
+                    // A REPLACE has set every column.
+                    (None, Some(present)) if is_replaced && marks.is_needed => {
+                        self.merge([old, wrong, present], Marks { set: u64::MAX, ..marks })
+                    }
+                    _ if is_replaced && changed != 0 => Verdict::Conflict(Reason::Replaced),
+                    (None, Some(present)) => self.merge([old, wrong, present], marks),
+                }
+            }
+        }
+    }
+
+    /// Like [`Self::resolve`], for a row that the mistake inserted. If that was a change of its
+    /// key, keeping the row would duplicate it.
+    fn resolve_inserted<'r>(&self, reason: Reason) -> Verdict<'r> {
+        match self.resolve(reason, Verdict::Delete) {
+            Verdict::Keep if self.table.may_move_keys() => Verdict::Conflict(reason),
+            verdict => verdict,
+        }
+    }
+
+    /// Returns what the options make of a conflict between the old and the later state of a row.
+    pub(super) fn resolve<'r>(&self, reason: Reason, overwritten: Verdict<'r>) -> Verdict<'r> {
+        if self.options.has(Resolution::Overwrite) {
+            overwritten
+        } else if self.options.has(Resolution::KeepLater) {
+            Verdict::Keep
+        } else {
+            Verdict::Conflict(reason)
+        }
+    }
+
+    /// Whether a live row has values in columns that the old state lacks.
+    fn has_new_values(&self, present: Values<'_>) -> bool {
+        present.last() == Some(&ValueRef::Integer(1))
+    }
+
+    /// Returns the first column in the set `mask` in which two rows differ.
+    fn first_column(&self, mask: u64, [old, wrong]: [Values<'_>; 2]) -> Option<u16> {
+        let mut columns = (0..).zip(&self.table.columns).zip(old.iter().zip(wrong));
+        let found = columns.find(|((_, column), (old, wrong))| {
+            column.bit & mask != 0 && !is_identical(**old, **wrong)
+        });
+        found.map(|((at, _), _)| at)
+    }
+
+    /// Reverts the changed cells of a row that exists in all three states.
+    fn merge<'r>(&self, [old, wrong, present]: [Values<'r>; 3], marks: Marks) -> Verdict<'r> {
+        let mut merged = present.to_vec();
+        for (number, column) in (0_u16..).zip(&self.table.columns) {
+            let at = usize::from(number);
+            let (old, wrong, present) = (old[at], wrong[at], present[at]);
+            let is_intact = is_identical(wrong, present);
+            if self.table.is_rebuilt
+                && !column.is_in[0]
+                && (!is_intact || marks.set != 0 && marks.is_needed)
+            {
+                return Verdict::Conflict(Reason::LosesValues);
+            }
+            if column.bit == 0 || is_identical(old, wrong) {
+                continue;
+            }
+            let value = if !column.is_in[1] {
+                Ok(old)
+            } else if column.bit & marks.set != 0 {
+                Err(Reason::SetAgain(number))
+            } else if column.bit & marks.recomputed != 0 {
+                // Only a changed value shows that the trigger has really written this row.
+                let is_proved = !is_intact && column.bit & marks.added == 0;
+                is_proved.then_some(present).ok_or(Reason::SetAgain(number))
+            } else if column.bit & marks.added != 0 {
+                sum([old, wrong, present], column.bit & marks.added_fraction == 0)
+                    .ok_or(Reason::Inexact(number))
+            } else {
+                is_intact.then_some(old).ok_or(Reason::SetAgain(number))
+            };
+            merged[at] = match value.map_err(|reason| self.resolve(reason, Verdict::Gone)) {
+                Ok(value) => value,
+                Err(Verdict::Gone) => old,
+                Err(Verdict::Keep) => present,
+                Err(conflict) => return conflict,
+            };
+        }
+        let is_same =
+            merged.iter().zip(present).all(|(merged, present)| is_identical(*merged, *present));
+        if is_same { Verdict::Keep } else { Verdict::Update(merged) }
+    }
+}
+
+/// Returns the old value plus what has been added to the wrong one, or `None` if rounding, an
+/// overflow or a value that is not a number may have hidden a part of the additions.
+fn sum<'r>(values: [ValueRef<'r>; 3], adds_integers: bool) -> Option<ValueRef<'r>> {
+    let small = |value: ValueRef<'_>| {
+        let number = match value {
+            #[expect(clippy::cast_precision_loss, reason = "a large number is rejected below")]
+            ValueRef::Integer(number) => number as f64,
+            ValueRef::Real(number) => number,
+            _ => return None,
+        };
+        (number.abs() < PRECISE_MAX).then_some(number)
+    };
+    let numbers = values.map(small);
+    match (values, numbers) {
+        ([ValueRef::Integer(old), ValueRef::Integer(wrong), ValueRef::Integer(present)], _)
+            if adds_integers || !numbers.contains(&None) =>
+        {
+            Some(ValueRef::Integer(old.checked_add(present.checked_sub(wrong)?)?))
+        }
+        ([old, wrong, present], [Some(_), Some(_), Some(_)]) if is_identical(wrong, present) => {
+            Some(old)
+        }
+        (
+            [ValueRef::Real(_), ValueRef::Real(_), ValueRef::Real(_)],
+            [Some(old), Some(wrong), Some(present)],
+        ) => {
+            let is_exact =
+                [old, wrong, present].iter().all(|number| (number * EXACT_FRACTION).fract() == 0.0);
+            is_exact.then_some(ValueRef::Real(old + (present - wrong)))
+        }
+        _ => None,
+    }
+}
