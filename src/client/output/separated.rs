@@ -26,7 +26,7 @@ pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -
     if style.headers.unwrap_or(style.format != RowFormat::List) && !rows.is_continued {
         let mut header = Vec::new();
         push_line(&mut header, separator, rows.columns.iter(), |out, name| {
-            fields.push_name(out, name)
+            fields.push_name(out, name);
         });
         output.write_all(&header)?;
     }

@@ -29,7 +29,7 @@ use crate::client::sql::followed_tables;
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, live_cluster, revert};
 use crate::common::util::advice::{Advice, advice};
-use crate::engine::compare::{Change, Purpose, report};
+use crate::engine::compare::{Change, DiffError, Purpose, report};
 use crate::engine::db::rehearse;
 use crate::recovery::restore::Point;
 use crate::recovery::revert::{
@@ -139,15 +139,7 @@ impl RestoreCommand {
         };
         let plan = plan_for(&self.tables).map_err(|error| diff::failure(error, &file.name))?;
         let temp_file = || inspect::make_temp_file(&inspect::temp_file_dir()).map(|(_, path)| path);
-        let (script, resolutions) = (
-            temp_file()?,
-            Vec::from_iter(self.assume_unaffected.then_some(Resolution::AssumeUnaffected)),
-        );
-        let options = &RevertOptions {
-            resolutions,
-            conflicts: self.conflicts.is_some(),
-            whole_command: false,
-        };
+        let (script, options) = (temp_file()?, &self.options());
         let files = [live.path.as_path(), script.path()];
         let rehearsed = self.rehearse(&plan, options, files);
         drop(waiting);
@@ -163,31 +155,11 @@ impl RestoreCommand {
                 let mut remedies = plan.find_remedies(options, files, done.as_deref());
                 remedies.retain(|remedy| *remedy == [Resolution::AssumeUnaffected]);
                 let source = self.source_to_repeat(moment, session);
-                let command = |tables: &[String]| {
-                    let tables = tables.iter().map(|name| advice!("--table {}", name));
-                    source
-                        .clone()
-                        .and(tables)
-                        .and(self.only_missing.then(|| advice!("--only-missing")))
-                };
-                let (mut tables, mut wider) = (self.tables.clone(), None);
-                while let more = wider.as_ref().unwrap_or(&plan).partners()
-                    && !more.is_empty()
-                {
-                    tables.extend(more);
-                    wider = plan_for(&tables).ok();
-                    if wider.is_none() {
-                        break;
-                    }
-                }
-                let strict = &RevertOptions::default();
-                let together = wider
-                    .and_then(|plan| plan.rehearse(strict, files, DryRun::Always).ok())
-                    .filter(|done| !done.counts.has_conflicts())
-                    .map(|_| {
-                        let more = tables[self.tables.len()..].join(", ");
-                        format!("\nIf {more} may be restored too:\n  {}", command(&tables))
-                    });
+                let command = |tables: &[String]| self.command_for(source.clone(), tables);
+                let together = self.with_partners(&plan, &plan_for, files).map(|tables| {
+                    let more = tables[self.tables.len()..].join(", ");
+                    format!("\nIf {more} may be restored too:\n  {}", command(&tables))
+                });
                 let ways = WaysOn {
                     command: command(&self.tables),
                     options,
@@ -217,6 +189,35 @@ impl RestoreCommand {
             session.terminal.remark(format_args!("{reason}; nothing was changed"));
         }
         Ok(RehearsedRestore { script, same_rows, result, newest_entry })
+    }
+
+    fn command_for(&self, source: Advice, tables: &[String]) -> Advice {
+        let tables = tables.iter().map(|name| advice!("--table {}", name));
+        source.and(tables).and(self.only_missing.then(|| advice!("--only-missing")))
+    }
+
+    /// Returns the tables and those that triggers tie to them, if restoring them all would work.
+    fn with_partners(
+        &self,
+        plan: &RevertPlan,
+        plan_for: &dyn Fn(&[String]) -> Result<RevertPlan, DiffError>,
+        files: [&Path; 2],
+    ) -> Option<Vec<String>> {
+        let (mut tables, mut wider) = (self.tables.clone(), None);
+        while let more = wider.as_ref().unwrap_or(plan).partners()
+            && !more.is_empty()
+        {
+            tables.extend(more);
+            wider = Some(plan_for(&tables).ok()?);
+        }
+        let done = wider?.rehearse(&RevertOptions::default(), files, DryRun::Always).ok()?;
+        (!done.counts.has_conflicts()).then_some(tables)
+    }
+
+    fn options(&self) -> RevertOptions {
+        let resolutions =
+            Vec::from_iter(self.assume_unaffected.then_some(Resolution::AssumeUnaffected));
+        RevertOptions { resolutions, conflicts: self.conflicts.is_some(), whole_command: false }
     }
 
     fn show(

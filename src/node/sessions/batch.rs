@@ -50,6 +50,7 @@ impl BatchProgress {
 }
 
 /// Where a step runs.
+#[expect(clippy::large_enum_variant, reason = "it is returned and matched at once, never stored")]
 pub(super) enum StepRoute {
     /// The step needs no connection, and this is its result.
     Done(SessionStepResult),

@@ -241,7 +241,7 @@ impl LastWrite {
         if position != Some(self.own.unwrap_or(0)) {
             self.searched += request.len();
         }
-        let is_listed_write = !is_idle(request, true) && !(is_lock && first.is_unchanged);
+        let is_listed_write = !(is_idle(request, true) || is_lock && first.is_unchanged);
         let Some(position) = position else {
             self.open = self.open.filter(|_| !is_listed_write);
             return;

@@ -104,7 +104,7 @@ fn rows(database: &Connection, table: &str, definition: &str, columns: &str) -> 
     let keys = format!("SELECT name FROM pragma_table_info('{table}') WHERE pk");
     let keys = if ignores_id { Vec::new() } else { column(database, &keys).unwrap() };
     let mut statement = database.prepare(&format!("SELECT {columns} FROM {table}")).unwrap();
-    let names: Vec<String> = statement.column_names().into_iter().map(str::to_owned).collect();
+    let names: Vec<String> = statement.column_names().map(str::to_owned).collect();
     let (mut rows, mut copies) = (Rows::new(), BTreeMap::new());
     let mut cursor = statement.query([]).unwrap();
     while let Some(row) = cursor.next().unwrap() {

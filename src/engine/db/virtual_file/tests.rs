@@ -12,8 +12,8 @@ use rusqlite::Connection;
 
 use super::{TempCopy, VirtualDatabase, pages_at, relate};
 use crate::common::util::streams;
+use crate::engine::compare::Comparison;
 use crate::engine::db::check::{inventory, load, rehearse};
-use crate::engine::db::diff::Comparison;
 use crate::engine::db::export::pages::{Journal, Pages};
 use crate::engine::db::export::{copy, snapshot};
 use crate::engine::db::run::fault::{Fault, FaultKind, PageCorruption};

@@ -443,7 +443,9 @@ fn next(statements: &mut Statements<'_>) -> Result<Option<String>, ExecError> {
     statements.next().map_err(|error| {
         let mut message = error.to_string();
         // The upload reports the position of an invalid byte only near the start of the text.
-        if error.get_ref().is_some_and(|inner| inner.is::<DecodeError>()) && statements.line() > 1 {
+        if matches!(error.get_ref(), Some(inner) if inner.is::<DecodeError>())
+            && statements.line() > 1
+        {
             message += &format!(" (line {})", statements.line());
         }
         if error.kind() == io::ErrorKind::InvalidData {

@@ -45,6 +45,12 @@ impl Reference {
         tests.join(" AND ")
     }
 
+    /// Returns an expression for the reference of the row `l`, as a list of SQL literals.
+    fn value(&self) -> String {
+        let parts = self.link.from.iter().map(|from| format!("quote(l.{from})"));
+        parts.collect::<Vec<_>>().join("||','||")
+    }
+
     /// Whether `schema` has an orphan whose reference is `value`, a list of SQL literals.
     pub(super) fn has_orphan(&self, value: &str, schema: &FileSchema) -> bool {
         let to = schema.key_of(&self.link).ok().flatten();
@@ -92,20 +98,9 @@ impl RevertScript<'_> {
         let mut checks = Vec::new();
         let find =
             |name: &str| tables.iter().find(|rows| rows.table.name.eq_ignore_ascii_case(name));
-        let writes = |rows: &TableRows<'_>, columns: &[String]| {
-            rows.table.positions(columns).is_none_or(|all| {
-                all.iter()
-                    .any(|at| rows.table.columns.get(*at).is_some_and(|column| column.bit != 0))
-            })
-        };
         for (number, reference) in references.iter().enumerate() {
             let Reference { child, link, to } = reference;
-            let value = link
-                .from
-                .iter()
-                .map(|from| format!("quote(l.{from})"))
-                .collect::<Vec<_>>()
-                .join("||','||");
+            let value = reference.value();
             let tolerated = tolerated.iter().filter(|(own, _)| *own == number);
             let tolerated: Vec<_> =
                 tolerated.map(|(_, value)| literal_of(value.as_str())).collect();
@@ -180,4 +175,10 @@ impl RevertScript<'_> {
         let collation = select.column_metadata(0)?.and_then(|meta| meta.4);
         Ok(quote_name(&collation.as_deref().unwrap_or(c"BINARY").to_string_lossy()))
     }
+}
+
+/// Whether an update of `rows` may change one of these quoted columns.
+fn writes(rows: &TableRows<'_>, columns: &[String]) -> bool {
+    let is_changed = |at: &usize| rows.table.columns.get(*at).is_some_and(|column| column.bit != 0);
+    rows.table.positions(columns).is_none_or(|all| all.iter().any(is_changed))
 }

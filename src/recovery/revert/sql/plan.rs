@@ -132,8 +132,29 @@ impl RevertPlan {
             summary: Summary::default(),
         };
         findings.ties.connect(tables, [old, live])?;
-        let (references, statements) = (&writer.references()?, self.statements(has_new_ids));
-        let has_statements = !statements.is_empty() && !assumes;
+        let mut done = self.settle(&writer, tables, findings, [copy, script], dry_run)?;
+        if self.entry.is_some()
+            && !assumes
+            && done.summary.resolutions.contains(&Resolution::NewIds)
+        {
+            done.doubts_of_new_ids = find_new_ids()?.doubts(live, self.enforces_keys());
+        }
+        Ok(done)
+    }
+
+    /// Writes the script again until no further row conflicts.
+    fn settle(
+        &self,
+        writer: &RevertScript<'_>,
+        tables: &[ChangedTable<'_>],
+        mut findings: Findings<'_>,
+        [copy, script]: [&Path; 2],
+        dry_run: DryRun,
+    ) -> Result<Rehearsed, RevertError> {
+        let (preview, options) = (&self.preview, findings.options);
+        let (references, statements) =
+            (&writer.references()?, self.statements(options.has(Resolution::NewIds)));
+        let has_statements = !statements.is_empty() && !options.has(Resolution::AssumeUnaffected);
         for pass in 0..PASSES_MAX {
             if pass >= PRECISE_PASSES {
                 findings.ties.widen();
@@ -150,11 +171,8 @@ impl RevertPlan {
             // A copied index would also have the entries of the conflicting rows.
             if summary.is_blocked || summary.rows > 0 && preview.tables().any(is_copied) {
                 let Summary { first, rows: count, .. } = findings.summary;
-                return Err(RevertError::Conflicts(Conflicts {
-                    first,
-                    count,
-                    ..Conflicts::default()
-                }));
+                let conflicts = Conflicts { first, count, ..Conflicts::default() };
+                return Err(RevertError::Conflicts(conflicts));
             }
             if summary.has_new_ties || comment != self.comment(options, summary, has_statements) {
                 continue;
@@ -173,24 +191,16 @@ impl RevertPlan {
             let Findings { reasons, summary, .. } = findings;
             let unproved = if has_statements { statements.len() as u64 } else { 0 };
             let counts = ConflictCounts { proved, in_doubt: summary.rows, statements: unproved };
-            let needs_new_ids =
-                self.entry.is_some() && summary.resolutions.contains(&Resolution::NewIds);
-            let doubts_of_new_ids = if needs_new_ids && !assumes {
-                find_new_ids()?.doubts(live, self.enforces_keys())
-            } else {
-                Vec::new()
-            };
-            let new_ids = new_ids.list();
             return Ok(Rehearsed {
                 differences,
                 counts,
-                new_ids,
+                new_ids: writer.new_ids.list(),
                 statements,
                 comment,
                 is_empty,
                 reasons,
                 summary,
-                doubts_of_new_ids,
+                doubts_of_new_ids: Vec::new(),
                 _script: file,
             });
         }

@@ -17,7 +17,7 @@ use crate::engine::compare::schema::{SchemaObject, TableMigration};
 use crate::engine::compare::{DiffError, rows};
 use crate::engine::db::dump::RowStorage;
 use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::statement::WriteVerb;
+use crate::engine::db::statement::{WriteStatement, WriteVerb};
 
 /// A table, and the table from which it is maintained. The names are in lower case.
 #[derive(Default)]
@@ -34,6 +34,20 @@ struct Pair {
 impl Pair {
     fn new(source: &str, target: &str) -> Self {
         Self { target: target.to_owned(), source: source.to_owned(), ..Self::default() }
+    }
+
+    fn for_step(
+        source: &str,
+        (step, target): (&WriteStatement<'_>, &SchemaObject),
+        links: &[(String, String)],
+    ) -> Self {
+        let mut pair = Self::new(source, &step.target);
+        pair.links =
+            links.iter().map(|(own, other)| (quote_name(own), quote_name(other))).collect();
+        if step.verb == WriteVerb::Update && target.module.is_none() {
+            pair.sums = step.assignments().into_iter().map(|own| own.column).collect();
+        }
+        pair
     }
 }
 
@@ -118,26 +132,8 @@ impl RestorePlanner<'_> {
                     continue;
                 }
                 let mut adopting = Tie::fixed((parent.lower.clone(), to), false, Reason::Replaced);
-                let sql =
-                    format!("SELECT {} FROM main.{}", link.from.join(","), quote_name(&child.name));
-                if let Some(children) = self.difference(&child.name)? {
-                    let children = ChangedTable::new(comparison, &children, live)?;
-                    let from = children.positions(&link.from).unwrap_or_default();
-                    children.visit(&mut |slot| {
-                        let [old, wrong] = [slot.old, slot.wrong]
-                            .map(|row| row.map(|row| linking_hash(row, &from)));
-                        adopting.values.extend(
-                            wrong.filter(|hash| old != wrong && differing.values.contains(hash)),
-                        );
-                        Ok(())
-                    })?;
-                } else if let Ok(mut select) = live.connection.prepare(&sql) {
-                    let (mut rows, all) = (select.query([])?, Vec::from_iter(0..link.from.len()));
-                    while let Some(row) = rows.next()? {
-                        let hash = linking_hash(&values(row), &all);
-                        adopting.values.extend(differing.values.get(&hash));
-                    }
-                }
+                adopting.values =
+                    self.new_references(&child.name, &link.from, &differing.values)?;
                 ties.push(adopting);
             }
         }
@@ -148,6 +144,35 @@ impl RestorePlanner<'_> {
         Ok(())
     }
 
+    /// Returns those of the `parents` to which a live row of `child` refers, but not the file's.
+    fn new_references(
+        &self,
+        child: &str,
+        columns: &[String],
+        parents: &HashSet<u64>,
+    ) -> Result<HashSet<u64>, DiffError> {
+        let (comparison, live, mut found) =
+            (&self.comparison, &self.comparison.old, HashSet::new());
+        let sql = format!("SELECT {} FROM main.{}", columns.join(","), quote_name(child));
+        if let Some(children) = self.difference(child)? {
+            let children = ChangedTable::new(comparison, &children, live)?;
+            let from = children.positions(columns).unwrap_or_default();
+            children.visit(&mut |slot| {
+                let [old, wrong] =
+                    [slot.old, slot.wrong].map(|row| row.map(|row| linking_hash(row, &from)));
+                found.extend(wrong.filter(|hash| old != wrong && parents.contains(hash)));
+                Ok(())
+            })?;
+        } else if let Ok(mut select) = live.connection.prepare(&sql) {
+            let (mut rows, all) = (select.query([])?, Vec::from_iter(0..columns.len()));
+            while let Some(row) = rows.next()? {
+                let hash = linking_hash(&values(row), &all);
+                found.extend(parents.get(&hash));
+            }
+        }
+        Ok(found)
+    }
+
     /// Checks each pair of a table and another one that is maintained from it. A table to which
     /// triggers only append, such as an audit log, claims nothing about the present rows.
     pub(super) fn check_triggers(&mut self) -> Result<(), DiffError> {
@@ -155,7 +180,7 @@ impl RestorePlanner<'_> {
         let (live, file) = (&comparison.old, &comparison.new);
         let mut check = |pair: Pair, why: String| -> Result<(), DiffError> {
             let names = [pair.target.clone(), pair.source.clone()];
-            if !doubts.contains_key(&names) && self.may_mismatch(pair)? {
+            if !doubts.contains_key(&names) && self.may_mismatch(&pair)? {
                 doubts.insert(names, why);
             }
             Ok(())
@@ -200,14 +225,7 @@ impl RestorePlanner<'_> {
                     continue;
                 }
                 for source in &sources {
-                    let mut pair = Pair::new(source, &step.target);
-                    pair.links = links
-                        .iter()
-                        .map(|(own, other)| (quote_name(own), quote_name(other)))
-                        .collect();
-                    if step.verb == WriteVerb::Update && target.module.is_none() {
-                        pair.sums = step.assignments().into_iter().map(|own| own.column).collect();
-                    }
+                    let pair = Pair::for_step(source, (step, target), &links);
                     let why = format!(
                         "it may no longer match {source}, because the trigger {name} does not fire"
                     );
@@ -237,7 +255,7 @@ impl RestorePlanner<'_> {
 
     /// Whether the restore writes one of the rows that belong together, while another one keeps
     /// differing from the file.
-    fn may_mismatch(&self, pair: Pair) -> Result<bool, DiffError> {
+    fn may_mismatch(&self, pair: &Pair) -> Result<bool, DiffError> {
         let (comparison, names) = (&self.comparison, [&pair.target, &pair.source]);
         let is_written = |name: &str| comparison.find("table", name).is_some();
         if !names.iter().any(|name| is_written(name)) {

@@ -104,19 +104,7 @@ impl<'p> ChangedTable<'p> {
         let (name, counts) = (&difference.name, difference.rows.clone().unwrap_or_default());
         let (is_restore, is_rebuilt) =
             (preview.purpose != Purpose::Exact, difference.change() != Change::Changed);
-        let (mut wrong, old) = preview.pair(name)?;
-        let mut present = if is_restore { None } else { live.table(name)? };
-        let key = match (&wrong, &old) {
-            (Some(wrong), Some(old)) if !is_rebuilt || !is_restore && has_same_key(wrong, old) => {
-                wrong.key_towards(old)
-            }
-            (Some(only), None) => only.key_towards(only),
-            // The table is refilled from the old state.
-            (_, old) => {
-                (wrong, present) = (None, None);
-                old.iter().flat_map(|old| old.key_towards(old)).collect()
-            }
-        };
+        let ([old, wrong, present], key) = read_sides(preview, difference, live)?;
         let now = if is_restore { &wrong } else { &present };
         let result = if is_rebuilt || now.is_none() { old.as_ref() } else { now.as_ref() };
         let mut names: Vec<&String> = result.iter().flat_map(|table| &table.columns).collect();
@@ -143,19 +131,8 @@ impl<'p> ChangedTable<'p> {
             columns.push(Column { name: name.clone(), is_in, bit });
         }
         let object = preview.sides("table", name).into_iter().flatten().next();
-        for schema in [&preview.old, live] {
-            for (generated, inputs) in schema
-                .find("table", name)
-                .map(|own| schema.generated_columns(own))
-                .transpose()?
-                .into_iter()
-                .flatten()
-            {
-                let mask =
-                    inputs.iter().filter_map(|input| bits.get(input)).fold(0, |all, bit| all | bit);
-                bits.insert(generated, mask);
-            }
-        }
+        let is_virtual = object.is_some_and(|object| object.module.is_some());
+        add_readers(&mut bits, name, is_virtual, [&preview.old, live])?;
         let position = |part: &KeyPart| {
             columns.iter().position(|column| column.name.eq_ignore_ascii_case(&part.column))
         };
@@ -163,14 +140,6 @@ impl<'p> ChangedTable<'p> {
             key.into_iter().map(|part| (position(&part).unwrap_or(columns.len()), part)).collect();
         if key.is_empty() && !is_rebuilt {
             return Err(DiffError::Unreadable("no key or row id identifies its rows".to_owned()));
-        }
-        let is_virtual = object.is_some_and(|object| object.module.is_some());
-        if is_virtual {
-            // A search reads all columns.
-            let all = bits.values().fold(0, |all, bit| all | bit);
-            bits.extend(
-                [&name.to_ascii_lowercase(), "match", "rank"].map(|word| (quote_name(word), all)),
-            );
         }
         let by_rowid =
             key.first().filter(|(at, _)| *at == columns.len()).map(|(_, part)| part.column.clone());
@@ -192,27 +161,35 @@ impl<'p> ChangedTable<'p> {
         };
         let defaults =
             table.defaults(if is_rebuilt { [&preview.new, live] } else { [live, live] })?;
-        table.sides = [(old, 0), (wrong, 1), (present, 2)].map(|(info, side)| {
-            let info = info?;
-            let columns = || table.columns.iter().zip(&defaults);
-            let mut list: Vec<_> = columns()
-                .map(|(column, default)| if column.is_in[side] { &*column.name } else { default })
-                .collect();
-            list.push(by_rowid.as_deref().or(info.rowid).unwrap_or("NULL"));
-            let tests =
-                columns().filter(|(column, _)| side == 2 && column.is_in[2] && !column.is_in[0]);
-            let tests = tests.map(|(column, default)| {
-                format!(" OR {} IS NOT {default} COLLATE BINARY", column.name)
-            });
-            let select = format!(
-                "SELECT {},0{} FROM main.{}",
-                list.join(","),
-                tests.collect::<String>(),
-                info.name
-            );
-            Some(Side { info, select })
-        });
+        table.sides = [(old, 0), (wrong, 1), (present, 2)]
+            .map(|(info, side)| Some(table.side(side, info?, &defaults, by_rowid.as_deref())));
         Ok(table)
+    }
+
+    fn side(
+        &self,
+        side: usize,
+        info: TableInfo<'p>,
+        defaults: &[String],
+        by_rowid: Option<&str>,
+    ) -> Side<'p> {
+        let columns = || self.columns.iter().zip(defaults);
+        let mut list: Vec<_> = columns()
+            .map(|(column, default)| if column.is_in[side] { &*column.name } else { default })
+            .collect();
+        list.push(by_rowid.or(info.rowid).unwrap_or("NULL"));
+        let tests =
+            columns().filter(|(column, _)| side == 2 && column.is_in[2] && !column.is_in[0]);
+        let tests = tests.map(|(column, default)| {
+            format!(" OR {} IS NOT {default} COLLATE BINARY", column.name)
+        });
+        let select = format!(
+            "SELECT {},0{} FROM main.{}",
+            list.join(","),
+            tests.collect::<String>(),
+            info.name
+        );
+        Side { info, select }
     }
 
     /// Returns the default of each column that some state lacks, from the first schema that has it.
@@ -480,6 +457,60 @@ impl<'p> ChangedTable<'p> {
                 .filter(|found| self.key.iter().all(|(at, _)| is_identical(found[*at], row[*at]))),
         )
     }
+}
+
+/// Returns the table in the old, the wrong and the live state, and the key that pairs their rows.
+fn read_sides<'p>(
+    preview: &'p Comparison,
+    difference: &Difference,
+    live: &'p FileSchema,
+) -> Result<([Option<TableInfo<'p>>; 3], Vec<KeyPart>), DiffError> {
+    let (name, is_restore) = (&difference.name, preview.purpose != Purpose::Exact);
+    let is_rebuilt = difference.change() != Change::Changed;
+    let (mut wrong, old) = preview.pair(name)?;
+    let mut present = if is_restore { None } else { live.table(name)? };
+    let key = match (&wrong, &old) {
+        (Some(wrong), Some(old)) if !is_rebuilt || !is_restore && has_same_key(wrong, old) => {
+            wrong.key_towards(old)
+        }
+        (Some(only), None) => only.key_towards(only),
+        // The table is refilled from the old state.
+        (_, old) => {
+            (wrong, present) = (None, None);
+            old.iter().flat_map(|old| old.key_towards(old)).collect()
+        }
+    };
+    Ok(([old, wrong, present], key))
+}
+
+/// Adds the names through which a statement can read a changed column without naming it.
+fn add_readers(
+    bits: &mut BTreeMap<String, u64>,
+    name: &str,
+    is_virtual: bool,
+    schemas: [&FileSchema; 2],
+) -> Result<(), DiffError> {
+    for schema in schemas {
+        for (generated, inputs) in schema
+            .find("table", name)
+            .map(|own| schema.generated_columns(own))
+            .transpose()?
+            .into_iter()
+            .flatten()
+        {
+            let mask =
+                inputs.iter().filter_map(|input| bits.get(input)).fold(0, |all, bit| all | bit);
+            bits.insert(generated, mask);
+        }
+    }
+    if is_virtual {
+        // A search reads all columns.
+        let all = bits.values().fold(0, |all, bit| all | bit);
+        bits.extend(
+            [&name.to_ascii_lowercase(), "match", "rank"].map(|word| (quote_name(word), all)),
+        );
+    }
+    Ok(())
 }
 
 /// Whether both definitions of a table have the same primary key, or none.

@@ -201,7 +201,7 @@ pub(super) fn linking_hash(row: Values<'_>, columns: &[usize]) -> u64 {
             ValueRef::Integer(number) => number.to_string().as_bytes().hash(&mut hasher),
             ValueRef::Real(number) => number.to_string().as_bytes().hash(&mut hasher),
             ValueRef::Text(bytes) | ValueRef::Blob(bytes) => {
-                bytes.trim_ascii().to_ascii_lowercase().hash(&mut hasher)
+                bytes.trim_ascii().to_ascii_lowercase().hash(&mut hasher);
             }
         }
     }

@@ -125,27 +125,13 @@ impl Reason {
 
 impl Judge<'_> {
     /// `marks` are those of the later statements that are known to concern this row.
-    pub(super) fn judge<'r>(&self, slot: &Slot<'r>, mut marks: Marks) -> Verdict<'r> {
+    pub(super) fn judge<'r>(&self, slot: &Slot<'r>, marks: Marks) -> Verdict<'r> {
         let table = self.table;
         let is_unchanged = slot
             .wrong
             .zip(slot.present)
             .is_some_and(|(wrong, present)| table.is_same(wrong, present));
-        // A statement whose rows are not known is reported itself, so it need not block a value that
-        // shows no trace of it.
-        let edited = slot.wrong.zip(slot.present).map_or(u64::MAX, |(wrong, present)| {
-            table.changed(&Slot { old: Some(wrong), wrong: Some(present), present: None })
-        });
-        marks |= Marks {
-            read: if is_unchanged { 0 } else { self.any.read },
-            set: self.any.set & edited,
-            recomputed: self.any.recomputed & edited,
-            ..self.any
-        };
-        marks.is_needed &= !self.any.is_needed || !is_unchanged && slot.present.is_some();
-        if self.options.has(Resolution::AssumeUnaffected) {
-            (marks.read, marks.is_removed, marks.is_orphaned) = (0, false, false);
-        }
+        let marks = self.all_marks(slot, marks, is_unchanged);
         if self.is_renumbered
             && slot.wrong.is_some()
             && !(is_unchanged && marks == Marks::default())
@@ -204,6 +190,26 @@ impl Judge<'_> {
                 }
             }
         }
+    }
+
+    /// Adds the marks of the statements whose rows are not known, and applies the options.
+    fn all_marks(&self, slot: &Slot<'_>, mut marks: Marks, is_unchanged: bool) -> Marks {
+        // A statement whose rows are not known is reported itself, so it need not block a value that
+        // shows no trace of it.
+        let edited = slot.wrong.zip(slot.present).map_or(u64::MAX, |(wrong, present)| {
+            self.table.changed(&Slot { old: Some(wrong), wrong: Some(present), present: None })
+        });
+        marks |= Marks {
+            read: if is_unchanged { 0 } else { self.any.read },
+            set: self.any.set & edited,
+            recomputed: self.any.recomputed & edited,
+            ..self.any
+        };
+        marks.is_needed &= !self.any.is_needed || !is_unchanged && slot.present.is_some();
+        if self.options.has(Resolution::AssumeUnaffected) {
+            (marks.read, marks.is_removed, marks.is_orphaned) = (0, false, false);
+        }
+        marks
     }
 
     /// Like [`Self::resolve`], for a row that the mistake inserted. If that was a change of its

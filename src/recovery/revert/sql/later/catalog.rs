@@ -73,26 +73,7 @@ impl<'p> Catalog<'p> {
             with_other_keys: BTreeSet::new(),
             mirrors: BTreeSet::new(),
         };
-        for difference in &preview.differences {
-            for object in preview.sides(&difference.kind, &difference.name).into_iter().flatten() {
-                let owner = object.owner.clone();
-                if object.kind == "trigger" {
-                    catalog.with_other_triggers.insert(owner.clone());
-                } else if object.kind != "index" && object.storage() != RowStorage::Internal {
-                    catalog.redefined.insert(owner.clone());
-                } else if object.kind == "index" && difference.change() != Change::Changed {
-                    if !object.has_word("unique") {
-                        continue;
-                    }
-                    catalog.with_other_keys.insert(owner.clone());
-                } else if difference.change() == Change::Redefined
-                    && has_other_rules(preview, &owner)?
-                {
-                    catalog.redefined.insert(owner.clone());
-                }
-                catalog.related.insert(owner);
-            }
-        }
+        catalog.add_differences(preview)?;
         let mut readers: Vec<(&String, BTreeSet<String>)> = Vec::new();
         let is_newer = |kind, name, sql| wrong.find(kind, name).is_none_or(|then| then.sql != sql);
         let newer = live.objects.iter().filter(|now| is_newer(&now.kind, &now.name, &*now.sql));
@@ -122,10 +103,9 @@ impl<'p> Catalog<'p> {
         let parents = catalog.foreign_keys.iter();
         readers.extend(parents.map(|(child, link)| (&link.parent, [child.clone()].into())));
         let related = &mut catalog.related;
-        while let Some(reached) =
-            Some(readers.extract_if(.., |(_, names)| !names.is_disjoint(related)))
-                .map(Vec::from_iter)
-                .filter(|reached| !reached.is_empty())
+        while let reached =
+            Vec::from_iter(readers.extract_if(.., |(_, names)| !names.is_disjoint(related)))
+            && !reached.is_empty()
         {
             related.extend(reached.into_iter().map(|(name, _)| name.clone()));
         }
@@ -140,6 +120,30 @@ impl<'p> Catalog<'p> {
             }
         }
         Ok(catalog)
+    }
+
+    fn add_differences(&mut self, preview: &Comparison) -> Result<(), DiffError> {
+        for difference in &preview.differences {
+            for object in preview.sides(&difference.kind, &difference.name).into_iter().flatten() {
+                let owner = object.owner.clone();
+                if object.kind == "trigger" {
+                    self.with_other_triggers.insert(owner.clone());
+                } else if object.kind != "index" && object.storage() != RowStorage::Internal {
+                    self.redefined.insert(owner.clone());
+                } else if object.kind == "index" && difference.change() != Change::Changed {
+                    if !object.has_word("unique") {
+                        continue;
+                    }
+                    self.with_other_keys.insert(owner.clone());
+                } else if difference.change() == Change::Redefined
+                    && has_other_rules(preview, &owner)?
+                {
+                    self.redefined.insert(owner.clone());
+                }
+                self.related.insert(owner);
+            }
+        }
+        Ok(())
     }
 
     fn add_foreign_keys(&mut self, schema: &FileSchema, child: &str) -> Result<(), DiffError> {
