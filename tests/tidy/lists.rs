@@ -22,7 +22,10 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
     ("compare", &["db", "memory", "os", "raft", "text"]),
     ("salvage", &["compare", "db", "os"]),
-    ("revert", &["command", "compare", "db", "memory", "node", "os", "raft", "restore", "storage"]),
+    (
+        "revert",
+        &["command", "compare", "db", "memory", "node", "os", "raft", "restore", "storage", "text"],
+    ),
     ("encrypt", &["text"]),
     (
         "backends",

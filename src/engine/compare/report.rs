@@ -55,7 +55,7 @@ pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<
     write_lists(&comparison.differences, &comparison.pragmas, out)
 }
 
-/// Like [`write`], for the differences that a revert or a restore of tables removes.
+/// Like [`write()`], for the differences that a revert or a restore of tables removes.
 pub(crate) fn write_lists(
     differences: &[Difference],
     pragmas: &[(&str, Number)],

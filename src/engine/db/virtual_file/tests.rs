@@ -12,7 +12,6 @@ use rusqlite::Connection;
 
 use super::{TempCopy, VirtualDatabase, pages_at, relate};
 use crate::common::util::streams;
-use crate::engine::compare::Comparison;
 use crate::engine::db::check::{inventory, load, rehearse};
 use crate::engine::db::export::pages::{Journal, Pages};
 use crate::engine::db::export::{copy, snapshot};
@@ -100,12 +99,13 @@ fn a_virtual_database_reads_like_its_file_and_only_a_copy_is_writable() {
     for sql in ["DELETE FROM t WHERE a <> 1", "INSERT INTO t VALUES(2), (zeroblob(6000000))"] {
         rehearse::rehearse_on_copy(&mut sql.as_bytes(), temp_copy.path()).unwrap();
     }
-    let comparison = Comparison::exact([path, temp_copy.path()], &[]).unwrap();
-    let counts = comparison.find("table", "t").unwrap().rows.clone().unwrap();
-    drop(comparison);
-    assert_eq!([counts.added.rows, counts.changed.rows, counts.removed.rows], [1, 1, 0]);
     copy::vacuum_into(temp_copy.path(), &other, || true).unwrap();
-    assert!(Comparison::exact([&other, temp_copy.path()], &[]).unwrap().is_empty());
+    for changed in [temp_copy.path(), &other] {
+        let sql = "SELECT group_concat(iif(typeof(a) = 'blob', length(a), a)) FROM t";
+        let rows: String =
+            load::open_untrusted(changed).unwrap().query_row(sql, [], |row| row.get(0)).unwrap();
+        assert_eq!(rows, "1,2,6000000");
+    }
     assert_eq!(exported(path).unwrap(), fs::read(&file).unwrap());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::error::{RevertConflict, RevertError};
-use super::indexes::{linked_by_rowid, unmirrored};
 use super::later::{LaterWrites, VisitLater};
+use super::mirrors::{linked_by_rowid, unmirrored};
 use super::plan::RevertPlan;
 use super::restore_tables::RestoreFacts;
 use super::script::RevertScript;

@@ -31,13 +31,15 @@
 //! | `findings` | collects the conflicting rows |
 //! | `conflicts_file` | writes them to the file of `--conflicts` |
 //! | `new_ids` | gives free ids to the newer rows that took the ids of deleted ones |
-//! | `script` | puts the statements in order |
+//! | `script` | the schemas and the checks that the parts of a script share |
+//! | `assembly` | puts those parts in order |
 //! | `staging`, `rows` | carry the rows into the script, and write them |
-//! | `indexes` | keeps full-text indexes consistent |
+//! | `indexes`, `mirrors` | keep full-text indexes consistent |
 //! | `foreign_keys`, `definitions` | check that no foreign key, view or trigger breaks |
 //! | `options` | the user's decisions about conflicts |
 //! | `error` | the reasons for a refusal |
 
+mod assembly;
 mod conflicts_file;
 mod definitions;
 mod entry;
@@ -46,6 +48,7 @@ mod findings;
 mod foreign_keys;
 mod indexes;
 mod later;
+mod mirrors;
 mod new_ids;
 mod options;
 mod plan;

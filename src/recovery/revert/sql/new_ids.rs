@@ -12,8 +12,8 @@ use rusqlite::types::ValueRef;
 use serde::{Deserialize, Serialize};
 
 use super::error::RevertConflict;
-use super::indexes::is_mirror;
 use super::later::LaterWrites;
+use super::mirrors::is_mirror;
 use super::script::refuse_if;
 use super::staging::InsertBatch;
 use super::table::{ChangedTable, Slot};

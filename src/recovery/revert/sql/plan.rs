@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read as _, Write as _};
 use std::path::Path;
 
+use super::assembly::END;
 use super::definitions;
 use super::entry::RevertedEntry;
 use super::error::{
@@ -16,7 +17,7 @@ use super::new_ids::{NewId, NewIds};
 use super::options::{Resolution, RevertOptions};
 use super::restore_tables::RestoreFacts;
 use super::rows::MANY_ROWS;
-use super::script::{END, RevertScript};
+use super::script::RevertScript;
 use super::table::ChangedTable;
 use super::target::RevertTarget;
 use super::verdict::Reason;

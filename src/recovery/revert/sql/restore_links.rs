@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use super::indexes::is_mirror;
+use super::mirrors::is_mirror;
 use super::restore_tables::RestorePlanner;
 use super::table::{ChangedTable, values};
 use super::ties::{Tie, is_plain_insert, linking_hash};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::error::RevertConflict;
-use super::indexes::{is_mirror, unmirrored};
 use super::later::LaterWrites;
+use super::mirrors::{is_mirror, unmirrored};
 use super::plan::RevertPlan;
 use super::table::{ChangedTable, Slot};
 use super::ties::Ties;

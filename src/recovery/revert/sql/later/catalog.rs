@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::indexes::is_mirror;
+use super::super::mirrors::is_mirror;
 use super::mentions::Mentions;
 use crate::engine::compare::schema::{FileSchema, ForeignKey, KeyPart, Trigger};
 use crate::engine::compare::{Change, Comparison, DiffError};
