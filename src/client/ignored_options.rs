@@ -87,9 +87,9 @@ mod tests {
     use crate::client::arguments;
 
     /// Every option accepts two of these values, unless it has a fixed list.
-    const VALUES: [&str; 17] = [
+    const VALUES: [&str; 19] = [
         "1", "2", "1m", "2m", ",", ";", "utf-8", "latin1", "leader", "any", "latest", "now", "a",
-        "b", "1h", "2h", "1d",
+        "b", "1h", "2h", "1d", "1@a", "2@a",
     ];
 
     fn parse(words: &[String]) -> Result<(), clap::Error> {
