@@ -50,7 +50,9 @@ fn the_command_that_a_refused_table_restore_offers_uses_the_same_pin() {
     run(&node, "backups now --pin before-upgrade", 0);
     node.execute(&["DELETE FROM sale", "DELETE FROM customer WHERE id = 2"]);
     let refusal = run(&node, "restore --pin before-upgrade --table sale", 1);
-    assert!(refusal.contains("quorlite restore --pin before-upgrade --table sale"), "{refusal}");
+    let offered = refusal.lines().last().unwrap().trim();
+    assert!(offered.starts_with("quorlite restore --pin before-upgrade "), "{refusal}");
+    assert!(offered.ends_with("--table sale --conflicts conflicts.db"), "{refusal}");
 }
 
 #[test]

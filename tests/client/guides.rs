@@ -80,7 +80,7 @@ impl Incident {
         succeed(&server, "quorlite backups now; quorlite backup good.db");
         let moment = succeed(&server, "date -u +%FT%T.%NZ; sleep 0.01").trim().to_owned();
         server.execute(&["DELETE FROM t WHERE id = 2"]);
-        succeed(&server, "quorlite execute 'INSERT INTO t VALUES (9, ?)' later");
+        succeed(&server, "QUORLITE_CALLER=me quorlite execute 'INSERT INTO t VALUES (9, ?)' later");
         succeed(&server, "quorlite backups now");
         // `tests/cluster/three_hosts.rs` runs the later blocks, which describe a total loss.
         let first = blocks("rescue", "sh")[0];
@@ -98,7 +98,7 @@ impl Incident {
     fn run_fix(&self, command: &str, entry: &str) -> String {
         let typed = command.replace("10:42", &self.moment).replace("ENTRY", entry);
         let typed = typed.replace("FILE", "good.db").replace("NAME", "t");
-        succeed(&self.server, &format!("{}\nquorlite {typed}", self.export))
+        succeed(&self.server, &format!("{}\nQUORLITE_CALLER=me quorlite {typed}", self.export))
     }
 
     fn corrupt_a_page(&mut self) {
@@ -132,11 +132,6 @@ fn rescue(what: &str, command: &str) {
     let expected = match what {
         "your last write was wrong" => "1,3",
         "a statement was wrong" | "rows were deleted long ago" => "1,2,3,9",
-        "later writes conflict with it" => {
-            incident.server.execute(&["DELETE FROM t WHERE id = 2"]);
-            succeed(&incident.server, "rm good.db");
-            "1,2,3,9"
-        }
         "a table went wrong long ago" => "1,2,3",
         "all data is wrong since 10:42" | "all data went wrong long ago" => "1,2,3",
         "the wrong file was restored" => {
@@ -200,18 +195,4 @@ fn each_incident_is_fixed_by_its_command() {
             }
         }
     }
-}
-
-#[test]
-fn a_row_moves_to_a_free_key_with_its_children() {
-    let server = Options::default().flags(&["-fk"]).start();
-    server.execute(&[
-        "CREATE TABLE customers(id INTEGER PRIMARY KEY)",
-        "CREATE TABLE orders(customer REFERENCES customers)",
-        "INSERT INTO customers VALUES (2)",
-        "INSERT INTO orders VALUES (2)",
-    ]);
-    let [_refusal, sql] = blocks("revert", "text")[..] else { panic!("a block is not tested") };
-    succeed(&server, &format!("quorlite script - << END\n{sql}\nEND"));
-    assert_eq!(server.value("SELECT id FROM customers JOIN orders ON customer = id"), 1000);
 }

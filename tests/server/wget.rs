@@ -35,7 +35,7 @@ fn await_waiters(server: &Server, count: usize) {
 }
 
 #[test]
-fn csv_and_tsv_are_those_of_the_client() {
+fn csv_and_tsv_have_the_text_of_the_client_and_blobs_in_base64() {
     let server = Server::fresh();
     let sql = r#"SELECT 1 AS "a;b", NULL AS n, '' AS e, 'x,"y"' || char(10, 9) || '\' AS t,
         x'00ff' AS b, x'' AS z, 1.5 AS r, 9e999 AS i"#;
@@ -45,8 +45,11 @@ fn csv_and_tsv_are_those_of_the_client() {
     assert_eq!(csv.header("Content-Type"), "text/csv; charset=utf-8");
     let row = "1,,\"\",\"x,\"\"y\"\"\n\t\\\",AP8=,\"\",1.5,Infinity\n";
     assert_eq!(csv.text(), format!("\"a;b\",n,e,t,b,z,r,i\n{row}"));
-    let large = "SELECT replace(hex(zeroblob(99999)), '00', '\"\u{e9}\t'), zeroblob(299999)";
-    for (format, sql) in [("csv", sql), ("tsv", sql), ("csv", large), ("tsv", large)] {
+    let blob = ask("csv", "SELECT zeroblob(299999) AS b").text();
+    assert!(blob == format!("b\n{}AAA=\n", "AAAA".repeat(99999)), "a blob of several chunks");
+    let texts = sql.split_once(",\n").unwrap().0;
+    let large = "SELECT replace(hex(zeroblob(99999)), '00', '\"\u{e9}\t'), 1.5";
+    for (format, sql) in [("csv", texts), ("tsv", texts), ("csv", large), ("tsv", large)] {
         let printed = quorlite(&server, &["query", "-f", format, sql]).run().expect();
         assert!(ask(format, sql).text() == printed, "{format} of {sql}");
     }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `restore --table` updates a sum that triggers maintain, and keeps a direct change of that sum.
+# `restore --table` refuses to leave a sum stale that triggers maintain, and restores it on request.
 source "$(dirname "$0")/lib.sh"
 
 start_node 1
@@ -18,6 +18,9 @@ END
 quorlite backup -o monday.db
 sql 'DELETE FROM payments WHERE id = 2'
 sql 'UPDATE accounts SET balance = balance + 5'
-quorlite restore --table payments monday.db
+exits 1 quorlite restore --table payments monday.db
+rows '10 30' 'SELECT amount FROM payments'
+rows 45 'SELECT balance FROM accounts'
+quorlite restore --table payments --table accounts monday.db
 rows '10 20 30' 'SELECT amount FROM payments'
-rows 65 'SELECT balance FROM accounts'
+rows 60 'SELECT balance FROM accounts'
