@@ -36,8 +36,9 @@
 //!
 //! # A map of the source
 //!
-//! The other public modules keep working, but are internals. The source has nine components, and
-//! each one imports only from those below it in this table. `tests/tidy` enforces that.
+//! Everything else is internal, and may change in any release. Some of it is public only so that
+//! the integration tests can reach it. The source has nine components, and each one imports only
+//! from those below it in this table. `tests/tidy` enforces that.
 //!
 //! | component | purpose |
 //! |---|---|
@@ -51,25 +52,27 @@
 //! | `replication` | Raft, the log on disk, and the protocol between nodes |
 //! | `common` | the operating system, the memory budget, HTTP, TLS, users and flags |
 //!
-//! Four directories are outside this order. `bin` has the two `main` functions, `manual` the pages
-//! that `quorlite help` prints, `python` the Python driver, and `released` adapters that keep the
-//! Rust items of earlier releases working.
+//! Three directories are outside this order. `bin` has the two `main` functions, `manual` the pages
+//! that `quorlite help` prints, and `python` the Python driver.
 //!
 //! In the manual, `architecture` describes the design, and `contributing` where to add a feature.
 
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod api;
 pub mod client;
-mod common;
-mod engine;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
+pub mod common;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
+pub mod engine;
 mod integrations;
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod manual;
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod node;
-mod recovery;
-mod released;
-mod replication;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
+pub mod recovery;
+#[cfg_attr(all(doc, not(internals)), doc(hidden))]
+pub mod replication;
 pub mod server;
 
 #[cfg(test)]
@@ -78,12 +81,3 @@ mod chance;
 #[cfg(any(test, fuzzing))]
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod fuzz;
-
-// Releases have offered these modules directly under the crate, so those paths must remain.
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub use self::{
-    common::{auth, config, duration, http, os, proxy, size, stats, text, tls},
-    engine::db,
-    recovery::backup,
-    replication::{command, inspect, raft, storage, transport},
-};

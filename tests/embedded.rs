@@ -1,17 +1,10 @@
 //! Tests a node that is embedded in the test's own process. A node changes the state of the whole
 //! process, so this test binary has only one test.
 
-use std::ffi::OsString;
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::time::Duration;
 
-use quorlite::config::{Config, Parsed};
-use quorlite::server::{self, Server};
-
-/// The interval at which a starting node is polled.
-const POLL_EVERY: Duration = Duration::from_millis(20);
+use quorlite::server::Server;
 
 /// Returns the error with which `Server::start` rejects `arguments`.
 fn start_error(arguments: &[String]) -> String {
@@ -29,20 +22,6 @@ fn caught_signals() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
     let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).expect("it is there");
     u64::from_str_radix(mask.trim(), 16).expect("it is a number")
-}
-
-/// Starts a node with `server::run`, waits until `socket` accepts connections, and stops the node.
-/// This checks that `run` obeys `-http-socket`, for which `Config` has no field.
-fn run_until_it_serves(arguments: &[String], socket: &Path) {
-    let parsed = Config::from_arguments(arguments.iter().map(OsString::from));
-    let Ok(Parsed::Start(config)) = parsed else { panic!("{arguments:?} start a node") };
-    let node = quorlite::os::spawn("run", move || server::run(&config)).expect("it starts");
-    while UnixStream::connect(socket).is_err() {
-        assert!(!node.is_finished(), "{:?}", node.join());
-        std::thread::sleep(POLL_EVERY);
-    }
-    quorlite::os::ask_to_stop();
-    node.join().expect("it does not panic").expect("it stops cleanly");
 }
 
 #[test]
@@ -79,5 +58,6 @@ fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
     let server = Server::start(with(&[])).unwrap();
     assert!(sql(&server, "SELECT a FROM t").contains("kept"));
     drop(server);
-    run_until_it_serves(&with(&[]), socket.as_ref());
+    // Dropping has stopped the node, so another one can start.
+    Server::start(with(&[])).unwrap().stop().unwrap();
 }

@@ -24,7 +24,7 @@ pub mod auth;
 pub mod config;
 pub mod duration;
 pub(crate) mod encrypt;
-pub(crate) mod fields;
+pub mod fields;
 pub(crate) mod findings;
 pub mod http;
 pub(crate) mod memory;

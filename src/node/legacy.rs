@@ -120,6 +120,7 @@ mod tests {
 
     use super::*;
     use crate::engine::db::outcome::StatementResult;
+    use crate::node::WriteOptions;
     use crate::node::directory::DataDirectory;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
@@ -168,14 +169,22 @@ mod tests {
         let handle = node.handle();
         assert!(matches!(write(&handle, "CREATE TABLE t(a)"), Work::Batch(_)));
 
-        let script = handle.load(&mut &b"INSERT INTO t VALUES(1);"[..], Accept::FileOrText, WAIT);
+        let script = handle.load_from(
+            &mut &b"INSERT INTO t VALUES(1);"[..],
+            Accept::FileOrText,
+            WAIT,
+            None,
+            &WriteOptions::default(),
+        );
         assert!(matches!(logged(&handle, script.unwrap().index), Work::Script { .. }));
 
         let mut file = Vec::new();
         let mut backup = handle.backup(&crate::node::Format::Binary, false).unwrap();
         std::io::copy(&mut backup.source, &mut file).unwrap();
         drop(backup);
-        handle.load(&mut &file[..], Accept::File, WAIT).unwrap();
+        handle
+            .load_from(&mut &file[..], Accept::File, WAIT, None, &WriteOptions::default())
+            .unwrap();
         assert!(
             matches!(write(&handle, "INSERT INTO t VALUES(2)"), Work::Batch(_)),
             "after a load"

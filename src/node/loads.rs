@@ -227,7 +227,6 @@ fn upload_error(error: FileError) -> LoadError {
         | FileError::Header(_)
         | FileError::HeaderShort { .. }
         | FileError::Short { .. }
-        | FileError::Long { .. }
         | FileError::Ragged { .. }
         | FileError::OfPages(_)
         | FileError::Damaged(_) => LoadError::BadFile(error.to_string()),

@@ -33,10 +33,10 @@ use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
 use crate::common::{memory, os};
+use crate::engine::db::instruction_limit::Interrupter;
 use crate::engine::db::readers::Readers;
 use crate::engine::db::stopped;
 use crate::engine::db::undo_log;
-use crate::engine::db::work::Interrupter;
 use crate::replication::storage::Reader;
 use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::transport::{Inbound, Links, Outbound, Own};
@@ -98,7 +98,7 @@ impl Node {
     /// Opens the data directory and starts the threads. A sole voter also waits briefly until it
     /// leads and has applied its log.
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
-        Self::start_capturing(settings, None)
+        Self::start_with(settings, None, None, HostSettings::default())
     }
 
     /// Empties the data directory now if the start would reset this single-node cluster anyway, so
@@ -115,15 +115,8 @@ impl Node {
         startup::run_recovery_order(settings, &settings.cluster)
     }
 
-    /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`].
-    pub fn start_capturing(
-        settings: &Settings,
-        capture: Option<&Capture>,
-    ) -> Result<Self, StartError> {
-        Self::start_with(settings, capture, None, HostSettings::default())
-    }
-
-    /// Like [`Self::start_capturing`]. A sole voter first compares its log with `archives`.
+    /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`]. A sole
+    /// voter first compares its log with `archives`.
     pub(crate) fn start_with(
         settings: &Settings,
         capture: Option<&Capture>,

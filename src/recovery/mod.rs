@@ -16,7 +16,7 @@
 //! backup counts as successful only after it has been verified and stored.
 
 pub(crate) mod archive;
-pub(crate) mod backends;
+pub mod backends;
 pub mod backup;
-pub(crate) mod restore;
+pub mod restore;
 pub(crate) mod revert;

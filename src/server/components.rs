@@ -196,5 +196,5 @@ fn acceptor(
         common_name: tls.client_common_name.clone(),
         warns,
     };
-    Doorkeeper::with_issued(demands, issued).map(|keeper| Some(Arc::new(keeper))).map_err(to_error)
+    Doorkeeper::new(demands, issued).map(|keeper| Some(Arc::new(keeper))).map_err(to_error)
 }

@@ -1,8 +1,7 @@
 //! Runs the server: starts all components of a node, waits for a signal, and stops them in order.
 //!
 //! The program `quorlited` enters through `run_program`. [`Server`] runs a node inside another
-//! program, and [`run`] does the same but also handles the process's signals. All of them end up in
-//! `serve`.
+//! program. Both end up in `serve`.
 //!
 //! Startup reads the configured files and binds the listeners first, because those fail most often.
 //! It then fetches any `-auto-restore` backup, and starts the node, the API, the background
@@ -76,7 +75,6 @@ use services::BackgroundServices;
 use setup::{Locator, SetupDir, SetupHandler};
 use socket::UnixSocketServer;
 
-pub use crate::released::server::{run, run_with_flags};
 #[doc(hidden)]
 pub use adopt::adopt;
 pub use embedded::Server;
@@ -111,8 +109,6 @@ pub(crate) enum RunMode<'q> {
     /// As `quorlited`, which can restart itself. On entry, `queued` holds the queued writes
     /// inherited from before the restart. On return, it holds those to pass on.
     Program { queued: &'q mut Vec<api::UnwrittenBatch> },
-    /// Inside another program, with the node handling the process's signals.
-    Foreground,
     /// Inside another program, which closes `signals` to stop the node. `listening` receives the
     /// node's URL once it is serving.
     Library { signals: Signals, listening: oneshot::Sender<String> },
@@ -130,7 +126,6 @@ impl<'q> RunMode<'q> {
     ) -> Result<RunModeParts<'q>, ServerError> {
         Ok(match self {
             Self::Program { queued } => (catch_signals()?, queued, None),
-            Self::Foreground => (catch_signals()?, empty_queue, None),
             Self::Library { signals, listening } => (signals, empty_queue, Some(listening)),
         })
     }

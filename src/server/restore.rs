@@ -46,7 +46,7 @@ pub(super) fn begin(
     let (backup, fetch_stop) = (config.auto_backup.clone(), stop.clone());
     let (send, outcome) = oneshot::channel();
     let work = move || {
-        drop(send.send(Restore::begin_as(
+        drop(send.send(Restore::begin(
             joins,
             file.as_deref(),
             backup.as_deref(),
@@ -83,7 +83,7 @@ pub(super) fn install(
     users: Arc<Users>,
 ) -> Result<Option<Installing>, ServerError> {
     let Some(restore) = restore else { return Ok(None) };
-    restore.install_with(node.handle(), users, Stop::default()).map(Some).map_err(to_error)
+    restore.install(node.handle(), users, Stop::default()).map(Some).map_err(to_error)
 }
 
 /// Whether the node may become part of a cluster that another node leads.

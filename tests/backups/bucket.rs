@@ -321,5 +321,5 @@ impl Shared {
 
 /// Runs `work` on a detached thread.
 pub(crate) fn start(work: impl FnOnce() + Send + 'static) {
-    drop(quorlite::os::spawn("door", work).expect("there is a thread to be had"));
+    drop(quorlite::common::os::spawn("door", work).expect("there is a thread to be had"));
 }

@@ -2,8 +2,15 @@
 //! backups on a real S3 server.
 
 use std::io::Read;
+use std::time::Duration;
 
-use quorlite::backup::{Context, Copy, Stop, open_source, open_target};
+use quorlite::common::fields::{ConfigError, Fields};
+use quorlite::recovery::backends::{BackendConfig, BackendError, Copy, MayReplace, Seen};
+use quorlite::recovery::backup::Stop;
+use quorlite::recovery::backup::target::{BackupTarget, Context};
+use quorlite::recovery::restore::{
+    BackupCandidates, BackupListing, TargetLocation, TimelineOptions,
+};
 use serde_json::{Value, json};
 
 use crate::backups::bucket::{Bucket, Fault, error};
@@ -12,8 +19,48 @@ use crate::support::Random;
 /// An object size slightly above two upload parts.
 const LARGE: usize = (16 << 20) + 12_345;
 
-pub(crate) fn context() -> Context {
-    Context { folder: std::env::temp_dir(), stop: Stop::default() }
+/// How long a download may stall.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) fn backend_config(kind: &str, sub: Value) -> BackendConfig {
+    BackendConfig::new(kind, Fields::new("in sub", sub).expect("it is an object"))
+}
+
+pub(crate) fn open_target(kind: &str, sub: Value) -> Result<BackupTarget, ConfigError> {
+    let context = Context { folder: std::env::temp_dir(), stop: Stop::default() };
+    BackupTarget::new(&backend_config(kind, sub), &context)
+}
+
+/// Opens the backup that a restore would try first, as it is stored.
+pub(crate) fn open_backup(kind: &str, sub: Value) -> Result<Option<Box<dyn Read + Send>>, String> {
+    let (location, stop) = (TargetLocation::new(backend_config(kind, sub)), Stop::default());
+    let listing = BackupListing::new(location, IDLE_TIMEOUT, &stop);
+    let listings = vec![listing.expect("the configuration is good")];
+    let mut candidates = BackupCandidates::new(listings, TimelineOptions::default(), &stop);
+    candidates.open().map_err(|error| error.to_string())
+}
+
+/// Uploads a backup without a precondition.
+pub(crate) fn upload(
+    target: &BackupTarget,
+    copy: &Copy,
+    mut bytes: &[u8],
+) -> Result<(), BackendError> {
+    target.put(copy, &Seen::Unknown, &mut bytes, &mut || Ok(()))
+}
+
+/// Uploads a backup, on the condition that no other client stores one under that name meanwhile.
+pub(crate) fn upload_if_unchanged(
+    target: &BackupTarget,
+    copy: &Copy,
+    mut bytes: &[u8],
+    may_replace: MayReplace<'_>,
+) -> Result<(), BackendError> {
+    let seen = match target.version(&copy.name) {
+        Err(BackendError::Missing(_)) => Seen::Absent,
+        version => version?.map_or(Seen::Unknown, Seen::Marked),
+    };
+    target.put(copy, &seen, &mut bytes, may_replace)
 }
 
 /// Returns the description of a backup to upload. `bytes` is its size, if known in advance.
@@ -34,14 +81,13 @@ pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     (0..bytes.div_ceil(8)).flat_map(|_| random.next().to_le_bytes()).take(bytes).collect()
 }
 
-pub(crate) fn put(sub: &Value, copy: &Copy, mut bytes: &[u8]) -> Result<(), String> {
-    let mut target = open_target("s3", sub.clone(), &context()).expect("the configuration is good");
-    target.put(copy, &mut bytes)
+pub(crate) fn put(sub: &Value, copy: &Copy, bytes: &[u8]) -> Result<(), String> {
+    let target = open_target("s3", sub.clone()).expect("the configuration is good");
+    upload(&target, copy, bytes).map_err(|error| error.to_string())
 }
 
 pub(crate) fn read(sub: &Value) -> Result<Option<Vec<u8>>, String> {
-    let mut source = open_source("s3", sub.clone(), &context()).expect("the configuration is good");
-    let Some(mut stream) = source.open()? else { return Ok(None) };
+    let Some(mut stream) = open_backup("s3", sub.clone())? else { return Ok(None) };
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     Ok(Some(bytes))
@@ -81,23 +127,23 @@ fn backups_of_every_size_round_trip() {
 fn names_catalogue_and_removal_work_as_a_target_must() {
     let bucket = Bucket::start();
     let sub = bucket.sub("x/y/db.gz");
-    let mut target = open_target("s3", sub.clone(), &context()).unwrap();
+    let mut target = open_target("s3", sub.clone()).unwrap();
     assert_eq!(target.name(), "db.gz");
     assert_eq!(target.describe(), "s3://copies/x/y/db.gz");
     assert_eq!(target.catalogue(), Ok(None));
     let empty = br#"{"version": 1, "copies": []}"#;
-    target.save_catalogue(b"{}").unwrap();
+    target.save_catalogue(&b"{}"[..], &mut || Ok(())).unwrap();
     assert!(read(&sub).unwrap_err().contains("is not understood"));
-    target.save_catalogue(empty).unwrap();
-    assert_eq!(target.catalogue(), Ok(Some(empty.to_vec())));
-    target.put(&copy("20261121_db.gz", None), &mut b"one".as_slice()).unwrap();
-    target.put(&copy("20261121_db.gz", None), &mut b"two".as_slice()).unwrap();
+    target.save_catalogue(&empty[..], &mut || Ok(())).unwrap();
+    assert_eq!(target.catalogue().unwrap().unwrap().to_vec(), empty);
+    upload(&target, &copy("20261121_db.gz", None), b"one").unwrap();
+    upload(&target, &copy("20261121_db.gz", None), b"two").unwrap();
     assert_eq!(std::fs::read(bucket.file("x/y/20261121_db.gz")).unwrap(), b"two");
     assert_eq!(read(&sub), Ok(None), "the fixed name has no copy");
-    assert!(target.put(&copy("x", Some(4)), &mut b"two".as_slice()).unwrap_err().contains('3'));
+    assert!(upload(&target, &copy("x", Some(4)), b"two").unwrap_err().to_string().contains('3'));
     assert!(!bucket.file("x/y/x").exists(), "a copy that is too short is not stored");
-    target.remove("20261121_db.gz").unwrap();
-    target.remove("20261121_db.gz").unwrap();
+    target.backend.remove("20261121_db.gz").unwrap();
+    target.backend.remove("20261121_db.gz").unwrap();
     assert_eq!(bucket.names(), ["x/y/db.gz.catalogue.json"]);
 }
 
@@ -106,15 +152,16 @@ fn names_catalogue_and_removal_work_as_a_target_must() {
 fn a_backup_that_arrives_during_the_upload_is_not_replaced() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db.gz");
-    let mut target = open_target("s3", sub.clone(), &context()).unwrap();
-    let mut other = open_target("s3", sub, &context()).unwrap();
+    let target = open_target("s3", sub.clone()).unwrap();
+    let other = open_target("s3", sub).unwrap();
     for size in [3, 9 << 20] {
         let (old, newer) = (vec![1; size], vec![2; size]);
-        target.put_if(&copy("db.gz", None), &mut &*old, &mut || Ok(())).unwrap();
+        upload_if_unchanged(&target, &copy("db.gz", None), &old, &mut || Ok(())).unwrap();
         let by_other = Copy { tag: "another tag".to_owned(), ..copy("db.gz", None) };
-        let mut meanwhile = || other.put(&by_other, &mut &*newer);
-        let error = target.put_if(&copy("db.gz", None), &mut &*old, &mut meanwhile).unwrap_err();
-        assert!(error.contains("another writer has changed it"), "{error}");
+        let mut meanwhile = || upload(&other, &by_other, &newer);
+        let error =
+            upload_if_unchanged(&target, &copy("db.gz", None), &old, &mut meanwhile).unwrap_err();
+        assert!(error.to_string().contains("another writer has changed it"), "{error}");
         assert!(std::fs::read(bucket.file("db.gz")).unwrap() == newer, "{size} bytes");
     }
 }
@@ -158,12 +205,12 @@ fn keys_that_may_only_create_are_enough() {
     for words in [&["HEAD"][..], &["GET"], &["DELETE"]] {
         bucket.proxy.inject(words, u32::MAX, denied());
     }
-    let mut target = open_target("s3", bucket.sub("db"), &context()).unwrap();
+    let mut target = open_target("s3", bucket.sub("db")).unwrap();
     assert_eq!(target.catalogue(), Ok(None));
-    target.put(&copy("1_db", None), &mut b"small".as_slice()).unwrap();
-    target.put(&copy("2_db", None), &mut noise(LARGE).as_slice()).unwrap();
-    target.save_catalogue(b"{}").unwrap();
-    let error = target.remove("1_db").unwrap_err();
+    upload(&target, &copy("1_db", None), b"small").unwrap();
+    upload(&target, &copy("2_db", None), &noise(LARGE)).unwrap();
+    target.save_catalogue(&b"{}"[..], &mut || Ok(())).unwrap();
+    let error = target.backend.remove("1_db").unwrap_err().to_string();
     assert!(error.starts_with("cannot remove s3://copies/1_db: AccessDenied"), "{error}");
     assert_eq!(bucket.names(), ["1_db", "2_db", "db.catalogue.json"]);
 }
@@ -180,8 +227,8 @@ fn configurations_that_cannot_work_are_refused() {
         ("ca_cert", json!("/nowhere/ca.pem"), "/nowhere/ca.pem"),
         ("force_path_style", json!("yes"), "true or false"),
     ] {
-        let error = open_target("s3", with(good.clone(), name, value), &context()).err();
-        let error = error.unwrap_or_else(|| panic!("{name} is taken"));
+        let error = open_target("s3", with(good.clone(), name, value)).err();
+        let error = error.unwrap_or_else(|| panic!("{name} is taken")).to_string();
         assert!(error.contains(word), "{error}");
     }
 }

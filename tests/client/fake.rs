@@ -29,7 +29,7 @@ impl Fake {
                 std::io::copy(&mut stream, &mut std::io::sink()).ok();
             }
         };
-        quorlite::os::spawn("fake", serve).expect("threads are there");
+        quorlite::common::os::spawn("fake", serve).expect("threads are there");
         Fake { address, heads }
     }
 

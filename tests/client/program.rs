@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorlite::os;
+use quorlite::common::os;
 
 use crate::support::programs::client_program;
 use crate::support::server::Server;

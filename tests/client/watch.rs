@@ -4,7 +4,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use quorlite::os;
+use quorlite::common::os;
 
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{command, quorlite, quorlite_alone};

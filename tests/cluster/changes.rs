@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorlite::os::{lock, spawn};
+use quorlite::common::os::{lock, spawn};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -61,7 +61,7 @@ pub(super) fn await_working(cluster: &Cluster, number: usize) {
             Client::connect(node.http).ok()?.request("POST", target, &headers, body.as_bytes());
         reply.ok()?.is_success().then_some(())
     };
-    let table = format!("t{}", quorlite::os::random_name());
+    let table = format!("t{}", quorlite::common::os::random_name());
     eventually(&format!("{} works", node.id()), CONVERGE_MAX, || {
         succeeds("/db/execute", &format!("CREATE TABLE IF NOT EXISTS {table}(v)"))?;
         succeeds("/db/query?level=none", &format!("SELECT * FROM {table}"))

@@ -168,7 +168,7 @@ fn a_member_keeps_its_database_until_a_majority_is_healthy() {
     // A caller that merely claims to be a member gets no data.
     let call = |number: usize, name, question| {
         let (address, options) = (cluster.node(number).advertised.to_string(), Default::default());
-        quorlite::transport::call(&address, name, &question, options, CONVERGE_MAX)
+        quorlite::replication::transport::call(&address, name, &question, options, CONVERGE_MAX)
     };
     let listed = call(1, "offer", json!(null)).unwrap()["membership"]["members"][1].clone();
     let node = ["id", "incarnation"].map(|name| listed[name].as_str().unwrap()).join("/");

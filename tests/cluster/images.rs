@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 use std::sync::Mutex;
 
-use quorlite::os::lock;
+use quorlite::common::os::lock;
 
 use self::trial::Trial;
 use crate::support::environment_number;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use quorlite::os::{lock, spawn};
+use quorlite::common::os::{lock, spawn};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::cluster::sockets;

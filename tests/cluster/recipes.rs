@@ -195,7 +195,8 @@ fn a_follower_vouches_for_the_user_of_its_socket() {
     let plan = Plan { network: NetworkKind::Loopback, ..Plan::steady() };
     let mut cluster = Cluster::start(plan).expect("it needs nothing");
     let (users, home) = (cluster.temp_dir().join("users.json"), cluster.temp_dir().to_owned());
-    let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
+    let hash =
+        quorlite::common::auth::hash("secret", quorlite::common::auth::Scheme::Argon2id).unwrap();
     let everybody = json!({"username": "*", "perms": ["status", "ready", "join", "query"]});
     let app = json!({"username": "app", "password": hash, "perms": ["execute", "backup"]});
     fs::write(&users, json!([everybody, app]).to_string()).unwrap();

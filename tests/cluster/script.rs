@@ -85,7 +85,8 @@ fn three_nodes_start_and_stop_together_and_keep_their_data() {
         };
         let reply = client.request("POST", "/db/execute", &[], body).expect("it answers");
         assert!(reply.is_success(), "turn {turn}: {}", reply.text());
-        let rest = quorlite::os::spawn("rest", move || lines.map_while(Result::ok).collect());
+        let rest =
+            quorlite::common::os::spawn("rest", move || lines.map_while(Result::ok).collect());
         assert_eq!(stop(child, Signal::INT), Some(0), "how it ended");
         let rest: Vec<String> = rest.expect("there is a thread").join().expect("no panic");
         assert_eq!(rest.last().map(String::as_str), Some("cluster: all nodes have stopped"));

@@ -215,7 +215,7 @@ fn a_host_that_presents_the_right_ca_without_its_key_gets_no_secret() {
     let config = builder.with_no_client_auth().with_single_cert(chain, key);
     let (config, listener) = (Arc::new(config.unwrap()), TcpListener::bind(&first.http).unwrap());
     let authority = first.read("setup/ca.pem");
-    let received = quorlite::os::spawn("impostor", move || {
+    let received = quorlite::common::os::spawn("impostor", move || {
         let mut received = Vec::new();
         for socket in listener.incoming().take(2) {
             let session = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
@@ -369,7 +369,7 @@ fn a_flag_at_the_start_overrides_and_the_client_follows() {
 #[test]
 fn hosts_with_clocks_in_1970_and_today_join_each_other() {
     let faults = Faults::prepare();
-    let today = i32::try_from(quorlite::os::wall_clock().as_secs()).unwrap_or(i32::MAX);
+    let today = i32::try_from(quorlite::common::os::wall_clock().as_secs()).unwrap_or(i32::MAX);
     let (mut first, mut third) = (SetupNode::new(), SetupNode::new());
     first.environment = faults.environment("old").into();
     third.environment = faults.environment("old").into();

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorlite::os::spawn;
+use quorlite::common::os::spawn;
 use serde_json::{Value, json};
 
 use crate::cluster::harness::Cluster;

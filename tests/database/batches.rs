@@ -1,6 +1,6 @@
 //! Batched requests give exactly the same results as requests applied one at a time.
 
-use quorlite::command::Batch;
+use quorlite::replication::command::Batch;
 
 use crate::database::support::{Database, Random, show, statement};
 

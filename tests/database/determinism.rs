@@ -1,7 +1,7 @@
 //! Tests that the same log entries produce the same database, regardless of when they are applied,
 //! how they are batched, and whether the database is reopened in between.
 
-use quorlite::command::Batch;
+use quorlite::replication::command::Batch;
 
 use crate::database::support::{Database, Random, batch, show};
 

@@ -1,7 +1,7 @@
 //! Tests the optimisation that turns the literals of an INSERT into parameters, so that many rows
 //! share one compiled statement. The stored values and the errors must be those of plain SQLite.
 
-use quorlite::command::Stamp;
+use quorlite::replication::command::Stamp;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 

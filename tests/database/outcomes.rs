@@ -1,6 +1,6 @@
 //! Tests the results of statements: row counts, returned rows and SQLite's error messages.
 
-use quorlite::command::{Parameters, Statement, Value};
+use quorlite::replication::command::{Parameters, Statement, Value};
 
 use crate::database::support::{Database, batch, show, statement};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorlite::db::readers::{Gone, QueryOptions, ReadError, Readers};
+use quorlite::engine::db::readers::{Gone, QueryOptions, ReadError, Readers};
 
 use crate::database::support::{Database, never_disconnected, query, rows, show, statement};
 
@@ -113,7 +113,7 @@ fn run_endless(readers: Arc<Readers>) -> std::thread::JoinHandle<Result<(), Read
             .query(&[statement(ENDLESS)], &QueryOptions::default(), &never_disconnected())
             .map(drop)
     };
-    quorlite::os::spawn("endless", run).expect("a thread")
+    quorlite::common::os::spawn("endless", run).expect("a thread")
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn the_pool_limits_concurrent_reads_and_can_switch_files() {
                     drop(reading);
                 }
             };
-            quorlite::os::spawn("reader", work).unwrap()
+            quorlite::common::os::spawn("reader", work).unwrap()
         })
         .collect();
     for worker in workers {

@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorlite::command::Batch;
-use quorlite::db::fault::FaultKind;
-use quorlite::db::readers::QueryOptions;
-use quorlite::db::scan;
+use quorlite::engine::db::fault::FaultKind;
+use quorlite::engine::db::readers::QueryOptions;
+use quorlite::engine::db::scan;
+use quorlite::replication::command::Batch;
 
 use crate::database::support::{Database, batch, query, show, task};
 
@@ -313,7 +313,7 @@ fn a_statement_interrupted_by_shutdown_is_a_fault_without_outcome() {
     let requests =
         [batch(&["INSERT INTO t VALUES(2)"]), batch(&[&format!("INSERT INTO t {ENDLESS}")])];
     let interrupter = db.interrupter.clone();
-    let stopper = quorlite::os::spawn("ender", move || {
+    let stopper = quorlite::common::os::spawn("ender", move || {
         std::thread::sleep(Duration::from_millis(50));
         interrupter.interrupt();
     });

@@ -2,8 +2,8 @@
 
 use std::io::{self, Read};
 
-use quorlite::command::Stamp;
-use quorlite::db::fault::Fault;
+use quorlite::engine::db::fault::Fault;
+use quorlite::replication::command::Stamp;
 
 use crate::database::support::{Database, show};
 

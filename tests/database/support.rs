@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorlite::command::{Batch, Stamp, Statement, Value};
-use quorlite::db::apply::{Applied, Applier, Task};
-use quorlite::db::connection::WriterSettings;
-use quorlite::db::outcome::{Outcome, Rows, StatementResult};
-use quorlite::db::readers::{Gone, QueryOptions, Readers};
-use quorlite::db::work::Interrupter;
-use quorlite::raft::EntryId;
+use quorlite::engine::db::apply::{Applied, Applier, Task};
+use quorlite::engine::db::connection::WriterSettings;
+use quorlite::engine::db::instruction_limit::Interrupter;
+use quorlite::engine::db::outcome::{Outcome, Rows, StatementResult};
+use quorlite::engine::db::readers::{Gone, QueryOptions, Readers};
+use quorlite::replication::command::{Batch, Stamp, Statement, Value};
+use quorlite::replication::raft::EntryId;
 use tempfile::TempDir;
 
 /// A database and the index of its last applied entry.

@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
 
-use quorlite::db::dump::{self, Selection};
+use quorlite::engine::db::dump::{self, Selection};
 use rusqlite::Connection;
 
 use crate::database_files::support::{
@@ -224,8 +224,8 @@ fn a_utf16_database_round_trips() {
              CREATE TABLE t(a); INSERT INTO t VALUES(char(8364)||'x'),('a'||char(0)||'b'),('');",
         )
         .unwrap();
-    let snapshot = quorlite::db::snapshot::connect(&path).unwrap();
-    let at = quorlite::raft::EntryId::default();
+    let snapshot = quorlite::engine::db::snapshot::connect(&path).unwrap();
+    let at = quorlite::replication::raft::EntryId::default();
     let snapshot = snapshot.pin(at, &unlimited_pins()).unwrap();
     let mut text = Vec::new();
     dump::dump(snapshot, Selection::All).unwrap().read_to_end(&mut text).unwrap();

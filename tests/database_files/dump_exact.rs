@@ -5,14 +5,14 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::Command;
 
-use quorlite::command::Stamp;
-use quorlite::db::apply::Applier;
-use quorlite::db::connection::WriterSettings;
-use quorlite::db::dump::{self, Selection};
-use quorlite::db::outcome::StatementResult;
-use quorlite::db::snapshot;
-use quorlite::db::work::Interrupter;
-use quorlite::raft::EntryId;
+use quorlite::engine::db::apply::Applier;
+use quorlite::engine::db::connection::WriterSettings;
+use quorlite::engine::db::dump::{self, Selection};
+use quorlite::engine::db::instruction_limit::Interrupter;
+use quorlite::engine::db::outcome::StatementResult;
+use quorlite::engine::db::snapshot;
+use quorlite::replication::command::Stamp;
+use quorlite::replication::raft::EntryId;
 use rusqlite::Connection;
 
 use crate::database_files::support::{has_shell, query, temp_dir, unlimited_pins};

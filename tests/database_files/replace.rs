@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorlite::db::mark::Mark;
-use quorlite::db::replace::{self, ReplaceError};
+use quorlite::engine::db::mark::Mark;
+use quorlite::engine::db::replace::{self, ReplaceError};
 use rusqlite::Connection;
 
 use crate::database_files::support::{

@@ -8,11 +8,11 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use quorlite::command::{Batch, Command, Stamp, Statement, Work};
 use quorlite::node::{Rescued, rescue};
-use quorlite::raft::{EntryId, EntryKind, HardState};
-use quorlite::storage::bodies::Bodies;
-use quorlite::storage::{Entry, Log, Options};
+use quorlite::replication::command::{Batch, Command, Stamp, Statement, Work};
+use quorlite::replication::raft::{EntryId, EntryKind, HardState};
+use quorlite::replication::storage::bodies::Bodies;
+use quorlite::replication::storage::{Entry, Log, Options};
 use rusqlite::Connection;
 use tempfile::TempDir;
 

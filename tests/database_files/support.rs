@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorlite::db::checkpoint::{Checkpoint, Marked};
-use quorlite::db::mark::Standing;
-use quorlite::db::recovery;
-use quorlite::db::snapshot::{self, Limits, Pins, Snapshot};
-use quorlite::raft::EntryId;
+use quorlite::engine::db::checkpoint::{Checkpoint, Marked};
+use quorlite::engine::db::mark::Standing;
+use quorlite::engine::db::recovery;
+use quorlite::engine::db::snapshot::{self, Limits, Pins, Snapshot};
+use quorlite::replication::raft::EntryId;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;

@@ -1,6 +1,6 @@
 //! Generates the random requests of the differential test by expanding the rules in `grammar`.
 
-use quorlite::command::{Parameters, Statement, Value};
+use quorlite::replication::command::{Parameters, Statement, Value};
 
 use super::grammar::{FIXED, RULES};
 use crate::support::Random;

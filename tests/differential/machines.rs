@@ -9,17 +9,17 @@ use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorlite::command::{Batch, Changes, Pages, Stamp};
-use quorlite::db::apply::Task;
-use quorlite::db::drafting::{Drafted, PagesTask, Written};
-use quorlite::db::dump::{Selection, dump};
-use quorlite::db::outcome::StatementResult;
-use quorlite::db::pages::{self, Journal};
-use quorlite::db::readers::{Gone, QueryOptions};
-use quorlite::db::snapshot::{self, Limits, Snapshot};
-use quorlite::db::state_machine::{Options, StateMachine};
-use quorlite::db::upload::{Room, Upload};
-use quorlite::raft::EntryId;
+use quorlite::engine::db::apply::Task;
+use quorlite::engine::db::drafting::{Drafted, PagesTask, Written};
+use quorlite::engine::db::dump::{Selection, dump};
+use quorlite::engine::db::outcome::StatementResult;
+use quorlite::engine::db::pages::{self, Journal};
+use quorlite::engine::db::readers::{Gone, QueryOptions};
+use quorlite::engine::db::snapshot::{self, Limits, Snapshot};
+use quorlite::engine::db::state_machine::{Options, StateMachine};
+use quorlite::engine::db::upload::{Room, Upload};
+use quorlite::replication::command::{Batch, Changes, Pages, Stamp};
+use quorlite::replication::raft::EntryId;
 use tempfile::TempDir;
 
 use super::generator::Request;

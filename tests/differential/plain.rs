@@ -6,8 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorlite::command::{Parameters, Statement, Value};
-use quorlite::db::outcome::{Rows, StatementResult};
+use quorlite::engine::db::outcome::{Rows, StatementResult};
+use quorlite::replication::command::{Parameters, Statement, Value};
 use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{self, ValueRef};

@@ -7,8 +7,8 @@
 use std::path::Path;
 use std::{fmt, fs};
 
-use quorlite::command::{Statement, Value};
-use quorlite::db::outcome::StatementResult;
+use quorlite::engine::db::outcome::StatementResult;
+use quorlite::replication::command::{Statement, Value};
 use rusqlite::{Connection, OpenFlags};
 
 use super::files;
@@ -106,7 +106,8 @@ impl SeedRun<'_> {
         let mut requests: Vec<_> = (0..count).map(|_| self.generator.write()).collect();
         // The grammar writes a change of the setting `fk` as a request with only that pragma.
         requests.retain(|request| {
-            let Some(is_on) = quorlite::db::part::foreign_keys(&request.statements[0].sql) else {
+            let Some(is_on) = quorlite::engine::db::part::foreign_keys(&request.statements[0].sql)
+            else {
                 return true;
             };
             self.subject.set_foreign_keys(is_on);

@@ -1,7 +1,7 @@
 //! Runs the differential test on a cluster of real processes. Requests go to each node in turn.
 
-use quorlite::command::{Parameters, Statement, Value};
-use quorlite::db::outcome::{Rows, StatementResult};
+use quorlite::engine::db::outcome::{Rows, StatementResult};
+use quorlite::replication::command::{Parameters, Statement, Value};
 use serde_json::{Value as Json, json};
 
 use super::generator::Request;

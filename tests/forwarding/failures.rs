@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use quorlite::api::forward::{Fate, Forwarder, Lookup, Outgoing, Passed, Terms, Upload};
-use quorlite::http::Method;
+use quorlite::common::http::Method;
 
 use crate::forwarding::support::{
     FakeLeader, describe, execute, expect_response, fate, leader_at, terms,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorlite::api::forward::{Forwarder, Lookup, Outgoing, SecretHeader, Upload};
-use quorlite::http::Method;
+use quorlite::common::http::Method;
 
 use crate::forwarding::support::{FakeLeader, execute, expect_response, header, terms};
 

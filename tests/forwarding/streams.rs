@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorlite::api::forward::{Forwarder, Leader, Lookup, Outgoing, Passed, Terms, Upload};
-use quorlite::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
+use quorlite::common::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
 
 use super::support::{FakeLeader, describe, header, terms};
 use crate::support::alone;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorlite::api::forward::{Fate, Forwarder, Leader, Lookup, Outgoing, Passed, Terms, Upload};
-use quorlite::http::{Content, Method};
+use quorlite::common::http::{Content, Method};
 
 /// A request as the scripted leader received it.
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorlite::http::{Count, Limits};
+use quorlite::common::http::{Count, Limits};
 
 use super::support::{SOON, patient, quick, with_listener};
 

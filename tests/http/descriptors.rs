@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use quorlite::http::{Count, Limits};
+use quorlite::common::http::{Count, Limits};
 use rustix::net::{RecvFlags, recv};
 use rustix::process::{Resource, Rlimit, getuid, setrlimit};
 

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorlite::http::{Count, Limits};
+use quorlite::common::http::{Count, Limits};
 
 use super::support::{Node, SOON, patient, quick, with_listener};
 

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-use quorlite::http::{Count, Limits};
+use quorlite::common::http::{Count, Limits};
 
 use super::support::{Node, Peer, SOON, patient, resident_bytes, with_listener};
 

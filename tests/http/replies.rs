@@ -5,7 +5,7 @@ use std::io::Read;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorlite::http::Count;
+use quorlite::common::http::Count;
 
 use super::support::{SOON, patient, quick, with_listener};
 

@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quorlite::http::{Count, Limits, Listener};
+use quorlite::common::http::{Count, Limits, Listener};
 
 use super::support::{Node, SOON, patient, take_turn, with_listener};
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorlite::http::{Content, Count, Handler, Limits, Listener, Reply, Request, Server};
+use quorlite::common::http::{Content, Count, Handler, Limits, Listener, Reply, Request, Server};
 
 /// A generous limit for operations that would take far longer, or hang, if broken.
 pub(crate) const SOON: Duration = Duration::from_secs(30);

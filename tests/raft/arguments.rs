@@ -1,6 +1,6 @@
 //! Parses the arguments of a command in a Raft test script. The parent module lists the commands.
 
-use quorlite::raft::{Configuration, EntryId, NodeId};
+use quorlite::replication::raft::{Configuration, EntryId, NodeId};
 
 pub(crate) struct ScriptArguments<'a>(pub(crate) Vec<&'a str>);
 

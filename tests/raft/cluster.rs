@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorlite::raft::{
+use quorlite::replication::raft::{
     Append, Configuration, Content, Core, EntryId, EntryKind, HardState, Head, Index, Message,
     NodeId, Payload, Ready, Role, Start, Term,
 };

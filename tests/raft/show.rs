@@ -1,6 +1,8 @@
 //! Formats messages, roles and states of the Raft cores as they appear in the test scripts.
 
-use quorlite::raft::{Configuration, Content, Core, EntryId, Head, Message, Payload, Role};
+use quorlite::replication::raft::{
+    Configuration, Content, Core, EntryId, Head, Message, Payload, Role,
+};
 
 pub(crate) fn message(message: &Message) -> String {
     format!("{} term={}", payload(&message.payload), message.term)

@@ -262,7 +262,8 @@ fn a_queued_request_that_can_never_fit_is_lost_alone() {
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_budget_too_small_for_the_passwords_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
+    let hash =
+        quorlite::common::auth::hash("secret", quorlite::common::auth::Scheme::Argon2id).unwrap();
     let users = dir.path().join("users.json");
     std::fs::write(&users, json!([{ "username": "a", "password": hash }]).to_string()).unwrap();
     let (budget, data) = ((40_u64 << 20).to_string(), dir.path().join("node"));

@@ -262,7 +262,7 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
     // Rewrite the checkpoint record (`Mark`) as an older release wrote it, without the sum over the
     // page checksums.
     let dir = server.directory().join("db");
-    quorlite::db::mark::Mark::read(&dir).unwrap().write(&dir).unwrap();
+    quorlite::engine::db::mark::Mark::read(&dir).unwrap().write(&dir).unwrap();
     server.start();
     let report = scrub(&server);
     let findings = report["findings"].as_array().expect("a list");
@@ -334,7 +334,7 @@ fn scrubs_follow_their_interval_and_rate() {
     });
     let last = server.get("/status?key=store.quorlite.scrub.last").json();
     let bytes = last["bytes"].as_u64().expect("a number");
-    let took: quorlite::duration::Span =
+    let took: quorlite::common::duration::Span =
         last["took"].as_str().expect("text").parse().expect("time");
     let least = Duration::from_millis(bytes * 1000 / (1 << 20)) / 2;
     assert!(took.or_zero() >= least, "{bytes} bytes in {last}");
@@ -349,8 +349,10 @@ fn neither_rescue_nor_undo_treats_a_damaged_page_as_intact() {
     server.kill9();
     corrupt_needle(&server);
     // Remove the WAL, because an old frame in it would restore the page.
-    std::fs::remove_file(quorlite::db::wal::path_of(&corrupt::database_in(server.directory())))
-        .ok();
+    std::fs::remove_file(quorlite::engine::db::wal::path_of(&corrupt::database_in(
+        server.directory(),
+    )))
+    .ok();
     let [directory, file] = [server.directory(), &server.temp_dir().join("rescued.db")]
         .map(|path| path.display().to_string());
     let (status, out, err) = crate::support::server::run(&["rescue", &directory, &file]);

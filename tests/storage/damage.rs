@@ -2,7 +2,7 @@
 //! byte. Damage in the last batch may be a torn write, and is truncated. Damage before it must be
 //! refused.
 
-use quorlite::storage::{Entry, Flaw, Log, OpenError};
+use quorlite::replication::storage::{Entry, Flaw, Log, OpenError};
 
 use crate::storage::support::*;
 

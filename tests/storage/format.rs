@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use quorlite::raft::EntryKind;
-use quorlite::storage::{Entry, Log, OpenError};
+use quorlite::replication::raft::EntryKind;
+use quorlite::replication::storage::{Entry, Log, OpenError};
 
 use crate::storage::support::*;
 

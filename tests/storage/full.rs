@@ -1,6 +1,6 @@
 //! Tests the Raft log on a full disk, which is simulated by a file size limit in a child process.
 
-use quorlite::storage::{Log, LogError};
+use quorlite::replication::storage::{Log, LogError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::storage::support::*;

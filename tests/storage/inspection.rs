@@ -1,9 +1,9 @@
 //! Tests that inspecting a Raft log changes nothing, and distinguishes intact, torn and corrupt
 //! records.
 
-use quorlite::raft::EntryKind;
-use quorlite::storage::inspect::{Condition, Piece, inspect};
-use quorlite::storage::{Flaw, Kind};
+use quorlite::replication::raft::EntryKind;
+use quorlite::replication::storage::inspect::{Condition, Piece, inspect};
+use quorlite::replication::storage::{Flaw, Kind};
 
 use crate::storage::support::*;
 
@@ -31,7 +31,7 @@ fn a_running_log_shows_every_record_as_good() {
         if let Kind::Entry(kind) = record.kind {
             let body = record.body.clone().unwrap();
             assert_eq!(body.len(), record.body_bytes);
-            shown.push(quorlite::storage::Entry { id: record.id, kind, body });
+            shown.push(quorlite::replication::storage::Entry { id: record.id, kind, body });
         }
     }
     assert_eq!(shown, entries(&log));

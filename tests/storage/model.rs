@@ -1,8 +1,8 @@
 //! Applies random operations to an on-disk Raft log and to an in-memory model, which must always
 //! agree.
 
-use quorlite::raft::{EntryId, HardState};
-use quorlite::storage::{Entry, Log, Options, ReadError};
+use quorlite::replication::raft::{EntryId, HardState};
+use quorlite::replication::storage::{Entry, Log, Options, ReadError};
 
 use crate::storage::support::*;
 

@@ -2,8 +2,8 @@
 //! synced may reach the disk.
 
 use crate::storage::support::*;
-use quorlite::raft::HardState;
-use quorlite::storage::{Entry, Log, Options};
+use quorlite::replication::raft::HardState;
+use quorlite::replication::storage::{Entry, Log, Options};
 
 const SECTOR: usize = 512;
 

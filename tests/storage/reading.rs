@@ -1,7 +1,7 @@
 //! Tests reading the Raft log, also concurrently with writes, and the log's use of memory and disk
 //! space.
 
-use quorlite::storage::{Options, ReadError};
+use quorlite::replication::storage::{Options, ReadError};
 
 use crate::storage::support::*;
 
@@ -43,7 +43,7 @@ fn readers_keep_reading_while_the_log_is_written_rolled_and_compacted() {
     let (mut log, _) = open(dir.path(), options);
     log.append(&entry(1, 1));
     let reader = log.reader();
-    let thread = quorlite::os::spawn("reader", move || {
+    let thread = quorlite::common::os::spawn("reader", move || {
         let mut next = 1;
         while next <= 3000 {
             match reader.entries(next, 500) {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use quorlite::raft::{EntryId, EntryKind, HardState, Index, Term};
-use quorlite::storage::{Entry, Log, OpenError, Options, Recovered};
+use quorlite::replication::raft::{EntryId, EntryKind, HardState, Index, Term};
+use quorlite::replication::storage::{Entry, Log, OpenError, Options, Recovered};
 
 /// The files of a log by name.
 pub(crate) type Image = BTreeMap<String, Vec<u8>>;

@@ -22,7 +22,7 @@ static RESERVED: Mutex<(Range<u16>, Vec<UnixDatagram>)> = Mutex::new((0..0, Vec:
 
 /// Returns a port that stays free until the caller uses it, and between restarts of its server.
 pub(crate) fn free_port() -> u16 {
-    let (unused, reservations) = &mut *quorlite::os::lock(&RESERVED);
+    let (unused, reservations) = &mut *quorlite::common::os::lock(&RESERVED);
     loop {
         if let Some(port) = unused.find(|port| *port != BAD_PORT && is_free(*port)) {
             return port;

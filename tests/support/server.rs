@@ -483,7 +483,7 @@ pub(crate) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 fn enable_sighup() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        if quorlite::os::is_ignored(SIGHUP) {
+        if quorlite::common::os::is_ignored(SIGHUP) {
             signal_hook::flag::register(SIGHUP, Arc::default()).expect("it can be handled");
         }
     });

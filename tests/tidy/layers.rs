@@ -24,7 +24,7 @@ const COMPONENTS: [&str; 9] = [
 const GROUPS: [&str; 5] = ["common", "replication", "engine", "recovery", "integrations"];
 
 /// The other entries of `src/`, which have no place in the order of the components.
-const OUTSIDE: [&str; 5] = ["bin", "fuzz", "lib", "manual", "released"];
+const OUTSIDE: [&str; 4] = ["bin", "fuzz", "lib", "manual"];
 
 /// Modules that `LAYERS` allows everywhere. The order of the components still applies to them.
 const SHARED: [&str; 3] = ["findings", "settings", "util"];

@@ -4,7 +4,7 @@
 pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("raft", &[]),
     ("storage", &["memory", "raft", "os", "stats"]),
-    ("command", &["released"]),
+    ("command", &[]),
     (
         "cdc",
         &[
@@ -19,7 +19,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("fields", &["duration", "size"]),
     ("findings", &["os"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    ("db", &["command", "encrypt", "memory", "raft", "released", "stats", "storage", "text", "os"]),
+    ("db", &["command", "encrypt", "memory", "raft", "stats", "storage", "text", "os"]),
     ("compare", &["db", "memory", "os", "raft", "text"]),
     ("salvage", &["compare", "db", "os"]),
     (
@@ -52,15 +52,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "backup",
         &[
             "archive", "auth", "config", "db", "duration", "encrypt", "fields", "memory", "node",
-            "os", "outbound", "restore", "backends", "proxy", "released", "tls", "stats",
-            "storage", "text",
-        ],
-    ),
-    (
-        "released",
-        &[
-            "api", "archive", "auth", "backup", "command", "compare", "config", "db", "encrypt",
-            "fields", "node", "os", "restore", "backends", "tls",
+            "os", "outbound", "restore", "backends", "proxy", "tls", "stats", "storage", "text",
         ],
     ),
     ("http", &["memory", "os", "tls"]),

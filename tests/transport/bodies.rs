@@ -5,8 +5,8 @@ use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorlite::command::{Command, Stamp, Work};
-use quorlite::raft::{EntryKind, Payload};
+use quorlite::replication::command::{Command, Stamp, Work};
+use quorlite::replication::raft::{EntryKind, Payload};
 
 use crate::transport::proxy::Proxy;
 use crate::transport::raw::{self, Frame, u64s};

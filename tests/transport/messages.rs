@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorlite::raft::{Append, Content, EntryId, EntryKind, Head, Message, Payload};
-use quorlite::storage::Entry;
+use quorlite::replication::raft::{Append, Content, EntryId, EntryKind, Head, Message, Payload};
+use quorlite::replication::storage::Entry;
 
 use crate::support::eventually;
 use crate::transport::proxy::Proxy;

@@ -117,5 +117,5 @@ impl Faults {
 }
 
 fn start(work: impl FnOnce() + Send + 'static) {
-    drop(quorlite::os::spawn("proxy", work).expect("there is a thread to be had"));
+    drop(quorlite::common::os::spawn("proxy", work).expect("there is a thread to be had"));
 }

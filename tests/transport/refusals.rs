@@ -5,9 +5,9 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quorlite::http::{Content, Handler, Limits, Listener, Reply, Request};
-use quorlite::stats::{self, Stat};
-use quorlite::transport::{CallError, Known, SECRET_HEADER, Secret, call, marked};
+use quorlite::common::http::{Content, Handler, Limits, Listener, Reply, Request};
+use quorlite::common::stats::{self, Stat};
+use quorlite::replication::transport::{CallError, Known, SECRET_HEADER, Secret, call, marked};
 use serde_json::json;
 
 use crate::transport::raw::{self, Frame, RawResponse, u64s};
@@ -42,8 +42,8 @@ fn the_frame_in_the_documentation_is_understood() {
     assert_eq!((from.as_str(), message.payload), ("x/1", heartbeat_payload(1, 2)));
 }
 
-fn heartbeat_payload(commit: u64, round: u64) -> quorlite::raft::Payload {
-    quorlite::raft::Payload::Heartbeat { commit, round }
+fn heartbeat_payload(commit: u64, round: u64) -> quorlite::replication::raft::Payload {
+    quorlite::replication::raft::Payload::Heartbeat { commit, round }
 }
 
 #[test]
@@ -232,7 +232,8 @@ fn a_call_distinguishes_the_causes_of_failure() {
     let server = server.start("web", std::sync::Arc::new(ForeignServer)).unwrap();
     let secret = Secret::new(b"something secret");
     let ask = |address: &str, name: &str| {
-        let way = quorlite::transport::Way { secret: Some(&secret), ..Default::default() };
+        let way =
+            quorlite::replication::transport::Way { secret: Some(&secret), ..Default::default() };
         call(address, name, &json!({"a": 1}), way, Duration::from_millis(700))
     };
     assert_eq!(ask(&address, "hello"), Ok(json!({"hello": 1})));
@@ -240,7 +241,8 @@ fn a_call_distinguishes_the_causes_of_failure() {
     assert_eq!(ask(&address, "no"), Err(CallError::Refused { status: 409, text }));
     assert!(matches!(ask(&address, "long"), Err(CallError::NoAnswer { .. })));
     // A large request gets a longer timeout, because the link may be slow.
-    let (way, large) = (quorlite::transport::Way::default(), json!({"a": "x".repeat(40 << 10)}));
+    let (way, large) =
+        (quorlite::replication::transport::Way::default(), json!({"a": "x".repeat(40 << 10)}));
     let answer = call(&address, "long", &large, way, Duration::from_millis(700));
     assert_eq!(answer, Ok(json!({})));
     assert!(matches!(ask(&address, "html"), Err(CallError::NoAnswer { .. })));
@@ -261,7 +263,7 @@ fn a_call_distinguishes_the_causes_of_failure() {
     }
     let chatty = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = chatty.local_addr().unwrap().to_string();
-    let talk = quorlite::os::spawn("chatty", move || {
+    let talk = quorlite::common::os::spawn("chatty", move || {
         let (mut stream, _) = chatty.accept().unwrap();
         stream.write_all(b"220 mail.example ESMTP\r\n\r\n").unwrap();
         std::thread::sleep(Duration::from_millis(300));

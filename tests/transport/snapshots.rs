@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorlite::raft::{EntryId, Message, Payload};
-use quorlite::transport::ReceivedSnapshot;
+use quorlite::replication::raft::{EntryId, Message, Payload};
+use quorlite::replication::transport::ReceivedSnapshot;
 use sha2::{Digest as _, Sha256};
 
 use crate::transport::proxy::Proxy;

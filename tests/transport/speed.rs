@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorlite::raft::EntryKind;
+use quorlite::replication::raft::EntryKind;
 
 use crate::transport::support::{Node, RecordedEvent, heartbeat, noise};
 

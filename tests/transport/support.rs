@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use quorlite::http::{Count, Limits, Listener, Server};
-use quorlite::raft::{
+use quorlite::common::http::{Count, Limits, Listener, Server};
+use quorlite::replication::raft::{
     Append, Configuration, EntryId, EntryKind, Index, Message, NodeId, Payload, Term,
 };
-use quorlite::storage::bodies::Bodies;
-use quorlite::storage::{Entry, Log, Options, Reader};
-use quorlite::transport::{
+use quorlite::replication::storage::bodies::Bodies;
+use quorlite::replication::storage::{Entry, Log, Options, Reader};
+use quorlite::replication::transport::{
     BodySource, Events, Inbound, Inbox, Known, Links, Own, ReceivedSnapshot, Secret,
     SnapshotSource, SnapshotStream,
 };

@@ -33,7 +33,7 @@ use log::LevelFilter;
 
 pub use address::{Address, InvalidAddress};
 pub use arguments::Failure;
-pub(crate) use arguments::{FlagValues, ServerArguments};
+pub(crate) use arguments::FlagValues;
 pub use commands::Parsed;
 pub(crate) use commands::{is_help, is_path, parse};
 pub use discovery::{DiscoveryConfig, DiscoveryMode};

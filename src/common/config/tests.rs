@@ -6,7 +6,8 @@ use std::fs;
 use super::*;
 
 fn parse(line: &str) -> Result<Parsed, Failure> {
-    Config::from_arguments(line.split_whitespace().map(OsString::from))
+    let words: Vec<_> = line.split_whitespace().map(OsString::from).collect();
+    super::parse(&words).map(|(parsed, _)| parsed)
 }
 
 fn config(line: &str) -> Config {
@@ -279,7 +280,7 @@ fn exactly_one_data_directory_must_come_last() {
     fs::write(&file, "").unwrap();
     let file = file.display();
     refused(&file.to_string(), 1, &format!("fatal: {file} is not a directory\n"));
-    let empty = Config::from_arguments([OsString::new()]).map_err(|failure| failure.text);
+    let empty = super::parse(&[OsString::new()]).map_err(|failure| failure.text);
     assert_eq!(empty.err().as_deref(), Some("fatal: data directory path is required\n"));
 }
 

@@ -29,7 +29,7 @@ const SHORT_LENGTH: usize = 14;
 
 /// The reason why keys cannot be used. No message contains a secret key.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KeyError {
+pub enum KeyError {
     #[error("cannot read the keys in {}: {error}", path.display())]
     Unreadable { path: PathBuf, error: io::Error },
     #[error("there is no recipient: give a public key, which quorlite keygen prints")]

@@ -24,7 +24,8 @@ const LIKE_SECONDS_MAX: i64 = 31 * 24 * 3600;
 /// An error in a configuration that the operator must correct. `place` is a location such as "in
 /// sub".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ConfigError {
+#[expect(missing_docs, reason = "the message describes each variant")]
+pub enum ConfigError {
     /// The text is not JSON.
     #[error("{0}")]
     Syntax(String),
@@ -60,7 +61,7 @@ pub(crate) fn forbid(is_broken: bool, rule: &str) -> Result<(), ConfigError> {
 
 /// The unread fields of an object. Names are case-insensitive, as in Go.
 #[derive(Clone)]
-pub(crate) struct Fields {
+pub struct Fields {
     /// The object's location for error messages, such as "in sub".
     place: &'static str,
     unread: Map<String, Value>,
@@ -73,7 +74,8 @@ impl From<Fields> for Value {
 }
 
 impl Fields {
-    pub(crate) fn new(place: &'static str, value: Value) -> Result<Self, ConfigError> {
+    /// Fails unless `value` is an object. `place` locates it in messages, for example "in sub".
+    pub fn new(place: &'static str, value: Value) -> Result<Self, ConfigError> {
         match value {
             Value::Object(left) => Ok(Self { place, unread: left }),
             _ => Err(ConfigError::NotAnObject(place)),

@@ -69,7 +69,7 @@ pub fn spawn_owner(
 
 /// Locks a mutex, ignoring poisoning. No code panics with a locked value half updated, and a panic
 /// in a thread that owns state ends the process (see [`spawn_owner`]).
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -83,13 +83,10 @@ impl fmt::Debug for Doorkeeper {
 
 impl Doorkeeper {
     /// Loads the files. Fails if one is unreadable or invalid, or the key does not match.
-    pub fn new(demands: Demands) -> Result<Self, Unusable> {
-        Self::with_issued(demands, Vec::new())
-    }
-
-    /// Like `new`, but also serves the certificates that `init` or `join` has issued. Each file in
-    /// `issued` contains a certificate and its key.
-    pub(crate) fn with_issued(demands: Demands, issued: Vec<PathBuf>) -> Result<Self, Unusable> {
+    ///
+    /// `issued` lists the files that `init` or `join` has issued, each with a certificate and its
+    /// key. Those certificates are served too.
+    pub(crate) fn new(demands: Demands, issued: Vec<PathBuf>) -> Result<Self, Unusable> {
         if let Some(finding) = readable_key(&demands.key) {
             log::warn!("{}: chmod o-r it", finding.text);
         }

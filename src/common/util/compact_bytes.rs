@@ -13,7 +13,7 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// Clones share the compressed chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CompactBytes {
+pub struct CompactBytes {
     chunks: Vec<Arc<[u8]>>,
     /// The bytes after the last chunk, uncompressed.
     tail: Vec<u8>,
@@ -75,7 +75,7 @@ impl CompactBytes {
         streams::read_prefix(self.reader(start), count).expect("reading memory cannot fail")
     }
 
-    pub(crate) fn to_vec(&self) -> Vec<u8> {
+    pub fn to_vec(&self) -> Vec<u8> {
         self.part(0, self.length)
     }
 

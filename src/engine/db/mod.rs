@@ -87,8 +87,8 @@ pub(crate) mod virtual_file;
 mod write;
 mod write_back;
 
-pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub(crate) use check::{index_scan, untrusted};
+pub use check::{inventory, load, rehearse, scrub, upload};
 pub(crate) use export::pipe;
 pub use export::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub(crate) use files::checksum::PageId;
@@ -101,7 +101,7 @@ pub use query::readers;
 pub(crate) use query::session_reader;
 pub(crate) use run::raw::is_keyword;
 pub(crate) use run::{codes, effects, extensions, heap, query_log, session_step};
-pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
+pub use run::{connection, fault, instruction_limit, meanwhile, outcome};
 pub(crate) use sql::{class, decoder, lost_state, nesting, pragmas, raw_bytes, statement, tokens};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub(crate) use write::changes::database_bytes_after;

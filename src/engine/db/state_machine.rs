@@ -254,9 +254,8 @@ impl StateMachine {
     }
 
     /// Sets the membership as of the next entry.
-    #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
-    pub fn set_membership(&mut self, membership: String) {
-        self.state.set_membership(&membership);
+    pub fn set_membership(&mut self, membership: &str) {
+        self.state.set_membership(membership);
     }
 
     /// Records the id of the leadership that starts with the next entry.

@@ -139,19 +139,10 @@ impl Handle {
     }
 
     /// Like [`Self::backup`], but the stream begins at byte `offset` of the database file. The
-    /// reported length is that of the whole file.
+    /// reported length is that of the whole file. Backs up the `earlier` state if one is given.
     ///
     /// Returns `None` until the nodes have compared their pages, because nodes that each ran the
     /// SQL of an entry can have different bytes under the same tag.
-    pub fn backup_from(
-        &self,
-        journal: Journal,
-        offset: u64,
-    ) -> Result<Option<Backup>, BackupError> {
-        self.backup_rest_of(None, journal, offset)
-    }
-
-    /// Like [`Self::backup_from`], but backs up the `earlier` state if one is given.
     pub(crate) fn backup_rest_of(
         &self,
         earlier: Option<&EarlierState>,
@@ -172,12 +163,8 @@ impl Handle {
         Ok(Some(Backup { id, tag, length, source: Box::new(ReaderWithPermit(source, slot)) }))
     }
 
-    /// Returns a backup's metadata without making the backup.
-    pub fn backup_head(&self, format: &Format, compress: bool) -> Result<BackupHead, BackupError> {
-        self.backup_head_of(None, format, compress)
-    }
-
-    /// Like [`Self::backup_head`], but describes the `earlier` state if one is given.
+    /// Returns a backup's metadata without making the backup. Describes the `earlier` state if one
+    /// is given.
     pub(crate) fn backup_head_of(
         &self,
         earlier: Option<&EarlierState>,

@@ -9,10 +9,8 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
-
 use super::{Handle, backups};
-use crate::common::os::fs::{File, UnwatchedFile};
+use crate::common::os::fs::File;
 use crate::engine::db::history::{self, HistoryPage};
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::undo_log::UndoError;
@@ -57,12 +55,6 @@ impl Handle {
             }
         }
         Ok(entries)
-    }
-
-    /// Opens the detached body of an entry (a large payload that is stored outside the log), if the
-    /// node still has it.
-    pub fn open_body(&self, sha256: &str) -> Option<UnwatchedFile> {
-        self.body_file(sha256)?.into_unwatched().ok()
     }
 
     pub(crate) fn body_file(&self, sha256: &str) -> Option<File> {
@@ -146,12 +138,6 @@ impl Handle {
 
     /// Lists changes from entry `last` backwards. Also returns the index at which to continue, and
     /// whether the Raft log or the undo log may still have that entry.
-    pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
-        let (changes, next, has_more) = self.history_page(last)?;
-        Ok((changes.iter().map(|change| json!(change)).collect(), next, has_more))
-    }
-
-    /// Like [`Self::history`], but returns the changes as structs instead of JSON.
     pub(crate) fn history_page(&self, last: Index) -> Result<HistoryPage, String> {
         let mut next = last.min(self.inner.shared.writer.applied());
         let mut changes = Vec::new();

@@ -163,18 +163,9 @@ impl Handle {
 
     /// Receives, validates and loads an upload. The answer holds the last statement's outcome for
     /// SQL text, and no outcome for a database file.
-    pub fn load(
-        &self,
-        upload: &mut dyn Read,
-        accept: Accept,
-        wait_max: Duration,
-    ) -> Result<Answer, LoadError> {
-        self.load_from(upload, accept, wait_max, None, &WriteOptions::default())
-    }
-
-    /// Like [`Self::load`], for a file whose lineage (the states that it descends from) is
-    /// `origin`. If `origin` is empty, the file's checksum is recorded instead. That costs a pass
-    /// over the file, which `None` avoids.
+    ///
+    /// `origin` is the file's lineage (the states that it descends from). If it is empty, the
+    /// file's checksum is recorded instead. That costs a pass over the file, which `None` avoids.
     pub(crate) fn load_from(
         &self,
         upload: &mut dyn Read,
@@ -514,6 +505,7 @@ mod tests {
     use std::time::Duration;
 
     use super::Restored;
+    use crate::engine::db::lineage::Lineage;
     use crate::engine::db::snapshot::Limits;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
@@ -552,7 +544,10 @@ mod tests {
         drop(backup);
         let changed = source.handle().status().applied;
         // The entry is appended to the log, but changes nothing.
-        assert_eq!(source.handle().restore(&mut copy.as_slice(), WAIT_MAX), Ok(Restored::NotEmpty));
+        assert_eq!(
+            source.handle().restore_from(&mut copy.as_slice(), WAIT_MAX, &Lineage::default()),
+            Ok(Restored::NotEmpty)
+        );
         assert!(source.handle().status().applied > changed);
         source.stop();
 
@@ -560,7 +555,10 @@ mod tests {
         let handle = node.handle();
         assert!(matches!(write(&handle, "CREATE TABLE first(a)"), Err(ProposeError::NotReady(_))));
         assert_eq!(handle.is_empty(), Ok(true));
-        assert_eq!(handle.restore(&mut copy.as_slice(), WAIT_MAX), Ok(Restored::Loaded));
+        assert_eq!(
+            handle.restore_from(&mut copy.as_slice(), WAIT_MAX, &Lineage::default()),
+            Ok(Restored::Loaded)
+        );
         assert_eq!(handle.is_empty(), Ok(false));
         assert!(matches!(
             write(&handle, "INSERT INTO t VALUES(1)"),
@@ -569,7 +567,10 @@ mod tests {
         handle.end_restoring();
         write(&handle, "DROP TABLE t").unwrap();
         write(&handle, "CREATE TABLE other(a)").unwrap();
-        assert_eq!(handle.restore(&mut copy.as_slice(), WAIT_MAX), Ok(Restored::NotEmpty));
+        assert_eq!(
+            handle.restore_from(&mut copy.as_slice(), WAIT_MAX, &Lineage::default()),
+            Ok(Restored::NotEmpty)
+        );
         node.stop();
     }
 }

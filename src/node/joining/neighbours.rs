@@ -79,17 +79,12 @@ impl Neighbours {
         self.leave_marker.leave(self.join_state(), self, self)
     }
 
-    /// Handles the call `name`. An error is a message for the calling node.
-    pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
-        self.dispatch(name, question).map_err(|error| error.to_string())
-    }
-
     /// The HTTP status that reports `error` to the calling node.
     pub(crate) fn error_status(error: &(dyn Error + 'static)) -> u16 {
         error.downcast_ref::<CallRefusal>().map_or(STATUS_REFUSED, CallRefusal::status)
     }
 
-    /// Like [`Self::answer`], but keeps the type of the error for [`Self::error_status`].
+    /// Handles the call `name`. The error keeps its type for [`Self::error_status`].
     pub(crate) fn dispatch(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         if name == "info" {
             self.handle.monitor().observe_info_call(question);

@@ -291,7 +291,7 @@ impl Writer {
                 } else if new > Some(1) && old != new {
                     self.checkpoints.voters_changed_at = id.index;
                 }
-                self.machine.set_membership(text);
+                self.machine.set_membership(&text);
             } else {
                 self.machine.begin_leadership(id, leadership_in(&entry.body));
             }

@@ -27,7 +27,7 @@ pub(crate) const VERSIONS: &str = ".lists";
 pub(crate) const PIN_PREFIX: &str = "pin-";
 
 /// A store of named files. All names are relative to the directory of the backups.
-pub(crate) trait StorageBackend: Send + Sync {
+pub trait StorageBackend: Send + Sync {
     fn kind(&self) -> BackendKind;
 
     /// The configured name of backups, without the timestamp prefix.
@@ -161,7 +161,7 @@ pub(crate) trait StorageBackend: Send + Sync {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BackendKind {
+pub enum BackendKind {
     /// The directory backend.
     Folder,
     Command,
@@ -184,11 +184,11 @@ pub(crate) enum BackendPurpose {
 pub(crate) type BoxedReader = Box<dyn Read + Send>;
 
 /// A callback that runs just before a write takes effect. If it fails, the old file is kept.
-pub(crate) type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), BackendError>;
+pub type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), BackendError>;
 
 /// The properties of a stored file, as far as the backend reports them.
 #[derive(Default)]
-pub(crate) struct FileMetadata {
+pub struct FileMetadata {
     pub(crate) bytes: Option<u64>,
     /// Changes when the file is replaced: a modification time, an ETag or a generation.
     pub(crate) version: Option<String>,
@@ -211,7 +211,7 @@ impl FileMetadata {
 /// The effect of a bucket's lifecycle rules on our files, as far as the credentials may read the
 /// rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BucketLifecycle {
+pub struct BucketLifecycle {
     /// The age at which the service starts to delete our files; `None` if no rule does so.
     pub(crate) expiry_days: Option<u64>,
     /// Whether deleted and replaced files are kept forever as old versions.
@@ -220,7 +220,7 @@ pub(crate) struct BucketLifecycle {
 
 /// A file in a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ListedFile {
+pub struct ListedFile {
     /// The full name, as [`StorageBackend::get`] accepts it.
     pub(crate) name: String,
     /// When the backend received the file, by its own clock, in milliseconds since 1970.
@@ -233,7 +233,7 @@ pub(crate) struct ListedFile {
 }
 
 /// One file to store.
-pub(crate) struct PutRequest<'a> {
+pub struct PutRequest<'a> {
     pub(crate) name: &'a str,
     pub(crate) content: FileRole<'a>,
     pub(crate) source: &'a mut dyn Read,
@@ -316,7 +316,7 @@ impl Read for GuardedReader<'_> {
 /// Each variant holds a message for the log and `/status`, without a final period. The message
 /// includes the operation, the file and the remote error, and never contains a password or key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BackendError {
+pub enum BackendError {
     /// The backend is reachable, and the file does not exist.
     #[error("{0}")]
     Missing(String),

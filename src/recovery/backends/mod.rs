@@ -2,7 +2,7 @@
 //! Cloud Storage bucket.
 //!
 //! The `backup`, `archive` and `restore` modules reach a target (a configured destination of
-//! backups) through one trait, [`StorageBackend`]. A backend only stores named files; its callers
+//! backups) through one trait, `StorageBackend`. A backend only stores named files; its callers
 //! decide what to store and what to delete. A [`BackendConfig`] holds the settings of a target and
 //! opens its backend.
 //!
@@ -38,12 +38,11 @@ use std::path::{Path, PathBuf};
 
 #[cfg(test)]
 pub(crate) use backend::FileMetadata;
+pub use backend::{BackendError, Copy, MayReplace, Seen};
 pub(crate) use backend::{
-    BackendError, BackendKind, BackendPurpose, BoxedReader, BucketLifecycle, CATALOGUE, FileRole,
-    GuardedReader, LOG, ListedFile, MayReplace, PIN_PREFIX, PutRequest, StorageBackend, VERSIONS,
-    optional,
+    BackendKind, BackendPurpose, BoxedReader, BucketLifecycle, CATALOGUE, FileRole, LOG,
+    ListedFile, PIN_PREFIX, PutRequest, StorageBackend, VERSIONS, optional,
 };
-pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
 pub(crate) use folder::METADATA;
 pub(crate) use folder::disk::BackupDisk;
@@ -60,7 +59,7 @@ use crate::common::util::stop::Stop;
 /// The settings of one backend. Each thread opens its own backend from them, so that threads do not
 /// share connections.
 #[derive(Clone)]
-pub(crate) struct BackendConfig {
+pub struct BackendConfig {
     /// The configuration's field `type`: "file", "exec", "s3" or "gcs".
     pub(crate) kind: String,
     /// The configuration's field `sub`, which holds the settings specific to that type.
@@ -77,7 +76,8 @@ pub(crate) struct BackendConfig {
 }
 
 impl BackendConfig {
-    pub(crate) fn new(kind: &str, sub: Fields) -> Self {
+    /// Builds a configuration from its fields `type` and `sub`, with defaults for the others.
+    pub fn new(kind: &str, sub: Fields) -> Self {
         Self {
             kind: kind.to_owned(),
             sub,

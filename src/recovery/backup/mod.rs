@@ -90,7 +90,7 @@ mod startup;
 mod status;
 mod stored_backups;
 mod sync;
-pub(crate) mod target;
+pub mod target;
 mod target_findings;
 mod target_status;
 mod thread;
@@ -102,7 +102,6 @@ mod upload;
 mod simulation;
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize as _;
@@ -127,8 +126,6 @@ pub(crate) use shared::trial::{TargetTrial, TrialStep};
 pub(crate) use spec::TargetSpec;
 pub(crate) use startup::StartingBackups;
 pub use status::Board;
-#[doc(hidden)]
-pub use target::{Context, Found};
 pub(crate) use target_findings::target_finding;
 pub use target_status::Gauges;
 pub use thread::Thread;
@@ -136,14 +133,6 @@ pub use thread::Thread;
 pub use crate::common::util::stop::Stop;
 pub use crate::recovery::archive::Peers;
 pub(crate) use crate::recovery::backends::BackupDisk;
-#[doc(hidden)]
-pub use crate::recovery::backends::{Copy, Seen};
-#[doc(hidden)]
-pub use crate::recovery::restore::{Archive, Moment, Point, Step, local_time, parse_time};
-#[doc(hidden)]
-pub use crate::released::archive::ArchiveError;
-#[doc(hidden)]
-pub use crate::released::targets::{Source, Target, open_source, open_target};
 
 use crate::common::auth::Users;
 use crate::common::findings::Probe;
@@ -158,7 +147,7 @@ use target_status::TargetStatus;
 use thread::TargetThreads;
 
 /// Automatic backups that are configured but not started.
-pub struct Configured {
+struct Configured {
     targets: Vec<(BackupPlan, target::BackupTarget)>,
     /// The shared status of all targets.
     board: Board,
@@ -166,11 +155,6 @@ pub struct Configured {
 }
 
 impl Configured {
-    /// Reads the `-auto-backup` configuration at `path`. The second argument is the data directory.
-    pub fn read(path: &Path, data_dir: &Path) -> Result<Self, String> {
-        config::read(path, data_dir).map(Self::new).map_err(|error| error.to_string())
-    }
-
     fn new(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
         let boards =
             targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
@@ -181,21 +165,8 @@ impl Configured {
         }
     }
 
-    /// The status that the backup threads will update.
-    pub fn board(&self) -> Board {
-        self.board.clone()
-    }
-
     fn archive_count(&self) -> usize {
         self.board.archives().len()
-    }
-
-    /// Makes the node keep its whole Raft log until the archives have determined which entries they
-    /// still need.
-    pub fn keep_log(&self, node: &Handle) {
-        if self.board.has_archive() {
-            node.keep_log_after(0);
-        }
     }
 
     /// Starts the threads of the targets. Fails only if a thread cannot be spawned.
@@ -203,19 +174,18 @@ impl Configured {
     /// Any call to a target may hang, so only these threads access it. The `backup` thread probes
     /// the target first, which creates a missing directory, and the other threads wait for that
     /// probe.
-    #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
-    pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
+    fn start(self, node: &Handle, peers: &Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) =
             (ArchiveProgress::new(self.archive_count()), Thread(Vec::new()));
         for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
         {
-            target.attach(Arc::clone(&peers));
-            let (data_dir, peers) = (&target.context.folder, Arc::clone(&peers));
+            target.attach(Arc::clone(peers));
+            let (data_dir, peers) = (&target.context.folder, Arc::clone(peers));
             let (probing, probed) = Gate::closed();
             let archiving =
-                archive::start(&board.archive, data_dir, &node, peers, &progress, probed.clone())?;
+                archive::start(&board.archive, data_dir, node, peers, &progress, probed.clone())?;
             let runner = BackupRunner::new(plan, target, Box::new(node.clone()), board.clone());
-            let settings = SettingsThread::start(board, &node, Arc::clone(&self.users), probed)?;
+            let settings = SettingsThread::start(board, node, Arc::clone(&self.users), probed)?;
             threads.0.push(TargetThreads::start(runner, archiving, settings, probing)?);
         }
         Ok(threads)

@@ -292,7 +292,7 @@ impl Reloader {
             state.page_repair = Some(start_page_repair(self.node.clone(), self.board.clone())?);
         }
         let new = Configured { users: Arc::clone(&self.users), ..new };
-        let threads = new.start(self.node.clone(), Arc::clone(&self.peers))?;
+        let threads = new.start(&self.node, &self.peers)?;
         state.threads = BackupThreads::Running(threads);
         Ok(())
     }

@@ -135,7 +135,7 @@ fn write(
     stop: &Stop,
 ) -> io::Result<(TemporaryPath, CheckedFile)> {
     let temp_path = temporary(data_dir, "auto-backup", plan)?;
-    let copied = copy::copy_checked(&snapshot, &temp_path, stop.should_continue())?;
+    let copied = copy::copy(&snapshot, &temp_path, stop.should_continue())?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
     stats::add(Stat::WrittenBackups, copied.length());

@@ -40,8 +40,10 @@ pub enum Found {
     Bytes(u64),
 }
 
-pub(crate) struct BackupTarget {
-    pub(crate) backend: Box<dyn StorageBackend>,
+/// A storage backend and its catalogue.
+pub struct BackupTarget {
+    /// Stores the files.
+    pub backend: Box<dyn StorageBackend>,
     pub(super) context: Context,
     /// The state of the network connection, used only by `backend`.
     pub(super) link: Link,
@@ -64,7 +66,8 @@ enum CatalogueHome {
 }
 
 impl BackupTarget {
-    pub(crate) fn new(address: &BackendConfig, context: &Context) -> Result<Self, ConfigError> {
+    /// Opens the backend for storing backups, without connecting to it.
+    pub fn new(address: &BackendConfig, context: &Context) -> Result<Self, ConfigError> {
         let address = BackendConfig { link: address.link.fork(), ..address.clone() };
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
@@ -105,11 +108,13 @@ impl BackupTarget {
         }
     }
 
-    pub(crate) fn describe(&self) -> String {
+    /// The target's name in `/status` and the log.
+    pub fn describe(&self) -> String {
         self.backend.describe()
     }
 
-    pub(crate) fn name(&self) -> &str {
+    /// The configured name of backups, without the timestamp prefix.
+    pub fn name(&self) -> &str {
         self.backend.name()
     }
 
@@ -120,7 +125,8 @@ impl BackupTarget {
         }
     }
 
-    pub(crate) fn find(&self, name: &str) -> Result<Found, BackendError> {
+    /// Looks up a backup by name.
+    pub fn find(&self, name: &str) -> Result<Found, BackendError> {
         match self.backend.stat(name) {
             Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
             Err(BackendError::Denied(_)) => Ok(Found::Unknown),
@@ -140,7 +146,7 @@ impl BackupTarget {
 
     /// Identifies the stored version of a backup. Returns `None` if the backend does not report
     /// one.
-    pub(crate) fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
+    pub fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
         match self.backend.version(name) {
             Err(BackendError::Denied(_)) => Ok(None),
             version => version,
@@ -148,7 +154,7 @@ impl BackupTarget {
     }
 
     /// Stores a backup, unless the file under its name has changed since it was `seen`.
-    pub(crate) fn put(
+    pub fn put(
         &self,
         backup: &Copy,
         seen: &Seen,
@@ -164,7 +170,7 @@ impl BackupTarget {
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
-    pub(crate) fn catalogue(&mut self) -> Result<Option<CompactBytes>, BackendError> {
+    pub fn catalogue(&mut self) -> Result<Option<CompactBytes>, BackendError> {
         let name = self.catalogue_name();
         let facts = match &mut self.home {
             CatalogueHome::Directory => {
@@ -209,7 +215,7 @@ impl BackupTarget {
     }
 
     /// Replaces the catalogue atomically.
-    pub(crate) fn save_catalogue(
+    pub fn save_catalogue(
         &self,
         mut bytes: impl Read,
         may_replace: MayReplace<'_>,

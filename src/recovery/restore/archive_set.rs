@@ -30,7 +30,7 @@ use crate::common::util::stop::Stop;
 pub(crate) type WarningSink<'a> = &'a mut dyn FnMut(String);
 
 /// The open archives of all targets. There is at least one.
-pub(crate) struct ArchiveSet {
+pub struct ArchiveSet {
     locations: Vec<TargetLocation>,
     /// The archives of each location. The list is empty for a target that is `unread`.
     targets: Vec<Vec<Archive>>,
@@ -52,7 +52,7 @@ struct ReadArchives<'a> {
 
 impl ArchiveSet {
     /// Opens the named timeline, or all that have a backup. Fails only if no target has one.
-    pub(crate) fn open(
+    pub fn open(
         locations: &[TargetLocation],
         options: TimelineOptions,
         stop: &Stop,
@@ -125,11 +125,7 @@ impl ArchiveSet {
     }
 
     /// Reads the targets, and returns the archive that the planner chooses for `moment`.
-    pub(crate) fn pick(
-        mut self,
-        moment: Moment,
-        warn: WarningSink<'_>,
-    ) -> Result<Archive, FetchError> {
+    pub fn pick(mut self, moment: Moment, warn: WarningSink<'_>) -> Result<Archive, FetchError> {
         if moment == Moment::Latest && self.options.may_follow() && !self.is_named_by_cluster {
             let options = self.options.follow(&self.locations, &self.stop)?;
             return Self::open(&self.locations, options, &self.stop, warn)?.pick(moment, warn);

@@ -18,7 +18,7 @@ use crate::replication::command::{Changes, Command, Work};
 
 /// How the caller wants diverged timelines to be handled.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TimelineOptions {
+pub struct TimelineOptions {
     /// The timeline that the user has named.
     pub(crate) timeline: Option<String>,
     /// Whether the name means the end of that very timeline, and not what continues it; see

@@ -31,7 +31,7 @@ const COPY_BYTES: usize = 256 << 10;
 /// The reason why a backup cannot be restored.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
-pub(crate) struct UnusableBackup {
+pub struct UnusableBackup {
     pub(crate) reason: String,
     pub(crate) cause: UnusableCause,
 }

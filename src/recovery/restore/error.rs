@@ -11,7 +11,7 @@ use crate::common::encrypt::KeyError;
 use crate::recovery::backends::BackendError;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FetchError {
+pub enum FetchError {
     /// Several timelines have diverged, and only the user can choose. The text lists them.
     #[error("{0}")]
     Diverged(String),

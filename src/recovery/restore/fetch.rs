@@ -27,7 +27,7 @@ use crate::recovery::backends::{BackendKind, BoxedReader};
 use crate::replication::storage::durable;
 
 /// The backups that remain to be tried.
-pub(crate) struct BackupCandidates {
+pub struct BackupCandidates {
     listings: Vec<BackupListing>,
     options: TimelineOptions,
     stop: Stop,
@@ -50,7 +50,8 @@ pub(crate) struct FetchedBackup {
 }
 
 impl BackupCandidates {
-    pub(crate) fn new(listings: Vec<BackupListing>, options: TimelineOptions, stop: &Stop) -> Self {
+    /// Prepares to try the backups of `listings`, which are read only when needed.
+    pub fn new(listings: Vec<BackupListing>, options: TimelineOptions, stop: &Stop) -> Self {
         let (stop, ancestry) = (stop.clone(), Lineage::default());
         Self { listings, options, stop, contents: None, chosen: None, ancestry }
     }
@@ -132,7 +133,7 @@ impl BackupCandidates {
     }
 
     /// Opens the best backup that exists, and returns its stored bytes.
-    pub(crate) fn open(&mut self) -> Result<Option<BoxedReader>, FetchError> {
+    pub fn open(&mut self) -> Result<Option<BoxedReader>, FetchError> {
         while let Some(best) = self.choose()? {
             let listing = &self.listings[best.target];
             if let Some(opened) = listing.open(&best.backup.name)? {
@@ -141,7 +142,7 @@ impl BackupCandidates {
             if best.backup.name != listing.backend.name() {
                 log::warn!("{} is listed in the catalogue but missing", best.backup.name);
             }
-            self.mark_failed(false);
+            self.mark_failed();
         }
         Ok(None)
     }
@@ -162,24 +163,12 @@ impl BackupCandidates {
         self.sha256().map(RecordedChecksum::from_catalogue)
     }
 
-    /// Rejects the chosen backup, and returns whether another remains. After a read error
-    /// (`is_unreadable`), no other backup of the same bucket is tried, because the newest one may
-    /// well be intact.
-    pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
-        let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
-        self.mark_failed(
-            is_unreadable
-                && listing.is_some_and(|listing| listing.backend.kind() == BackendKind::Bucket),
-        )
-    }
-
-    /// Marks the chosen backup as failed, or all backups of its target if `is_target` is set.
-    /// Returns whether anything remains to be tried.
-    fn mark_failed(&mut self, is_target: bool) -> bool {
+    /// Marks the chosen backup as failed. Returns whether anything remains to be tried.
+    fn mark_failed(&mut self) -> bool {
         let Some(contents) = &mut self.contents else { return false };
         if let Some(chosen) = &self.chosen {
             for state in contents.states.iter_mut().filter(|state| state.target == chosen.target) {
-                state.has_failed |= is_target || state.backup == chosen.backup;
+                state.has_failed |= state.backup == chosen.backup;
             }
         }
         contents.states.iter().any(|state| !state.is_log && !state.has_failed)
@@ -226,7 +215,7 @@ impl BackupCandidates {
                 }
                 return Err(first_error.unwrap_or(error));
             }
-            let has_more = self.mark_failed(false);
+            let has_more = self.mark_failed();
             if fault == Some(UnusableCause::LocalDisk) || self.stop.is_set() || !has_more {
                 return Err(first_error.unwrap_or(error));
             }

@@ -34,7 +34,8 @@ const LABELS_MAX: usize = 32;
 /// A file, with the time and the number that are in its name.
 type DatedFile<'f> = ((i64, u32), &'f ListedFile);
 
-pub(crate) struct BackupListing {
+/// A target that is open for listing and reading its backups.
+pub struct BackupListing {
     pub(crate) location: TargetLocation,
     pub(super) backend: Box<dyn StorageBackend>,
     /// Whether the target is a command that shows only a single backup: its catalogue was stored on
@@ -45,7 +46,9 @@ pub(crate) struct BackupListing {
 }
 
 impl BackupListing {
-    pub(crate) fn new(
+    /// Opens a target that is configured for restoring. `timeout` limits how long a download may
+    /// stall.
+    pub fn new(
         location: TargetLocation,
         timeout: Duration,
         stop: &Stop,

@@ -18,7 +18,7 @@ pub(crate) const TARGETS_MAX: usize = 8;
 
 /// A target to read from.
 #[derive(Clone)]
-pub(crate) struct TargetLocation {
+pub struct TargetLocation {
     pub(crate) address: BackendConfig,
     /// The target's name in messages, if there are several targets.
     pub(crate) label: String,
@@ -49,7 +49,8 @@ impl TargetLocation {
         (!paths.iter().any(is_scheduled)).then_some(paths)
     }
 
-    pub(crate) fn new(address: BackendConfig) -> Self {
+    /// Returns a target without a label or secret keys.
+    pub fn new(address: BackendConfig) -> Self {
         let (label, identity_files, given_identities, downloads, skipped) = Default::default();
         Self {
             address,

@@ -117,22 +117,24 @@ mod zones;
 pub(crate) mod zstd_label;
 
 pub(crate) use ancestry::ancestry;
-pub(crate) use archive_set::ArchiveSet;
+pub use archive_set::ArchiveSet;
 pub(crate) use checksum::RecordedChecksum;
-pub(crate) use choices::TimelineOptions;
+pub use choices::TimelineOptions;
 pub(crate) use closed::closed_logs;
 pub(crate) use contents::may_be_ahead_of;
 pub(crate) use descent::next_alive_at;
 pub(crate) use divergence::{LiveState, TimelineDivergence, find_divergence};
 pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
-pub(crate) use fetch::{BackupCandidates, FetchedBackup};
+pub use fetch::BackupCandidates;
+pub(crate) use fetch::FetchedBackup;
 pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,
 };
-pub(crate) use listing::BackupListing;
-pub(crate) use location::{TARGETS_MAX, TargetLocation};
+pub use listing::BackupListing;
+pub(crate) use location::TARGETS_MAX;
+pub use location::TargetLocation;
 pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of_day};
 pub use moment::{Moment, Point, local_time, parse_time};
 pub(crate) use pins::{PinName, PinRecord, fetch_pin, verify_pins};

@@ -56,7 +56,7 @@ impl Archive {
 
     /// Builds, checks and syncs the database as of `entry` in the empty directory `temp_dir`, and
     /// returns the path of its file. The caller removes that directory, even after an error.
-    pub(crate) fn build(
+    pub fn build(
         &self,
         entry: u64,
         temp_dir: &Path,

@@ -43,7 +43,7 @@ const INDEX_ATTEMPTS: u32 = 20;
 
 /// The reason why a request to an archive failed. Each variant holds the message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ArchiveError {
+pub enum ArchiveError {
     /// A file is encrypted, and none of the secret keys decrypts it.
     #[error("{0}")]
     Locked(String),

@@ -36,7 +36,6 @@ mod codec;
 pub mod events;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-pub mod history;
 mod pages;
 mod parameters;
 pub(crate) mod record;

@@ -85,17 +85,6 @@ impl Bodies {
         }
     }
 
-    /// Moves a body to `to`, which must be on the same file system.
-    ///
-    /// # Errors
-    /// `NotFound` if the body does not exist. After an error the body is still in place, unless
-    /// only a directory sync failed.
-    pub fn take(&self, sha256: &str, to: &Path) -> io::Result<()> {
-        let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
-        durable::rename(&path, to)?;
-        durable::sync_folder(&self.dir)
-    }
-
     /// Removes a body if it exists.
     pub fn remove(&self, sha256: &str) -> io::Result<()> {
         let path = self.path_for(sha256).ok_or_else(|| not_held(sha256))?;
@@ -254,16 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_named_by_its_hash_and_can_be_moved() {
+    fn a_body_is_named_by_its_hash() {
         let dir = tempfile::tempdir().unwrap();
         let bodies = Bodies::open(&dir.path().join("bodies")).unwrap();
         let body = staged(&bodies).finish().unwrap();
         assert_eq!((body.sha256.as_str(), body.bytes), (HASH_OF_ABC, 3));
         assert_eq!(bodies.path_of(HASH_OF_ABC), Some(body.path));
-        let to = dir.path().join("db");
-        bodies.take(HASH_OF_ABC, &to).unwrap();
-        assert_eq!(fs::read(to).unwrap(), b"abc");
-        assert_eq!(bodies.path_of(HASH_OF_ABC), None);
+        fs::write(dir.path().join("db"), b"abc").unwrap();
         assert_eq!(bodies.path_of("../db"), None);
         assert_eq!(bodies.remove("../db").unwrap_err().kind(), io::ErrorKind::NotFound);
         assert!(dir.path().join("db").exists());

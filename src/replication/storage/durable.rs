@@ -153,11 +153,6 @@ pub fn sync_file(path: &Path) -> io::Result<()> {
 }
 
 /// Like [`sync_file`], for an open file. `path` is only for the error message.
-pub fn sync_open(file: &fs::UnwatchedFile, path: &Path) -> io::Result<()> {
-    fs::Watch::for_path(path).sync(|| file.sync_all()).map_err(|error| at(path, &error))
-}
-
-/// Like [`sync_open`], for this crate's own `File` type.
 pub(crate) fn sync(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all().map_err(|error| at(path, &error))
 }
@@ -167,7 +162,7 @@ pub(crate) fn sync_contents(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Like [`sync_open`], but first sends the data to the device in chunks. A concurrent sync of the
+/// Like [`sync`], but first sends the data to the device in chunks. A concurrent sync of the
 /// Raft log then waits for one chunk instead of the whole file.
 pub(crate) fn sync_in_chunks(file: &File) -> io::Result<()> {
     super::pacing::write_in_chunks(file)?;

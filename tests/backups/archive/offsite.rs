@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::path::Path;
 
+use quorlite::recovery::backup::Stop;
+use quorlite::recovery::restore::{ArchiveSet, Moment, TargetLocation, TimelineOptions};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -15,6 +16,7 @@ use super::{
     applied_index, archive_fields, assert_refused, await_archived, await_backup_at,
     backend_commands, client, contents, log_files, restored, restored_after, start_archiving,
 };
+use crate::backups::s3::backend_config;
 use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
@@ -76,14 +78,17 @@ fn a_reader_finds_log_files_that_were_merged_after_it_began() {
     let config = target.config(&archive_fields_with(&json!({ "log": "10ms" })));
     let server = start_archiving(&config);
     let (entry, state) = (write(&server), contents(&server));
-    let moment = quorlite::backup::Moment::Latest;
-    let archive = quorlite::backup::Archive::open(Path::new(&config), None, moment).unwrap();
+    let sub = json!({ "dir": target.dir(), "name": "b.gz" });
+    let locations = [TargetLocation::new(backend_config("file", sub))];
+    let archives =
+        ArchiveSet::open(&locations, TimelineOptions::default(), &Stop::default(), &mut drop);
+    let archive = archives.unwrap().pick(Moment::Latest, &mut drop).unwrap();
     let log_file = log_files(&target).pop().unwrap();
     while log_file.exists() {
         write(&server);
     }
     fs::create_dir(target.sibling("scratch")).unwrap();
-    let built = archive.rebuild(entry, &target.sibling("scratch"), &mut drop).unwrap();
+    let built = archive.build(entry, &target.sibling("scratch"), &mut drop).unwrap();
     assert_eq!(crate::support::database::contents(&built), state);
 }
 

@@ -1,13 +1,13 @@
 //! Tests how the Google Cloud Storage backend handles configurations, service account keys, access
 //! tokens and permissions.
 
-use quorlite::backup::{Found, open_target};
+use quorlite::recovery::backup::target::Found;
 use serde_json::json;
 
 use super::google::Reply;
 use super::mock::Fault;
 use super::{Mock, assert_fails, put, read, target};
-use crate::backups::s3::context;
+use crate::backups::s3::open_target;
 
 #[test]
 fn a_bad_configuration_or_key_is_refused_without_a_request() {
@@ -24,7 +24,7 @@ fn a_bad_configuration_or_key_is_refused_without_a_request() {
     ] {
         let mut sub = mock.sub("db");
         sub[field] = json!(value);
-        assert_fails(open_target("gcs", sub, &context()), words);
+        assert_fails(open_target("gcs", sub), words);
     }
     let elliptic = rcgen::KeyPair::generate().unwrap().serialize_pem();
     for (field, value, words) in [
@@ -35,7 +35,7 @@ fn a_bad_configuration_or_key_is_refused_without_a_request() {
         ("token_uri", "/token", "its token_uri"),
     ] {
         mock.write_key(field, value);
-        assert_fails(open_target("gcs", mock.sub("db"), &context()), words);
+        assert_fails(open_target("gcs", mock.sub("db")), words);
     }
     assert_eq!(mock.count(""), 0);
 }
@@ -43,8 +43,8 @@ fn a_bad_configuration_or_key_is_refused_without_a_request() {
 #[test]
 fn a_token_is_used_until_it_is_revoked_or_about_to_expire() {
     let mock = Mock::start();
-    let mut target = target(&mock);
-    let mut requests = || {
+    let target = target(&mock);
+    let requests = || {
         assert_eq!(target.find("db"), Ok(Found::Absent));
         (mock.count("POST /token"), mock.count("GET"))
     };
@@ -58,7 +58,7 @@ fn a_token_is_used_until_it_is_revoked_or_about_to_expire() {
 fn a_refused_key_can_be_replaced_without_a_restart() {
     let mock = Mock::start();
     mock.write_key("private_key_id", "deleted");
-    let mut target = target(&mock);
+    let target = target(&mock);
     assert_fails(target.find("db"), "Invalid JWT Signature; the key or its account");
     mock.write_key("private_key_id", "1");
     mock.inject("/token", Fault::Answer(Reply::new(503, "")));
@@ -96,10 +96,13 @@ fn only_a_backup_creates_the_bucket() {
     let mock = Mock::start();
     mock.google().lacks_bucket = true;
     assert_fails(read(&mock), "make the bucket first");
-    let mut target = target(&mock);
+    let target = target(&mock);
     mock.inject("?project=", Fault::Answer(Reply::error(403, "forbidden", "No.")));
-    assert_fails(target.check(), "cannot create the missing bucket copies in project project");
-    target.check().unwrap();
+    assert_fails(
+        target.backend.check(),
+        "cannot create the missing bucket copies in project project",
+    );
+    target.backend.check().unwrap();
     put(&mock, b"copy").unwrap();
 }
 

@@ -136,7 +136,7 @@ impl Google {
     }
 
     fn now(&self) -> jiff::Timestamp {
-        let now = i64::try_from(quorlite::os::wall_clock().as_millis()).expect("it fits");
+        let now = i64::try_from(quorlite::common::os::wall_clock().as_millis()).expect("it fits");
         jiff::Timestamp::from_millisecond(now + self.seconds_ahead * 1000).expect("a time")
     }
 

@@ -6,7 +6,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quorlite::os;
+use quorlite::common::os;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 

@@ -10,21 +10,21 @@ mod transfers;
 use std::io::Read;
 
 pub(crate) use mock::Mock;
-use quorlite::backup::{Target, open_source, open_target};
+use quorlite::recovery::backends::BackendError;
+use quorlite::recovery::backup::target::BackupTarget;
 
-use crate::backups::s3::{context, copy};
+use crate::backups::s3::{copy, open_backup, open_target, upload_if_unchanged};
 
-fn target(mock: &Mock) -> Box<dyn Target> {
-    open_target("gcs", mock.sub("db"), &context()).expect("the configuration is good")
+fn target(mock: &Mock) -> BackupTarget {
+    open_target("gcs", mock.sub("db")).expect("the configuration is good")
 }
 
-/// Uploads a backup, on the condition that no other client stores one under that name meanwhile.
-fn put(mock: &Mock, mut bytes: &[u8]) -> Result<(), String> {
-    target(mock).put_if(&copy("db", None), &mut bytes, &mut || Ok(()))
+fn put(mock: &Mock, bytes: &[u8]) -> Result<(), BackendError> {
+    upload_if_unchanged(&target(mock), &copy("db", None), bytes, &mut || Ok(()))
 }
 
 fn open(mock: &Mock) -> Result<Box<dyn Read + Send>, String> {
-    Ok(open_source("gcs", mock.sub("db"), &context())?.open()?.ok_or("there is no copy")?)
+    Ok(open_backup("gcs", mock.sub("db"))?.ok_or("there is no copy")?)
 }
 
 fn read(mock: &Mock) -> Result<Vec<u8>, String> {
@@ -35,8 +35,8 @@ fn read(mock: &Mock) -> Result<Vec<u8>, String> {
 
 /// Asserts that `result` is an error that contains `words` and reveals no secret.
 #[track_caller]
-fn assert_fails<T>(result: Result<T, String>, words: &str) {
-    let error = result.map(drop).expect_err(words);
+fn assert_fails<T>(result: Result<T, impl ToString>, words: &str) {
+    let error = result.err().expect(words).to_string();
     assert!(error.contains(words), "{error}");
     for secret in ["granted-", "upload_id", "eyJ", "MII"] {
         assert!(!error.contains(secret), "{error}");

@@ -3,12 +3,13 @@
 
 use std::io::Read as _;
 
+use quorlite::recovery::backends::BackendError;
 use serde_json::json;
 
 use super::google::Reply;
 use super::mock::Fault;
 use super::{Mock, assert_fails, open, put, read, target};
-use crate::backups::s3::{copy, noise};
+use crate::backups::s3::{copy, noise, upload, upload_if_unchanged};
 
 const CHUNK: usize = 8 << 20;
 
@@ -62,9 +63,10 @@ fn a_failed_upload_leaves_the_old_backup() {
     for (bytes, request) in SIZES.map(content).iter().zip(["POST /upload", "PUT"]) {
         mock.inject(request, Fault::CorruptRequest);
         assert_fails(put(&mock, bytes), "corrupted in transit");
-        let deposed = &mut || Err("not the leader".to_owned());
-        assert_fails(target(&mock).put_if(&copy("db", None), &mut &bytes[..], deposed), "leader");
-        assert_fails(target(&mock).put(&copy("db", Some(1)), &mut &bytes[..]), "should have 1");
+        let deposed = &mut || Err(BackendError::Changed("not the leader".to_owned()));
+        let sent = upload_if_unchanged(&target(&mock), &copy("db", None), bytes, deposed);
+        assert_fails(sent, "leader");
+        assert_fails(upload(&target(&mock), &copy("db", Some(1)), bytes), "should have 1");
     }
     assert_eq!(mock.count("DELETE /upload"), 3);
     assert_eq!(read(&mock).unwrap(), b"old");
@@ -94,7 +96,7 @@ fn a_backup_that_arrives_during_the_upload_is_not_replaced() {
         let mock = Mock::start();
         for other in ["takes the free name", "replaces the object"] {
             let meanwhile = &mut || put(&mock, other.as_bytes());
-            let sent = target(&mock).put_if(&copy("db", None), &mut &bytes[..], meanwhile);
+            let sent = upload_if_unchanged(&target(&mock), &copy("db", None), &bytes, meanwhile);
             assert_fails(sent, "conditionNotMet (412)");
             assert_eq!(read(&mock).unwrap(), other.as_bytes());
         }

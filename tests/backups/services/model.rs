@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use jiff::Timestamp;
-use quorlite::os;
+use quorlite::common::os;
 
 use crate::backups::bucket::{error, start};
 use crate::backups::gcs::google::{Reply, Request, pairs};

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::Read as _;
 
-use quorlite::db::delta::{self, Checksums};
+use quorlite::engine::db::delta::{self, Checksums};
 use serde_json::Value;
 
 use super::{assert_sidecar_matches, file_names, fill};

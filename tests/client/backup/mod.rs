@@ -118,7 +118,7 @@ impl StalledServer {
                 std::thread::sleep(Duration::from_millis(2));
             }
         };
-        quorlite::os::spawn("stalled", serve).expect("a thread can be had");
+        quorlite::common::os::spawn("stalled", serve).expect("a thread can be had");
         StalledServer { address, is_stopped: is_over }
     }
 

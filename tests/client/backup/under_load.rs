@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorlite::os::spawn as thread;
+use quorlite::common::os::spawn as thread;
 use serde_json::json;
 
 use super::{fill, make_dir, path_str, read_stderr, sidecar, spawn};

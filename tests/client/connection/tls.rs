@@ -109,7 +109,7 @@ impl FakeTlsServer {
                 stream.flush().ok();
             }
         };
-        quorlite::os::spawn("secure", serve).expect("threads are there");
+        quorlite::common::os::spawn("secure", serve).expect("threads are there");
         FakeTlsServer { address, heads }
     }
 
@@ -248,7 +248,7 @@ fn a_wrong_scheme_is_diagnosed() {
     let home = tempfile::tempdir().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
-    let plain = quorlite::os::spawn("plain", move || {
+    let plain = quorlite::common::os::spawn("plain", move || {
         let (mut stream, _) = listener.accept().expect("a client comes");
         let read = stream.read(&mut [0; 4096]).expect("it says something");
         stream.write_all(&reply("400 Bad Request", &[], b"")).expect("it still listens");

@@ -96,7 +96,7 @@ fn a_restore_from_a_pipe_needs_confirmation_too() {
     let writer = |bytes: Vec<u8>| {
         let pipe = pipe.clone();
         // The write may fail, because a declined restore does not read the pipe.
-        quorlite::os::spawn("pipe", move || std::fs::write(pipe, bytes).ok())
+        quorlite::common::os::spawn("pipe", move || std::fs::write(pipe, bytes).ok())
             .expect("threads are there")
     };
     let writing = writer(file.clone());

@@ -173,7 +173,7 @@ fn lines_keep_their_timestamp_and_wait_for_node_space_and_table() {
     let mut client = import(&server, &["--follow", "--stamp=at", "--no-header", "--columns=n"]);
     client.feed("1\n");
     await_message(&server, "keeping the lines");
-    let read_by = quorlite::os::wall_clock();
+    let read_by = quorlite::common::os::wall_clock();
     server.change_flags(&["-disk-free-min", "1000000G"]);
     server.spawn();
     await_message(&server, "disk");
@@ -228,7 +228,8 @@ fn losing_proxy(server: &Server) -> (String, mpsc::Sender<()>) {
         for mut client in listener.incoming().map_while(Result::ok) {
             let (mut node, receiver) = (TcpStream::connect(node).unwrap(), receiver.clone());
             let (mut from, mut to) = (client.try_clone().unwrap(), node.try_clone().unwrap());
-            quorlite::os::spawn("requests", move || std::io::copy(&mut from, &mut to)).unwrap();
+            quorlite::common::os::spawn("requests", move || std::io::copy(&mut from, &mut to))
+                .unwrap();
             let answer = move || {
                 let mut buffer = [0; 4096];
                 while let Ok(count @ 1..) = node.read(&mut buffer) {
@@ -242,10 +243,10 @@ fn losing_proxy(server: &Server) -> (String, mpsc::Sender<()>) {
                 }
                 client.shutdown(Shutdown::Both).ok();
             };
-            quorlite::os::spawn("answers", answer).unwrap();
+            quorlite::common::os::spawn("answers", answer).unwrap();
         }
     };
-    quorlite::os::spawn("proxy", serve).unwrap();
+    quorlite::common::os::spawn("proxy", serve).unwrap();
     (address.to_string(), sender)
 }
 

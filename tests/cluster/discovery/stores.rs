@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorlite::{http, os};
+use quorlite::common::{http, os};
 use serde_json::{Value, json};
 
 use super::{ExternalServer, WAIT_MAX, await_all, command, is_installed, spawned, status};

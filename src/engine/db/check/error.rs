@@ -72,15 +72,6 @@ pub enum LoadError {
         /// The file's length.
         found: u64,
     },
-    /// Only release 0.1.0 returned this error. Bytes after the last page are now ignored.
-    #[doc(hidden)]
-    #[error("the file is too long: its header promises {pages} pages of {page_bytes} bytes")]
-    Long {
-        /// Page count according to the header.
-        pages: u32,
-        /// Page size in bytes.
-        page_bytes: u32,
-    },
     /// The header has no page count, and the file is not a whole number of pages.
     #[error(
         "the file is cut short: it has {found} bytes, not a number of whole pages of {page_bytes} \

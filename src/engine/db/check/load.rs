@@ -21,8 +21,6 @@ pub(crate) use super::integrity::IntegrityReport;
 pub(crate) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
 pub(crate) use crate::engine::db::run::schema::LargeSchema;
-#[doc(hidden)]
-pub use crate::released::load::check_stranger;
 
 impl IntegrityReport {
     /// Returns the warnings if the file can be loaded. A broken index prevents a load, because

@@ -15,7 +15,7 @@
 //! | `scrub` | checks the live database |
 //! | `error` | the reasons for rejecting a file |
 
-pub mod archive;
+mod archive;
 pub(super) mod error;
 pub(crate) mod index_scan;
 mod integrity;

@@ -137,15 +137,6 @@ impl Slice {
         Ok(Read { pages, bytes, findings, next: (end <= last).then_some(end) })
     }
 
-    /// Returns the checksum that the page should have, if `finding` reports a checksum mismatch.
-    pub fn expected_sum(&self, finding: &Finding) -> Option<u32> {
-        if finding.what != CHANGED {
-            return None;
-        }
-        let page = finding.page?;
-        self.sums.unhealed().into_iter().rfind(|id| id.page == page).map(|id| id.sum)
-    }
-
     /// Whether the page exists and has this checksum.
     pub fn has_sum(&self, page: u32, sum: u32) -> io::Result<bool> {
         if page > self.pages() {

@@ -33,17 +33,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Copies `snapshot` into a new, private file. Polls `should_continue` every few milliseconds and
 /// cancels if it returns false. On error, the caller removes the partial file.
-pub fn copy(
-    snapshot: &Snapshot,
-    path: &Path,
-    should_continue: impl FnMut() -> bool,
-) -> io::Result<()> {
-    copy_checked(snapshot, path, should_continue).map(drop)
-}
-
-/// Like [`copy`], but later reads of the file are also verified by checksum for as long as the
-/// returned handle exists.
-pub(crate) fn copy_checked(
+/// Later reads of the file are verified by checksum for as long as the returned handle exists.
+pub(crate) fn copy(
     snapshot: &Snapshot,
     path: &Path,
     mut should_continue: impl FnMut() -> bool,

@@ -75,11 +75,6 @@ impl Pages {
         self.snapshot.bytes()
     }
 
-    /// The snapshot that is read.
-    pub fn snapshot(&self) -> &Snapshot {
-        &self.snapshot
-    }
-
     /// Reads the next chunk. The chunk is empty at the end of the database.
     fn fill(&mut self) -> io::Result<()> {
         let mut chunk = std::mem::take(&mut self.chunk).into_inner();

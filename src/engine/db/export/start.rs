@@ -2,8 +2,6 @@
 //! entries to it: the position in the log, the original file header, and a digest of the pages.
 
 use std::io;
-use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +10,6 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot::Snapshot;
-use crate::common::os::fs::OpenOptions;
 use crate::engine::db::files::header::HEADER_BYTES;
 use crate::engine::db::files::mark::Standing;
 use crate::engine::db::write::changes::without_counters;
@@ -50,11 +47,6 @@ impl Start {
             header: *page.first_chunk().expect("a page is longer than the header"),
             digest: digest(snapshot, should_continue)?,
         })
-    }
-
-    /// Writes the database's original header back into a decompressed backup.
-    pub fn restore_header(&self, copy: &Path) -> io::Result<()> {
-        OpenOptions::new().write(true).open(copy)?.write_all_at(&self.header, 0)
     }
 
     /// Serialises the metadata for storage.

@@ -57,13 +57,13 @@ mod tests {
 
     use super::*;
     use crate::engine::db::run::connection::WriterSettings;
-    use crate::engine::db::{connection, work};
+    use crate::engine::db::{connection, instruction_limit};
 
     #[test]
     fn the_callback_runs_during_a_statement() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
-        let interrupter = work::Interrupter::default();
+        let interrupter = instruction_limit::Interrupter::default();
         let writer =
             connection::open_writer(&path, WriterSettings::default(), interrupter).unwrap();
         let calls = Rc::new(Cell::new(0));

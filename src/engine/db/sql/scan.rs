@@ -79,11 +79,6 @@ pub fn is_pragma(sql: &str) -> bool {
     StatementClass::from_sql(sql).is_pragma()
 }
 
-/// Whether the first statement, which is not read-only, counts the rows it changes.
-pub fn counts_changes(sql: &str) -> bool {
-    StatementClass::from_sql(sql).changes_rows()
-}
-
 /// Whether this keyword appears anywhere in `sql`.
 pub(in crate::engine::db) fn has_word(sql: &str, word: &str) -> bool {
     non_blank(sql).any(|token| token.is_word(word))

@@ -67,13 +67,8 @@ enum InstallAttempt {
 
 impl Restore {
     /// Starts a thread that loads the backup once this node leads, unless the cluster has data by
-    /// then.
-    pub fn install(self, node: Handle, stop: Stop) -> io::Result<Installing> {
-        self.install_with(node, Arc::new(Users::without_file()), stop)
-    }
-
-    /// Like [`Self::install`], on a node with these `users`.
-    pub(crate) fn install_with(
+    /// then. `users` are those of this node.
+    pub(crate) fn install(
         self,
         node: Handle,
         users: Arc<Users>,

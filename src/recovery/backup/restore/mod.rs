@@ -107,7 +107,7 @@ impl Restore {
     ///
     /// `file` and `backup` are the configurations of `-auto-restore` and `-auto-backup`. `joins`
     /// specifies whether the node may find a cluster that already has data.
-    pub(crate) fn begin_as(
+    pub(crate) fn begin(
         joins: bool,
         file: Option<&Path>,
         backup: Option<&Path>,

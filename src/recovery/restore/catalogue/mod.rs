@@ -234,7 +234,7 @@ pub(crate) struct Catalogue {
 
 /// The reason why a catalogue cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CatalogueError {
+pub enum CatalogueError {
     #[error("it was written by a newer version of this program")]
     Newer,
     /// The catalogue is damaged, for the given reason.

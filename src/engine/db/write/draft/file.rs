@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rusqlite::ffi;
 
@@ -100,7 +100,7 @@ fn report(error: &io::Error, otherwise: ResultCode) -> ResultCode {
 impl VfsFile for FileStorage {
     fn read(&mut self, into: &mut [u8], offset: u64) -> ResultCode {
         let result = match self {
-            Self::Database(draft) => lock(draft).read_at(into, offset),
+            Self::Database(draft) => os::lock(draft).read_at(into, offset),
             Self::Journal(journal) => journal.read_at(into, offset),
             Self::Temporary(file) => file.read_at(into, offset),
         };
@@ -123,7 +123,7 @@ impl VfsFile for FileStorage {
             return code;
         }
         let result = match self {
-            Self::Database(draft) => lock(draft).write_at(bytes, offset),
+            Self::Database(draft) => os::lock(draft).write_at(bytes, offset),
             Self::Journal(journal) => journal.write_at(bytes, offset),
             Self::Temporary(file) => file.write_at(bytes, offset),
         };
@@ -133,7 +133,7 @@ impl VfsFile for FileStorage {
     fn truncate(&mut self, length: u64) -> ResultCode {
         let result = match self {
             Self::Database(draft) => {
-                lock(draft).truncate(length);
+                os::lock(draft).truncate(length);
                 Ok(())
             }
             Self::Journal(journal) => journal.truncate(length),
@@ -144,15 +144,10 @@ impl VfsFile for FileStorage {
 
     fn size(&mut self) -> Result<u64, ResultCode> {
         let result = match self {
-            Self::Database(draft) => Ok(lock(draft).length()),
+            Self::Database(draft) => Ok(os::lock(draft).length()),
             Self::Journal(journal) => journal.len(),
             Self::Temporary(file) => Ok(file.length()),
         };
         result.map_err(|error| report(&error, ffi::SQLITE_IOERR_FSTAT))
     }
-}
-
-/// Like [`os::lock`], which cannot accept a trait object without changing its released signature.
-fn lock<T: ?Sized>(file: &Mutex<T>) -> MutexGuard<'_, T> {
-    file.lock().unwrap_or_else(PoisonError::into_inner)
 }
