@@ -62,32 +62,17 @@ pub(super) fn with_overview(program: Command) -> Command {
          {heading}Commands:{heading:#}\n{}\
          {heading}Options{heading:#} (or set the connection in QUORLITE_HOST, QUORLITE_USER and \
          ~/.config/quorlite/config):\n{{options}}\n{}",
-        command_list(&program, &GROUPS, program.get_styles().get_literal()),
+        command_list(&program, program.get_styles().get_literal()),
         statuses_and_manual(heading)
     );
     program.help_template(template)
 }
 
-/// Lists the first group, the most common commands, without colours.
-pub(super) fn daily_commands(program: &Command) -> String {
-    command_list(program, &GROUPS[..1], &Style::new())
-}
-
-/// Extracts the examples from a command's help: the lines that mention `quorlite` and are indented
-/// or begin with `Example:`.
-pub(super) fn examples(command: &Command) -> Vec<String> {
-    let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let text = text.replace("\\\n", "");
-    let lines =
-        text.lines().filter_map(|line| line.strip_prefix("  ").or(line.strip_prefix("Example: ")));
-    lines.filter(|line| line.contains("quorlite")).map(|line| line.trim().to_owned()).collect()
-}
-
-fn command_list(program: &Command, groups: &[(&str, &[&str])], literal: &Style) -> String {
+fn command_list(program: &Command, literal: &Style) -> String {
     let mut text = String::new();
-    for (heading, names) in groups {
+    for (heading, names) in GROUPS {
         text += &format!(" {heading}\n");
-        for name in *names {
+        for name in names {
             let about = program.find_subcommand(name).and_then(Command::get_about);
             let about = about.map_or_else(|| HELP_ABOUT.to_owned(), ToString::to_string);
             text += &format!("  {literal}{name:<14}{literal:#} {about}\n");
@@ -112,6 +97,17 @@ fn statuses_and_manual(heading: &Style) -> String {
 mod tests {
     use super::*;
     use crate::client::arguments::definition;
+
+    /// Extracts the examples from a command's help: the lines that mention `quorlite` and are indented
+    /// or begin with `Example:`.
+    fn examples(command: &Command) -> Vec<String> {
+        let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let text = text.replace("\\\n", "");
+        let lines = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("  ").or(line.strip_prefix("Example: ")));
+        lines.filter(|line| line.contains("quorlite")).map(|line| line.trim().to_owned()).collect()
+    }
 
     /// Splits the first command of a line into words, as a shell does.
     fn shell_words(line: &str) -> Vec<String> {
@@ -167,8 +163,6 @@ mod tests {
             for words in calls(command) {
                 let parsed = definition().try_get_matches_from(&words);
                 let parsed = parsed.unwrap_or_else(|error| panic!("{words:?}: {error}"));
-                let given: Vec<_> = words.iter().map(Into::into).collect();
-                assert_eq!(crate::client::guess::after_parsed(&given), None, "{words:?} is right");
                 has_example |= parsed.subcommand_name() == Some(command.get_name());
             }
             assert!(has_example, "the help of {} has no example", command.get_name());

@@ -1,21 +1,28 @@
-//! Refuses a help flag that appears where the SQL expects the value of a parameter.
+//! Refuses a help flag that was probably meant as something else.
 //!
-//! In `quorlite execute 'INSERT INTO t VALUES (?)' "$name"`, a name such as `-q` is parsed as an
-//! option. The statement is then missing a value, which is an error. But `-h`, `-hello` and
-//! `--help` end the parsing immediately, so the client would print the help and exit with status 0,
-//! although nothing was written.
+//! `clap` stops parsing at `-h`, `-hello` or `--help`. The client would then print the help and
+//! exit with status 0, so a script would continue although nothing was run. These checks therefore
+//! prevent a wrong result, and do not merely improve a message. There are two cases:
+//!
+//! * The flag is the value of a parameter, as in `quorlite execute 'INSERT INTO t VALUES (?)'
+//!   "$name"`. Any other option there, such as `-q`, leaves the statement without a value, which is
+//!   already an error.
+//! * The flag is another tool's option: `-h HOST` of `psql` and `mysql`, or `-header` of `sqlite3`.
 
 use std::ffi::OsString;
+use std::net::IpAddr;
+use std::path::Path;
 
 use clap::ArgMatches;
 use clap::error::ErrorKind;
 
-use super::arguments::matches;
+use super::arguments::{definition, matches};
 use super::failure::Failure;
 use super::sql::parameter_count;
 use super::values::PARAMETERS;
 
-/// Fails if the help flag follows SQL that has too few values without it.
+/// Fails if the help flag follows SQL that has too few values without it, or is another tool's
+/// option.
 pub(super) fn check(words: &[OsString]) -> Result<(), Failure> {
     let asks_for_help = |end: &usize| {
         words[*end].as_encoded_bytes().starts_with(b"-")
@@ -27,13 +34,41 @@ pub(super) fn check(words: &[OsString]) -> Result<(), Failure> {
     let parsed = matches(&[before, &words[at + 1..]].concat()).or_else(|_| matches(before));
     let command = parsed.as_ref().ok().and_then(ArgMatches::subcommand);
     if !command.is_some_and(|(_, command)| lacks_value(command, before)) {
-        return Ok(());
+        return check_foreign_option(before, &words[at..]);
     }
     Err(Failure::usage(format!(
         "{:?} stands where the SQL expects a value, but is an option, so nothing was run. Put -- \
          before the values, or ask for help without the SQL",
         words[at].to_string_lossy()
     )))
+}
+
+/// `from_help` begins with the help flag.
+fn check_foreign_option(before: &[OsString], from_help: &[OsString]) -> Result<(), Failure> {
+    // The command `sqlite3` has the options of that program, where `-h` is the help.
+    if before.iter().any(|word| Path::new(word).ends_with("sqlite3")) {
+        return Ok(());
+    }
+    let is_host = match from_help.iter().map(|word| word.to_str()).collect::<Vec<_>>()[..] {
+        [Some("-header"), ..] => {
+            return Err(Failure::usage(
+                "-header is read as -h, which asks for the help, so nothing was run. Use --headers",
+            ));
+        }
+        [Some("-h"), Some(last)] => {
+            last == "localhost" || last.contains(':') || last.parse::<IpAddr>().is_ok()
+        }
+        [Some("-h"), Some(next), _, ..] => {
+            !next.starts_with('-') && definition().find_subcommand(next).is_none()
+        }
+        _ => false,
+    };
+    if is_host {
+        return Err(Failure::usage(
+            "-h asks for the help, so nothing was run. Use -H for the host",
+        ));
+    }
+    Ok(())
 }
 
 fn lacks_value(command: &ArgMatches, before_help: &[OsString]) -> bool {

@@ -13,8 +13,7 @@
 //! |-------------------|-------------------------------------------------------------|
 //! | `arguments`       | the command line                                            |
 //! | `ignored_options` | refuses options that would be silently ignored              |
-//! | `guess`           | suggests the command that a wrong command line meant        |
-//! | `misread_help`    | refuses `-h` where it may be the value of a parameter       |
+//! | `misread_help`    | refuses `-h` where it may be a value or mean the host       |
 //! | `session`         | the context of a command                                    |
 //! | `values`          | parsers for shared option values                            |
 //! | `manual`          | the `man` page and `help` topics                            |
@@ -80,7 +79,6 @@ mod decrypt;
 mod diff;
 mod failure;
 mod forget;
-pub(crate) mod guess;
 mod help;
 mod history;
 mod ignored_options;
@@ -164,21 +162,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return status(outcome);
         }
     };
-    let is_backup = matches!(arguments.command, Some(Command::Backup(_)));
     let mut outcome = perform(arguments);
-    match &mut outcome {
-        Err(failure) => add_hint(&args, failure),
-        // Released command lines keep their meaning, so `backup list` has written a file named
-        // `list`. Warn in case the user meant another command.
-        Ok(()) if is_backup => {
-            if let Some(hint) = guess::after_parsed(&args) {
-                terminal::print_error(format_args!(
-                    "that word was taken for a file's name\n{hint}"
-                ));
-            }
-        }
-        Ok(()) => {}
-    }
     if let Err(failure) = &mut outcome
         && cancel::is_pressed()
     {
@@ -191,28 +175,13 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     status
 }
 
-/// Appends a suggested command to the failure's message if the command line was valid, but probably
-/// did not mean what the user intended.
-fn add_hint(args: &[OsString], failure: &mut Failure) {
-    use failure::Status::{BadFile, LocalFile, Refused, Usage};
-    if matches!(failure.status, Usage | Refused | BadFile | LocalFile)
-        && !failure.text.is_empty()
-        && let Some(hint) = guess::after_parsed(args)
-    {
-        failure.text += &format!("\n{hint}");
-    }
-}
-
 /// Handles a command line that `clap` did not parse: prints the requested help or manual page, or
-/// fails with a usage error and suggestions.
+/// fails with the usage error and the suggestions of `clap`.
 fn handle_parse_error(args: &[OsString], error: clap::Error) -> Result<(), Failure> {
     let topic = manual::topic(args, &error);
     match topic.and_then(pages::text) {
         Some(text) => io::stdout().write_all(text.as_bytes())?,
         None if !error.use_stderr() => {
-            if let Some(hint) = guess::after_short_help(args) {
-                return Err(Failure::usage(format!("-h asks for the help\n{hint}")));
-            }
             misread_help::check(args).and_then(|()| Ok(error.print()?))?;
             if args.last().is_some_and(|last| last == "help") {
                 write!(io::stdout(), "{}", pages::topics())?;
@@ -221,16 +190,20 @@ fn handle_parse_error(args: &[OsString], error: clap::Error) -> Result<(), Failu
         None => {
             let text = connection::without_users(error).to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
-            let mut parts = text.split("\n\n").map(str::trim_end);
-            let message = parts.next().unwrap_or_default();
-            let suggestion = guess::after_refused(args).unwrap_or_else(|| {
-                let tips =
-                    parts.filter(|part| part.starts_with("  tip")).map(|part| format!("{part}\n"));
-                let pages = || format!("Pages of the manual:\n{}", pages::topics().trim_end());
-                let rest = if topic.is_some() { pages() } else { guess::examples(args) };
-                format!("{}\n{rest}", tips.collect::<String>())
-            });
-            return Err(Failure::usage(format!("{message}\n{suggestion}")));
+            let text = match (topic, text.split_once("\n\n")) {
+                // The usage of `clap` has only the commands, and not the pages.
+                (Some(_), Some((message, _))) => {
+                    format!("{message}\n\nPages of the manual:\n{}", pages::topics())
+                }
+                // An option that a release has removed must name its upgrade step.
+                (None, Some((message, _)))
+                    if message.contains("unexpected argument '--stored'") =>
+                {
+                    format!("{message}: remove it, because every format prints the stored values")
+                }
+                _ => text.to_owned(),
+            };
+            return Err(Failure::usage(text.trim_end()));
         }
     }
     Ok(io::stdout().flush()?)

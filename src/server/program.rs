@@ -8,13 +8,12 @@ use std::process::ExitCode;
 
 use super::setup::SetupDir;
 use super::{adopt, restart, serve_and_restart, setup};
-use crate::common::config::{self, Parsed, logging, remembered};
+use crate::common::config::{Parsed, logging, remembered};
 use crate::common::os;
 use crate::common::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
-use crate::common::util::guess;
 use crate::engine::db;
+use crate::node;
 use crate::replication::inspect;
-use crate::{client, node};
 
 /// Exit code when a part of a log could not be rescued.
 const INCOMPLETE: u8 = 3;
@@ -28,7 +27,7 @@ pub fn run_program() -> ExitCode {
     match arguments.split_first().filter(|(_, rest)| !rest.is_empty()) {
         Some((word, rest)) if word == "adopt" => print_and_exit(adopt(rest)),
         Some((word, rest)) if word == "init" || word == "join" => {
-            print_and_exit(with_hint(setup::set_up(word, rest)))
+            print_and_exit(setup::set_up(word, rest))
         }
         Some((word, rest)) if word == "rekey" => print_and_exit(setup::rekey(rest)),
         _ => run_parsed(setup_to_start(&arguments).as_ref()),
@@ -49,8 +48,7 @@ fn run_parsed(setup: Option<&SetupDir>) -> ExitCode {
     let (parsed, flags) = match restart::command_line() {
         Ok(read) => read,
         Err(failure) => {
-            return loss()
-                .map_or_else(|| print_and_exit(with_hint((failure.code, failure.text))), fail);
+            return loss().map_or_else(|| print_and_exit((failure.code, failure.text)), fail);
         }
     };
     match parsed {
@@ -64,9 +62,6 @@ fn run_parsed(setup: Option<&SetupDir>) -> ExitCode {
                 log::info!("this server {UNOPTIMISED_NOTICE}");
             }
             warnings.iter().for_each(|warning| log::warn!("{warning}"));
-            if !os::fs::is_present(&config.folder) {
-                warn_of_command();
-            }
             let served =
                 serve_and_restart(&config, &flags).inspect_err(|error| log::error!("{error}"));
             if served.is_err()
@@ -98,41 +93,6 @@ fn run_parsed(setup: Option<&SetupDir>) -> ExitCode {
             Ok(()) | Err(_) => ExitCode::SUCCESS,
         },
         Parsed::Version => print_and_exit((0, version())),
-    }
-}
-
-fn given_words() -> Vec<String> {
-    std::env::args_os().skip(1).map_while(|word| word.into_string().ok()).collect()
-}
-
-/// If a command has failed and a similar command line is known, replaces all but the first line of
-/// the error with that suggestion.
-fn with_hint((code, text): (u8, String)) -> (u8, String) {
-    let words = given_words();
-    if code == 0 || words.len() + 1 < std::env::args_os().len() {
-        return (code, text);
-    }
-    let hint = guess::text(&config::guess::hints(&words, false))
-        .or_else(|| guess::text(&client::guess::for_server(&words)).filter(|_| words.len() > 1));
-    let first = text.lines().next().unwrap_or_default();
-    (code, hint.map_or_else(|| text.clone(), |hint| format!("{first}\n{hint}\n")))
-}
-
-/// Warns if the only argument looks like a command, because it is treated as the name of a data
-/// directory.
-fn warn_of_command() {
-    let words = given_words();
-    let [word] = words.as_slice() else { return };
-    let mut hints = config::guess::hints(&words, false);
-    if hints.is_empty() && client::guess::is_command(word) {
-        hints = client::guess::for_server(&words);
-    }
-    if let Some(hint) = hints.first() {
-        log::warn!(
-            "{word} is treated as the name of a new data directory. If you meant a command, stop \
-             this node and run: {}",
-            hint.command
-        );
     }
 }
 

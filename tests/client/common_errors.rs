@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use super::program::quorlite;
+use super::program::{quorlite, quorlite_alone};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
@@ -42,4 +42,55 @@ fn verify_of_manual_backups_suggests_verifying_the_file() {
         quorlite(&server, &["verify", "--from", &url]).run().fails(7, &advice);
     }
     quorlite(&server, &["verify", &file]).run().expect();
+}
+
+#[test]
+fn a_wrong_password_is_distinguished_from_a_missing_permission() {
+    let server = Server::fresh();
+    let run = |login: &str, words: &[&str]| {
+        quorlite(&server, words).environment("QUORLITE_USER", login).run()
+    };
+    let add = |login: &str, name, perms| {
+        format!("{name}:{}", run(login, &["users", "add", name, perms]).expect().trim())
+    };
+    let admin = add("", "admin", "all");
+    let ann = add(&admin, "ann", "query");
+    let (admin, ann) = (admin.as_str(), ann.as_str());
+    let wrong = run("ann:wrong", &["status"]);
+    wrong.fails(5, "the password of ann is wrong, or there is no such user");
+    assert_eq!(run("eve:wrong", &["status"]).stderr.replace("eve", "ann"), wrong.stderr);
+    let refused = run(ann, &["status"]);
+    refused.fails(5, "ann lacks the permission status");
+    let advice = refused.stderr.rsplit_once("quorlite ").unwrap().1;
+    let mut grant: Vec<_> = advice.split_whitespace().collect();
+    assert_eq!((grant[3], grant.pop()), ("query,status", Some("ADMIN")));
+    grant.push(admin);
+    run("", &grant).expect();
+    run(ann, &["status"]).expect();
+}
+
+#[test]
+fn a_mistyped_command_or_option_gets_the_similar_name() {
+    let home = tempfile::tempdir().unwrap();
+    quorlite_alone(home.path(), &["tabels"]).run().fails(2, "'tables'");
+    quorlite_alone(home.path(), &["dump", "--compres"]).run().fails(2, "'--compress'");
+}
+
+#[test]
+fn an_option_of_another_tool_is_not_taken_for_a_request_for_help() {
+    let home = tempfile::tempdir().unwrap();
+    let run = |words: &[&str]| quorlite_alone(home.path(), words).run();
+    for line in [
+        &["-h", "db1", "backup", "a.db"][..],
+        &["-h", "localhost"],
+        &["tables", "-h", "127.0.0.1:4001"],
+    ] {
+        run(line).fails(2, "Use -H for the host");
+    }
+    run(&["query", "-header", "SELECT 1"]).fails(2, "Use --headers");
+    for line in
+        [&["-h", "backups", "add"][..], &["backups", "-h", "add"], &["sqlite3", "-h", "a", "b"]]
+    {
+        assert!(run(line).expect().contains("Usage:"), "{line:?}");
+    }
 }

@@ -15,7 +15,6 @@ mod drills;
 mod fake;
 mod findings;
 #[cfg(test)]
-mod guesses;
 #[cfg(test)]
 pub(crate) mod guides;
 mod hashing;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, quorlite, quorlite_alone};
+use crate::client::pty::Pty;
 use crate::support::programs::server_program;
 use crate::support::server::{Options, Server, free_port};
 
@@ -207,4 +208,19 @@ fn waiting_ends_on_timeout_or_on_a_permanent_error() {
     let began = Instant::now();
     run(&silent.address.port().to_string()).fails(3, "quorlite: no answer from 127.0.0.1:");
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+}
+
+#[test]
+fn only_a_terminal_gets_the_short_status() {
+    let server = Server::fresh();
+    let host = server.http().to_string();
+    let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "status"]);
+    terminal.expect("leader, ready");
+    terminal.expect("quorlite status --json");
+    terminal.assert_exits(0);
+    assert!(terminal.text().lines().count() <= 22, "{}", terminal.text());
+    let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "status", "--json"]);
+    terminal.expect("\"compile_options\"");
+    terminal.assert_exits(0);
+    assert!(quorlite(&server, &["status"]).run().expect().starts_with("{\n  \"build\""));
 }

@@ -58,7 +58,6 @@ pub use password::{HashError, Scheme, hash};
 pub(crate) use password::{NewSecret, hash_chosen};
 pub(crate) use permission::{
     CDC, DEMOTE, KILL, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP,
-    is_permission,
 };
 pub use permission::{Needed, Permission};
 pub(crate) use record::{ClusterUser, MemberUsers, UserChange, UserError, UsersImport};

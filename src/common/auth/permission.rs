@@ -148,10 +148,6 @@ fn extra_bit(index: usize) -> u32 {
     1 << (Permission::ALL.len() + index)
 }
 
-pub(crate) fn is_permission(name: &str) -> bool {
-    Permissions::from_name(name).is_some()
-}
-
 /// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Permissions(u32);

@@ -12,7 +12,9 @@ use std::fmt::Display;
 use super::flags::{self, Flag, FlagKind};
 use crate::common::duration::Span;
 use crate::common::size;
-use crate::common::util::guess;
+
+/// The Jaro similarity, from 0 to 1, above which a flag is suggested for an unknown name.
+const SIMILARITY_MIN: f64 = 0.8;
 
 /// A command-line error.
 #[derive(Debug)]
@@ -108,7 +110,10 @@ fn find(name: &str) -> Result<&'static Flag, Failure> {
 
 /// Returns the flag that `name` most likely means: `name` may be misspelt, too short or too long.
 fn nearest(name: &str) -> Option<&'static str> {
-    guess::nearest(name, flags::all().map(|flag| flag.0))
+    let name = name.to_ascii_lowercase();
+    let scored = flags::all().map(|flag| (strsim::jaro(&name, flag.0), flag.0));
+    let (score, flag) = scored.max_by(|one, other| one.0.total_cmp(&other.0))?;
+    (score > SIMILARITY_MIN).then_some(flag)
 }
 
 fn next_text(given: &mut impl Iterator<Item = OsString>, name: &str) -> Result<String, Failure> {

@@ -14,7 +14,6 @@ mod commands;
 mod discovery;
 pub(crate) mod extras;
 mod flags;
-pub(crate) mod guess;
 mod help;
 mod limits;
 mod log_queue;

@@ -7,7 +7,6 @@ pub(crate) mod clock_steps;
 pub(crate) mod column_kind;
 pub(crate) mod compact_bytes;
 pub(crate) mod error_code;
-pub(crate) mod guess;
 pub(crate) mod hex;
 pub(crate) mod holes;
 pub(crate) mod injected_bug;

@@ -135,7 +135,7 @@ pub(crate) use inventory::{
 pub use listing::BackupListing;
 pub(crate) use location::TARGETS_MAX;
 pub use location::TargetLocation;
-pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError, is_day, time_of_day};
+pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError};
 pub use moment::{Moment, Point, local_time, parse_time};
 pub(crate) use pins::{PinName, PinRecord, fetch_pin, verify_pins};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};

@@ -181,11 +181,6 @@ fn read_span(text: &str) -> Option<Span> {
     after_article.map_or_else(|| text.parse(), |rest| format!("1 {rest}").parse()).ok()
 }
 
-/// Whether the text is only the name of a day, such as `yesterday`, without a time.
-pub(crate) fn is_day(text: &str) -> bool {
-    matches!(named_days(&text.to_ascii_lowercase(), Date::ZERO), Some((_, "")))
-}
-
 /// Parses a text that begins with the name of a day, or returns `None` for any other text. A text
 /// with two possible meanings is an error.
 fn on_named_day(text: &str, today: Date) -> Option<Result<DateTime, TimeError>> {
@@ -230,7 +225,7 @@ fn named_days(text: &str, today: Date) -> Option<([Date; 2], &str)> {
 
 /// Parses `10:42`, `9:05:30`, `3pm` or `noon`. A bare number is rejected, because it may be meant
 /// as a log entry.
-pub(crate) fn time_of_day(text: &str) -> Option<Time> {
+fn time_of_day(text: &str) -> Option<Time> {
     let text = text.to_ascii_lowercase().replace("noon", "12pm");
     if text.contains(['+', '-', '[']) {
         return None;

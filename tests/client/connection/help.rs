@@ -191,6 +191,7 @@ fn usage_errors_exit_with_status_2() {
     for (line, complaint) in [
         ("dance", "unrecognized subcommand 'dance'"),
         ("--bad", "unexpected argument '--bad'"),
+        ("query --stored", "remove it, because every format prints the stored values"),
         ("--batch leader", "--batch applies only to the shell"),
         ("leader now", "unexpected argument 'now'"),
         ("remove", "<NODE_ID>"),

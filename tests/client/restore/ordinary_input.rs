@@ -42,7 +42,6 @@ fn a_backup_passed_as_sql_suggests_restore() {
             run_shell(&server, &line.replace("FILE", name)).fails(status, "quorlite restore FILE");
         }
     }
-    run_shell(&server, "quorlite execute a.db").fails(1, "quorlite restore a.db");
 }
 
 #[test]
