@@ -23,7 +23,15 @@ const INCOMPLETE: u8 = 3;
 #[must_use]
 pub fn run_program() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
-    // A lone "adopt", "init", "join" or "rekey" is a data directory of that name.
+    // One of these words alone is a data directory only if it exists.
+    if let [word] = &arguments[..]
+        && let Some(word @ ("adopt" | "init" | "join" | "rekey" | "version")) = word.to_str()
+        && !os::fs::is_present(word.as_ref())
+    {
+        let text =
+            format!("see quorlited -help, or write ./{word} for a data directory of that name\n");
+        return print_and_exit((2, text));
+    }
     match arguments.split_first().filter(|(_, rest)| !rest.is_empty()) {
         Some((word, rest)) if word == "adopt" => print_and_exit(adopt(rest)),
         Some((word, rest)) if word == "init" || word == "join" => {

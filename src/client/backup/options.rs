@@ -169,6 +169,14 @@ impl BackupCommand {
             let text = "specify where to write the backup: -o FILE, or -o - for standard output";
             return Err(Failure::usage(text));
         };
+        if let Some(word) = self.file.as_ref().and_then(|file| file.to_str())
+            && ["list", "now", "targets", "schedule", "sync"].contains(&word)
+        {
+            return Err(Failure::usage(format!(
+                "for the cluster's automatic backups, see quorlite backups --help. For a file of \
+                 that name, write ./{word}"
+            )));
+        }
         if self.delta && (self.fmt == BackupFileFormat::Sql || stream_at(output).is_some()) {
             let text = "--delta builds on an old database file: use -o FILE, and no --fmt sql";
             return Err(Failure::usage(text));
