@@ -7,14 +7,14 @@ from .hardware import DATA, Box
 from .journal import PATIENCE, Kind, attempts
 from .setups import STICK, THREE, TWO, USB
 from .steps import step
-from .truth import ALL_ROWS, SCHEMA, rows_of_file, rows_of_list
+from .truth import ALL_ROWS, rows_of_file, rows_of_list
 from .world import World
 
-# Each mistake, and a later write that conflicts with reverting one of its rows.
+# Each mistake, and a later write that conflicts with reverting one of its rows, if it has any.
 MISTAKES = {
     "DELETE FROM notes": "INSERT INTO notes VALUES ({}, 'later')",
     "UPDATE notes SET text = 'oops'": "UPDATE notes SET text = 'later' WHERE id = {}",
-    "DROP TABLE notes": SCHEMA[0] + "; INSERT INTO notes VALUES ({}, 'later')",
+    "DROP TABLE notes": "",
 }
 MOMENTS_PER_STEP = 3
 
@@ -52,14 +52,15 @@ def mistake_and_revert(world: World) -> None:
     world.truth.unknown.add(reading)
     if world.routine.log_now(f"{reading[1]},warm"):
         world.truth.confirm(frozenset([reading]))
-    if world.dice.random() < 0.4:
+    if world.dice.random() < 0.4 and MISTAKES[sql]:
         (note,) = world.truth.db.execute("SELECT max(id) FROM notes").fetchone()
         box.must(f'quorlite execute "{MISTAKES[sql].format(note)}"')
         world.truth.db.execute("UPDATE notes SET text = 'later' WHERE id = ?", [note])
         reverts.finish(box, f"quorlite revert {entry} --yes", [note])
         world.counts["reverts with a file of conflicts"] += 1
     else:
-        command = f"QUORLITE_CALLER=owner quorlite revert {world.dice.choice(['last', 'last', entry])}"
+        target = world.dice.choice(["last", "last", entry])
+        command = f"QUORLITE_CALLER=owner quorlite revert {target}"
         if world.dice.random() < 0.5:
             box.must(f"{command} --dry-run")
         box.must(f"{command} --yes")

@@ -5,7 +5,7 @@ from contextlib import closing
 
 from .acts import make_mistake
 from .hardware import Box
-from .journal import Fault, Kind, attempts
+from .journal import Fault, Kind, UnknownOutcome, attempts
 from .steps import step
 from .world import World
 
@@ -63,7 +63,20 @@ def mistake_beside_triggers(world: World) -> None:
     ways = [way for way in WAYS_BACK if "revert" in way or "accounts" in way]
     way = world.dice.choice(ways if "accounts" in mistake else WAYS_BACK)
     command = f"quorlite {way.format(entry=entry)} --yes"
-    box.must(command)
+    wrong = read(box, "strong")
+    for _ in attempts(Kind.OTHER, f"the cluster does not become ready for: {command}"):
+        if not (outcome := box.run(command)).is_early:
+            break
+    if outcome.is_unknown:
+        raise UnknownOutcome(command)
+    if not outcome.ok:
+        # No trigger fires, so a sum can stay right only if both tables are restored.
+        if outcome.status != 1 or read(box, "strong") != wrong:
+            raise Fault(Kind.WRONG_RESTORE, f"`{command}` has failed: {outcome.err}")
+        if "revert" in way and "DROP" not in mistake:
+            raise Fault(Kind.OTHER, f"`{command}` is refused: {outcome.err}")
+        command = "quorlite restore sums.db --table accounts --table payments --yes"
+        box.must(command)
     if (rows := read(box, "strong")) != plain_rows():
         raise Fault(Kind.WRONG_RESTORE, f"`{command}` leaves:\n{rows}")
     box.insist(f'quorlite execute "{LATER}"')

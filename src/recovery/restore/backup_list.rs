@@ -9,10 +9,21 @@ use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
+use crate::common::os;
 use crate::common::util::compact_bytes::CompactBytes;
 
 /// The key of the list in both files.
 const KEY: &str = "copies";
+
+/// Each pass over a long list frees megabytes, which would stay resident next to the buffers of the
+/// following pass. Free memory is therefore returned after this many backups.
+const BACKUPS_PER_RETURN: usize = 2000;
+
+fn return_memory_after(count: usize) {
+    if count.is_multiple_of(BACKUPS_PER_RETURN) {
+        os::return_memory();
+    }
+}
 
 /// Parses a JSON object, and passes the text of each backup to `each`. Returns the object with an
 /// empty list.
@@ -34,7 +45,8 @@ pub(super) fn write(
     let (before, after) = rest.split_at(key + rest[key..].find(']').expect("it is empty"));
     to.push(before.as_bytes());
     let mut separator = "";
-    for backup in backups {
+    for (backup, count) in backups.zip(1..) {
+        return_memory_after(count);
         to.push([separator, indent, &backup].concat().as_bytes());
         separator = ",";
     }
@@ -83,7 +95,10 @@ impl<'de> Visitor<'de> for List<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut backups: A) -> Result<(), A::Error> {
+        let mut count = 0;
         while let Some(backup) = backups.next_element::<Box<RawValue>>()? {
+            count += 1;
+            return_memory_after(count);
             (self.0)(backup.get());
         }
         Ok(())

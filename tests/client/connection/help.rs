@@ -87,7 +87,7 @@ fn commands_are_grouped_and_all_have_a_manual_and_completions() {
 fn a_word_that_looks_like_a_command_is_not_taken_for_a_path() {
     let home = tempfile::tempdir().unwrap();
     run(home.path(), &["backup", "list"], &[]).fails(2, "write ./list");
-    let mut server = std::process::Command::new(crate::support::programs::server_program());
+    let mut server = Command::new(crate::support::programs::server_program());
     let output = server.arg("version").current_dir(home.path()).output().unwrap();
     assert!(output.status.code() == Some(2) && !home.path().join("version").exists(), "{output:?}");
 }
