@@ -62,8 +62,10 @@ fn run_parsed(setup: Option<&SetupDir>) -> ExitCode {
     match parsed {
         Parsed::Start(config) => {
             // Configure the allocator now, because the first thread starts before the memory budget
-            // is known.
-            os::share_memory_if_little();
+            // is installed. Its arena would remain, and half of all threads would use it.
+            let machine = os::MachineMemory::read();
+            let budget = flags.limit("memory-max").unwrap_or(u64::MAX);
+            os::limit_arenas_for(budget.saturating_add(budget / 3).min(machine.bytes), &machine);
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
             if !IS_OPTIMISED {

@@ -216,7 +216,7 @@ impl FlagValues {
     }
 
     /// Returns a count, or `None` if it is 0.
-    pub(super) fn limit(&self, name: &str) -> Option<u64> {
+    pub(crate) fn limit(&self, name: &str) -> Option<u64> {
         Some(self.count(name)).filter(|count| *count > 0)
     }
 }

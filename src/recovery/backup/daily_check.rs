@@ -134,7 +134,7 @@ impl BackupRunner {
         let (outlines, timeline) = (catalogue.outlines(), check.index.timeline.clone());
         let backups = outlines.iter().filter_map(|backup| {
             let (_, base) = backup.base.as_ref().filter(|base| *base.0 == timeline)?;
-            Some((&**backup, base))
+            Some((backup, base))
         });
         let backups: Vec<_> = backups.collect();
         let records = catalogue

@@ -147,7 +147,7 @@ impl RetentionPolicy {
     /// Like [`Self::removable`], including the folded backups of a node's catalogue.
     pub(super) fn removals(&self, catalogue: &Catalogue) -> Removals {
         let outlines = catalogue.outlines();
-        let all = outlines.iter().map(AsRef::<BackupOutline>::as_ref);
+        let all = outlines.iter();
         let intact = all.clone().rev().filter(|backup| !backup.is_broken);
         let (extra, scheduled): (Vec<&BackupOutline>, Vec<&BackupOutline>) =
             intact.partition(|backup| backup.is_extra);

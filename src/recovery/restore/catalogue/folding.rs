@@ -13,6 +13,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{BackupRecord, Catalogue};
@@ -34,16 +35,23 @@ const BLOCK_BACKUPS: usize = 128;
 const SEPARATOR: char = '\0';
 
 static BLOCKS: Interner<FoldedBlock> = Interner::new();
+static FACTS: Interner<OutlineFacts> = Interner::new();
 static TIMELINES: Interner<String> = Interner::new();
 
 /// What retention and the archive need to know about a backup. See [`BackupRecord`] for the fields.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BackupOutline {
+    pub(crate) age_ms: Option<i64>,
+    facts: Arc<OutlineFacts>,
+}
+
+/// The part of an outline that the old and the new catalogue share when all ages are updated.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct OutlineFacts {
     pub(crate) name: String,
     pub(crate) sequence: u64,
     pub(crate) taken_at: i64,
     pub(crate) scheduled_at: Option<i64>,
-    pub(crate) age_ms: Option<i64>,
     pub(crate) is_extra: bool,
     pub(crate) is_broken: bool,
     pub(crate) is_verified: bool,
@@ -54,10 +62,18 @@ pub(crate) struct BackupOutline {
     term_range: TermRange,
 }
 
+impl Deref for BackupOutline {
+    type Target = OutlineFacts;
+
+    fn deref(&self) -> &OutlineFacts {
+        &self.facts
+    }
+}
+
 /// Consecutive backups of one run.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::recovery) struct FoldedBlock {
-    outlines: Vec<Arc<BackupOutline>>,
+    outlines: Vec<BackupOutline>,
     text: CompactBytes,
     cluster: String,
     is_left: bool,
@@ -75,12 +91,11 @@ enum Part<'c> {
 impl BackupRecord {
     pub(crate) fn outline(&self) -> BackupOutline {
         let keys = self.encrypted_to.join(",");
-        BackupOutline {
+        let facts = OutlineFacts {
             name: self.name.clone(),
             sequence: self.sequence,
             taken_at: self.taken_at,
             scheduled_at: self.scheduled_at,
-            age_ms: self.age.map(|age| age.ms),
             is_extra: self.is_extra,
             is_broken: self.is_broken,
             is_verified: self.is_verified,
@@ -89,7 +104,9 @@ impl BackupRecord {
                 .base()
                 .map(|(timeline, base)| (TIMELINES.share(&timeline, timeline.clone()), base)),
             term_range: self.data_version().term_range(),
-        }
+        };
+        let facts = FACTS.share((&self.name, self.sequence), facts);
+        BackupOutline { age_ms: self.age.map(|age| age.ms), facts }
     }
 
     /// Whether this record continues the run of the `previous` one.
@@ -170,7 +187,7 @@ impl FoldingBuilder {
         while block.outlines.len() < BLOCK_BACKUPS
             && let Some((record, text)) = self.run.pop_front()
         {
-            block.outlines.push(Arc::new(record.outline()));
+            block.outlines.push(record.outline());
             block.text.push(format!("{text}{SEPARATOR}").as_bytes());
             if record.sequence.is_multiple_of(BLOCK_BACKUPS as u64) {
                 break;
@@ -217,12 +234,12 @@ impl Catalogue {
     }
 
     /// The outlines of [`Self::all_taken`].
-    pub(crate) fn outlines(&self) -> Vec<Arc<BackupOutline>> {
+    pub(crate) fn outlines(&self) -> Vec<BackupOutline> {
         let mut outlines = Vec::new();
         for (part, is_other) in self.parts() {
             match part {
                 Part::Record(record) if !is_other && record.is_taken => {
-                    outlines.push(Arc::new(record.outline()));
+                    outlines.push(record.outline());
                 }
                 Part::Block(block) if !is_other => outlines.extend_from_slice(&block.outlines),
                 Part::Record(_) | Part::Block(_) => {}
@@ -234,7 +251,7 @@ impl Catalogue {
     /// The folded backups of `others`, each with its cluster and [`BackupRecord::is_left`].
     pub(crate) fn folded_others(&self) -> impl Iterator<Item = (&BackupOutline, &str, bool)> {
         self.folded.iter().filter(|(_, is_other)| *is_other).flat_map(|(block, _)| {
-            block.outlines.iter().map(|outline| (&**outline, block.cluster.as_str(), block.is_left))
+            block.outlines.iter().map(|outline| (outline, block.cluster.as_str(), block.is_left))
         })
     }
 
@@ -286,9 +303,8 @@ impl Catalogue {
     pub(super) fn has_outdated_block(&self, current: &DataVersion) -> bool {
         self.folded.iter().filter(|(block, _)| block.cluster == current.cluster).any(
             |(block, _)| {
-                let is_continued = |outline: &Arc<BackupOutline>| {
-                    current.includes(outline.term_range, block.is_left)
-                };
+                let is_continued =
+                    |outline: &BackupOutline| current.includes(outline.term_range, block.is_left);
                 block.outlines.iter().any(|outline| is_continued(outline) == block.is_left)
             },
         )
