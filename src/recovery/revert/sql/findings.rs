@@ -154,7 +154,7 @@ impl Findings<'_> {
             .extend(reason.resolution(table).filter(|own| !summary.resolutions.contains(own)));
         let loses_column = table.columns.iter().any(|column| !column.is_in[0]);
         summary.is_blocked |= table.carries_rows() && slot.present.is_some() && loses_column;
-        // A tied row explains nothing, so it gives way to a row with a reason of its own.
+        // Only a few conflicts are listed, so those with a direct cause replace the dependent ones.
         let tied = Reason::Tied.describe(table);
         if summary.first.len() == LISTED_MAX && reason != Reason::Tied {
             summary.first.pop_if(|last| last.why == tied);
