@@ -1,5 +1,5 @@
 /* Reports the expressions of a statement with their names resolved, so that the module
- * `engine::db::run::untyped` can see how each parameter is used. sqlite.c includes this file.
+ * `engine::run::untyped` can see how each parameter is used. sqlite.c includes this file.
  *
  * While a thread is in quorlite_outline, the parser's calls that would generate code arrive here
  * instead. Each part of the statement is put into a SELECT, for which SQLite expands the views and

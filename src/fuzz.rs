@@ -6,7 +6,7 @@
 //! those that found a bug, are kept in `tests/fuzz/corpus` and replayed by `cargo test`.
 
 use crate::common::{auth, http};
-use crate::engine::db;
+use crate::engine;
 use crate::recovery::backup;
 use crate::replication::{command, raft, storage, transport};
 use crate::{api, node};
@@ -23,15 +23,15 @@ pub const TARGETS: [(&str, Target); 17] = [
     ("hrana", api::fuzz::hrana),
     ("http", http::fuzz::connection),
     ("log", storage::fuzz::log),
-    ("mark", db::fuzz::mark),
+    ("mark", engine::fuzz::mark),
     ("members", node::fuzz::members),
     ("messages", raft::fuzz::messages),
     ("query", api::fuzz::query),
     ("question", node::fuzz::node_call),
     ("s3_answer", crate::recovery::backends::fuzz::parse_response),
-    ("sql", db::fuzz::sql),
+    ("sql", engine::fuzz::sql),
     ("statements", api::fuzz::statements),
-    ("upload", db::fuzz::upload),
+    ("upload", engine::fuzz::upload),
     ("users", auth::fuzz::users),
 ];
 

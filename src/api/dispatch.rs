@@ -26,7 +26,7 @@ use crate::common::os::UndoTrimming;
 use crate::common::stats::latency::RequestTimer;
 use crate::common::stats::{self, Stat};
 use crate::common::util::error_code::{UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
-use crate::engine::db::query_log;
+use crate::engine::run::query_log;
 use crate::node::undo_policy;
 
 /// The authentication challenge, with rqlite's realm.

@@ -10,7 +10,7 @@ use super::params::Params;
 use super::queue::array_contents;
 use crate::common::duration::Span;
 use crate::common::text::is_utf16;
-use crate::engine::db::session::SessionStep;
+use crate::engine::session::SessionStep;
 use crate::replication::command::{Batch, Command, Stamp, Statement, Work, parse_statements};
 
 pub(crate) fn query(data: &[u8]) {

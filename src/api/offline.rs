@@ -10,8 +10,8 @@ use std::sync::Arc;
 use super::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use super::encode::table::ResultSetEncoder;
 use super::params::{BadParam, Params, QueryFlag};
-use crate::engine::db::outcome::{Columns, Outcome, Receiver, Row};
-use crate::engine::db::readers::{Gone, QueryOptions, ReadError, Readers};
+use crate::engine::query::readers::{Gone, QueryOptions, ReadError, Readers};
+use crate::engine::run::outcome::{Columns, Outcome, Receiver, Row};
 use crate::replication::command::parse_statements;
 
 /// The number of bytes that are buffered before writing, which is the capacity of a pipe.

@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 use crate::common::auth::AnonymousAccess;
 use crate::common::duration::Span;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::node::Freshness;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);

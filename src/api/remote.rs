@@ -20,7 +20,7 @@ use super::params::{Params, QueryFlag, RequestOrigin, RequestedLevel};
 use super::sql::keys;
 use crate::common::http::{Method, Reply, Request};
 use crate::common::stats::{self, Stat};
-use crate::engine::db::running::{self, RunningWork};
+use crate::engine::running::{self, RunningWork};
 use crate::node::Level;
 
 /// How long the leader may take for a request of a Hrana session, such as a migration. The wait

@@ -28,7 +28,7 @@ use crate::common::auth::{DEMOTE, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SE
 use crate::common::http::{Content, Method, Reply};
 use crate::common::stats::Stat;
 use crate::common::stats::latency::RequestClass;
-use crate::engine::db::running::WorkKind;
+use crate::engine::running::WorkKind;
 use crate::node::RecoveryCommand;
 
 /// The permission of the Hrana routes, which check for each statement whether it needs `query` or

@@ -19,9 +19,9 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use super::encode::errors::ApiError;
 use crate::common::os;
 use crate::common::os::fs;
-use crate::engine::db::readers::Gone;
-use crate::engine::db::upload::Room;
-use crate::engine::db::virtual_file::VirtualDatabase;
+use crate::engine::check::upload::Room;
+use crate::engine::query::readers::Gone;
+use crate::engine::virtual_file::VirtualDatabase;
 use crate::recovery::restore::Point;
 
 /// The name of the temporary directory within the data directory.
@@ -274,7 +274,7 @@ pub(super) fn failed(error: io::Error) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::db::state_pages::StatePages;
+    use crate::engine::state_pages::StatePages;
 
     struct UnreadState;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use super::failure::{Failure, Status};
-use super::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
+use super::input::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use super::point_in_time::{ArchiveOptions, FoundState};
 use super::session::Session;
 use crate::engine::compare::report::{DiffAnswer, DiffRequest};

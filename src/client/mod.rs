@@ -11,36 +11,18 @@
 //!
 //! | module            | purpose                                                     |
 //! |-------------------|-------------------------------------------------------------|
-//! | `arguments`       | the command line                                            |
-//! | `ignored_options` | refuses options that would be silently ignored              |
-//! | `misread_help`    | refuses `-h` where it may be a value or mean the host       |
+//! | `command_line`    | the parser, the help and the `man` page                     |
+//! | `targets`         | the commands `backups`, `verify` and `prune`                |
+//! | `signals`         | Ctrl-C and other signals                                    |
+//! | `temporary`       | temporary files and directories                             |
 //! | `session`         | the context of a command                                    |
-//! | `values`          | parsers for shared option values                            |
-//! | `manual`          | the `man` page and `help` topics                            |
 //! | `failure`         | exit statuses and the error type                            |
 //! | `connection`      | connection settings and the HTTP client                     |
 //! | `sender`          | sends the SQL of all commands and of the shell              |
 //! | `runner`          | runs SQL text for `execute`, `script` and the shell         |
-//! | `results`         | parses SQL responses                                        |
 //! | `output`          | prints rows in eight formats                                |
-//! | `sql_text`        | normalises the encoding and line endings of SQL files       |
-//! | `statement_limit` | limits the length of a statement to what fits in memory     |
-//! | `spool`           | holds bytes of any length in a temporary file               |
-//! | `read_ahead`      | buffers a response while standard output is blocked         |
-//! | `screen`          | standard output, escaped for terminals                      |
 //! | `input`           | checks the input of commands that load or read a backup     |
-//! | `inspect`         | identifies and verifies local files                         |
-//! | `backup_sync`     | waits until the targets have all writes                     |
-//! | `backup_targets`  | adds, removes and lists the targets                         |
-//! | `backups`         | lists and takes the scheduled backups; `prune`              |
-//! | `verify`          | checks backup files and targets                             |
-//! | `decrypt`         | decrypts a backup into a temporary file                     |
-//! | `private_dir`     | the directory for decrypted backups                         |
-//! | `temp_files`      | temporary files, and the leftovers of killed commands       |
 //! | `terminal`        | colours, progress, messages                                 |
-//! | `interrupt`       | signal handling and temporary files                         |
-//! | `cancel`          | lets Ctrl-C kill the request in flight                      |
-//! | `ctrl_c`          | lets Ctrl-C stop the calling script too                     |
 //! | `sql`             | query, watch, execute, script, schema, tables, import       |
 //! | `lock`            | the commands `lock` and `locks`                             |
 //! | `mirror`          | keeps a plain SQLite file up to date                        |
@@ -49,77 +31,37 @@
 //! | `revert`          | reverts earlier writes and keeps later ones                 |
 //! | `diff`            | compares two databases                                      |
 //! | `history`         | lists the statements that changed the database              |
-//! | `forget`          | `history --forget`, which erases deleted data               |
-//! | `parts`           | splits a long response into parts as it arrives             |
 //! | `point_in_time`   | fetches a historical state from the cluster or an archive   |
-//! | `live_cluster`    | asks the live cluster about an archive                      |
-//! | `local`           | a backup or the live database as a plain SQLite file        |
 //! | `node`            | the commands that inspect and manage nodes                  |
-//! | `secrets`         | the commands `keygen` and `hash-password`                   |
 //! | `settings`        | lists and changes the cluster's settings                    |
-//! | `users`           | lists and changes the cluster's users                       |
-//! | `stored_settings` | restores the settings stored at a backup target             |
-//! | `settings_call`   | requests for the cluster's settings                         |
 //! | `bench`           | benchmarks                                                  |
-//! | `sidecar`         | compares a backup with its FILE.json                        |
 //! | `shell`           | the interactive shell                                       |
-//! | `help`            | the layout of `--help`                                      |
 
-mod arguments;
 mod backup;
-mod backup_pins;
-mod backup_sync;
-mod backup_targets;
-mod backups;
 mod bench;
-mod cancel;
+mod command_line;
 mod connection;
-mod ctrl_c;
-mod decrypt;
 mod diff;
 mod failure;
-mod forget;
-mod help;
 mod history;
-mod ignored_options;
 mod input;
-mod inspect;
-mod interrupt;
-mod live_cluster;
-mod local;
 mod lock;
-mod manual;
 mod mirror;
-mod misread_help;
 mod node;
 mod output;
-mod parts;
 mod point_in_time;
-mod private_dir;
-mod read_ahead;
 mod restore;
-mod results;
 mod revert;
 mod runner;
-mod screen;
-mod secrets;
 mod sender;
 pub(super) mod session;
 mod settings;
-mod settings_call;
 mod shell;
-mod sidecar;
-mod spool;
+mod signals;
 mod sql;
-mod sql_text;
-mod statement_limit;
-mod stored_settings;
-mod temp_files;
+mod targets;
+mod temporary;
 mod terminal;
-mod url_options;
-mod users;
-mod values;
-mod verify;
 
 use std::cell::OnceCell;
 use std::ffi::OsString;
@@ -128,10 +70,10 @@ use std::process::ExitCode;
 
 use rustix::process::{Resource, getrlimit};
 
-use self::arguments::{Arguments, Command};
+use self::command_line::arguments::{Arguments, Command};
 use self::connection::{Client, ConnectionSettings};
 use self::failure::Failure;
-use self::screen::Screen;
+use self::output::screen::Screen;
 use self::session::Session;
 use self::terminal::Terminal;
 use crate::integrations::extensions;
@@ -143,15 +85,15 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // The client also starts itself as a helper process: to delete its directory of decrypted
     // backups, or to guard the command of `lock`.
     if let [_, first, dir] = &args[..]
-        && first == private_dir::SWEEP
+        && first == temporary::private_dir::SWEEP
     {
-        private_dir::sweep(dir.as_ref());
+        temporary::private_dir::sweep(dir.as_ref());
         return ExitCode::SUCCESS;
     }
     if args.get(1).is_some_and(|first| first == lock::guard::GUARD) {
         return lock::guard::run(&args[2..]);
     }
-    let arguments = match arguments::parse(&args) {
+    let arguments = match command_line::arguments::parse(&args) {
         Ok(arguments) => arguments,
         Err(error) => {
             let outcome = handle_parse_error(&args, error);
@@ -164,25 +106,25 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     let mut outcome = perform(arguments);
     if let Err(failure) = &mut outcome
-        && cancel::is_pressed()
+        && signals::cancel::is_pressed()
     {
         failure.status = failure::Status::Interrupted;
     }
-    private_dir::leave();
-    interrupt::unwatch();
+    temporary::private_dir::leave();
+    signals::interrupt::unwatch();
     let status = status(outcome);
-    ctrl_c::die_if_pressed();
+    signals::ctrl_c::die_if_pressed();
     status
 }
 
 /// Handles a command line that `clap` did not parse: prints the requested help or manual page, or
 /// fails with the usage error and the suggestions of `clap`.
 fn handle_parse_error(args: &[OsString], error: clap::Error) -> Result<(), Failure> {
-    let topic = manual::topic(args, &error);
+    let topic = command_line::manual::topic(args, &error);
     match topic.and_then(pages::text) {
         Some(text) => io::stdout().write_all(text.as_bytes())?,
         None if !error.use_stderr() => {
-            misread_help::check(args).and_then(|()| Ok(error.print()?))?;
+            command_line::misread_help::check(args).and_then(|()| Ok(error.print()?))?;
             if args.last().is_some_and(|last| last == "help") {
                 write!(io::stdout(), "{}", pages::topics())?;
             }
@@ -231,7 +173,8 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     if getrlimit(Resource::As).current.is_some() {
         crate::common::os::share_memory_if_little();
     }
-    interrupt::watch().map_err(|error| Failure::local("cannot wait for signals", &error))?;
+    signals::interrupt::watch()
+        .map_err(|error| Failure::local("cannot wait for signals", &error))?;
     let mut output = Screen::new(io::stdout().lock());
     let terminal = Terminal { is_quiet: arguments.quiet };
     let text = arguments.command.as_ref().map(|command| offline_output(command, terminal));
@@ -273,7 +216,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
 fn offline_output(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Failure> {
     match command {
         Command::Completions(options) => Ok(Some(options.text())),
-        Command::Man => Ok(Some(manual::page()?)),
+        Command::Man => Ok(Some(command_line::manual::page()?)),
         Command::HashPassword(options) => Ok(Some(options.prompt_and_hash()?)),
         Command::Keygen(options) => Ok(Some(options.generate(terminal)?)),
         Command::Mirror(options) => options.text(),

@@ -8,7 +8,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, StdoutLock, Write as _};
 
 use super::connection::Client;
 use super::failure::{Failure, Status};
-use super::screen::{self, Screen};
+use super::output::screen::{self, Screen};
 use super::terminal::Terminal;
 use crate::common::encrypt::Identities;
 use crate::recovery::restore::Downloads;

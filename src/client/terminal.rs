@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::screen;
+use super::output::screen;
 use crate::common::os::Worker;
 use crate::common::util::advice::shell_word;
 

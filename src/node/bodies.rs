@@ -18,7 +18,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::common::os;
-use crate::engine::db::mark::Stamp;
+use crate::engine::files::mark::Stamp;
 use crate::replication::storage::bodies::{Bodies, Body, Staging};
 use crate::replication::storage::durable;
 

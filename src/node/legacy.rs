@@ -5,7 +5,7 @@
 //! identical pages on all nodes, so the leader proposes an entry with the checksum of its own
 //! pages. Nodes whose checksum differs receive the leader's database. The leader's data must
 //! therefore first match that of a majority, because a node of release 0.1.0 may be missing rows
-//! without having detected it. `db::legacy` applies these entries.
+//! without having detected it. `engine::legacy` applies these entries.
 
 use std::sync::Arc;
 
@@ -14,9 +14,9 @@ use super::proposals::{PreparedEntry, Proposal, WriteJob, WriterRequest};
 use super::requests::{Allowance, ProposeError};
 use super::shared::SharedState;
 use crate::common::util::error_code::NOT_UPGRADED;
-use crate::engine::db::fault::Fault;
-use crate::engine::db::mark::Standing;
-use crate::engine::db::state_machine::StateMachine;
+use crate::engine::files::mark::Standing;
+use crate::engine::run::fault::Fault;
+use crate::engine::state_machine::StateMachine;
 use crate::replication::command::{Command, Stamp, Work};
 
 /// What the leader's writer does with the queued requests.
@@ -119,7 +119,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::engine::db::outcome::StatementResult;
+    use crate::engine::run::outcome::StatementResult;
     use crate::node::WriteOptions;
     use crate::node::directory::DataDirectory;
     use crate::node::directory::tests::settings;

@@ -15,7 +15,7 @@ use crate::common::os::UndoTrimming;
 use crate::common::os::Worker;
 use crate::common::settings::Setting;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::outcome::StatementResult;
+use crate::engine::run::outcome::StatementResult;
 
 /// How long a maintenance write waits while a fault, such as a full disk, stalls the writer.
 const WAIT_MAX: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! The running node: the threads that connect Raft, the log, SQLite and the HTTP API.
 //!
-//! `raft` is a pure state machine, and `storage` and `db` are libraries. This module drives them.
-//! The server starts a `Node`, and the API reaches it through a `Handle`.
+//! `raft` is a pure state machine, and `storage` and `engine` are libraries. This module drives
+//! them. The server starts a `Node`, and the API reaches it through a `Handle`.
 //!
 //! # Terms
 //!

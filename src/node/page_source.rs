@@ -15,7 +15,8 @@ use serde_json::json;
 
 use super::cluster::membership::{Member, Membership};
 use super::settings::ClusterSettings;
-use crate::engine::db::{PageId, PageSource};
+use crate::engine::files::checksum::PageId;
+use crate::engine::files::healing::PageSource;
 use crate::replication::transport;
 
 /// How long to wait for a silent peer. The waiting thread may be the writer, so the timeout is

@@ -19,10 +19,10 @@ use super::handle::backups;
 use super::messages::{ConsensusEvent, IncomingMessage, LeaderSnapshot, WriterMessage};
 use super::shared::SharedState;
 use crate::common::os::fs::{self, File};
-use crate::engine::db::mark::Standing;
-use crate::engine::db::pages::{Journal, Pages};
-use crate::engine::db::readers::Readers;
-use crate::engine::db::snapshot::Unpinned;
+use crate::engine::export::pages::{Journal, Pages};
+use crate::engine::export::snapshot::Unpinned;
+use crate::engine::files::mark::Standing;
+use crate::engine::query::readers::Readers;
 use crate::replication::raft::{Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term};
 use crate::replication::storage::Entry;
 use crate::replication::transport::{

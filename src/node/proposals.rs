@@ -24,13 +24,13 @@ use crate::common::memory::{self, Reservation};
 use crate::common::os::{self, UndoTrimming};
 use crate::common::settings::StateChange;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::drafting::ExistingTables;
-use crate::engine::db::idempotency::IdempotencyKey;
-use crate::engine::db::mark::Restores;
-use crate::engine::db::outcome::Outcome;
-use crate::engine::db::readers::Gone;
-use crate::engine::db::report::RequestReport;
-use crate::engine::db::running::{self, CurrentWork, WorkKind, WorkPhase, WorkSql};
+use crate::engine::files::mark::Restores;
+use crate::engine::query::readers::Gone;
+use crate::engine::run::outcome::Outcome;
+use crate::engine::running::{self, CurrentWork, WorkKind, WorkPhase, WorkSql};
+use crate::engine::write::drafting::ExistingTables;
+use crate::engine::write::idempotency::IdempotencyKey;
+use crate::engine::write::report::RequestReport;
 use crate::replication::command::sender::WriteSender;
 use crate::replication::command::{
     Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user,

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use super::directory::skipped;
 use crate::common::os::fs::{self, File};
-use crate::engine::db::apply::Task;
-use crate::engine::db::drafting::{PagesTask, Written};
-use crate::engine::db::fault::{Fault, FaultKind};
-use crate::engine::db::replace;
-use crate::engine::db::snapshot::{self, Limits};
-use crate::engine::db::state_machine::{Options, StateMachine};
+use crate::engine::export::snapshot::{self, Limits};
+use crate::engine::files::replace;
+use crate::engine::run::fault::{Fault, FaultKind};
+use crate::engine::state_machine::{Options, StateMachine};
+use crate::engine::write::apply::Task;
+use crate::engine::write::drafting::{PagesTask, Written};
 use crate::replication::command::{Changes, Command, Pages, Stamp, Work};
 use crate::replication::raft::{EntryId, EntryKind, Index};
 use crate::replication::storage::{Entry, durable};

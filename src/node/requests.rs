@@ -7,9 +7,9 @@ use std::io::Read;
 use std::time::Duration;
 
 use crate::common::util::error_code::ErrorCode;
-use crate::engine::db::outcome::Outcome;
-use crate::engine::db::readers;
-use crate::engine::db::snapshot::Snapshot;
+use crate::engine::export::snapshot::Snapshot;
+use crate::engine::query::readers;
+use crate::engine::run::outcome::Outcome;
 use crate::replication::command::Statement;
 use crate::replication::raft::{EntryId, Index};
 

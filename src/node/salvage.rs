@@ -10,8 +10,8 @@ use std::io::{self, BufRead, BufReader};
 
 use super::replay::{BodyOf, Unapplied};
 use crate::common::os::fs::File;
-use crate::engine::db::remains::{DatabaseRemains, EntryFit};
-use crate::engine::db::state_pages::StatePages as _;
+use crate::engine::files::remains::{DatabaseRemains, EntryFit};
+use crate::engine::state_pages::StatePages as _;
 use crate::replication::command::{Changes, Command, Pages, Work};
 use crate::replication::raft::Index;
 use crate::replication::storage::{Entry, Reader};

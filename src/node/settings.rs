@@ -10,7 +10,7 @@ use super::cluster::membership::Member;
 use super::joining::discovery::Discovery;
 use crate::common::os::network::is_loopback;
 use crate::common::tls::Caller;
-use crate::engine::db::capture::Wanted;
+use crate::engine::capture::Wanted;
 use crate::replication::transport::{ClusterKey, Secret, Way};
 
 /// The settings that a node starts with.
@@ -45,7 +45,7 @@ pub struct Settings {
     /// Refuses writes until [`super::Handle::end_restoring`] is called.
     pub restores: bool,
     /// Limits at which the oldest running backup is cancelled.
-    pub backup_limits: crate::engine::db::snapshot::Limits,
+    pub backup_limits: crate::engine::export::snapshot::Limits,
     /// Settings for background corruption checks.
     pub scrub: ScrubSettings,
     /// Disk space limits.

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::cluster::membership::Member;
 use super::settings::ScrubSettings;
-use crate::engine::db::connection::Pragmas;
-use crate::engine::db::scrub::Finding;
+use crate::engine::check::scrub::Finding;
+use crate::engine::run::connection::Pragmas;
 use crate::replication::raft::{EntryId, Index, Term};
 
 /// The members and the leader of the cluster.

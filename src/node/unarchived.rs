@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use crate::common::memory;
 use crate::common::os::fs::{self, File};
 use crate::common::os::{self, lock};
-use crate::engine::db::snapshot::Snapshot;
+use crate::engine::export::snapshot::Snapshot;
 use crate::replication::command::Command;
 use crate::replication::raft::{EntryId, Index};
 use crate::replication::storage::bodies::Bodies;

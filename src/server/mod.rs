@@ -60,8 +60,8 @@ use crate::common::settings::Setting;
 use crate::common::tls::Doorkeeper;
 use crate::common::util::advice::advice;
 use crate::common::{http, os};
-use crate::engine::db;
-use crate::engine::db::query_log::{self, ShownSql};
+use crate::engine;
+use crate::engine::run::query_log::{self, ShownSql};
 use crate::integrations::{cdc, extensions};
 use crate::node::{HostSettings, Node, Settings, StartError};
 use crate::recovery::backup;
@@ -498,7 +498,7 @@ fn keep_private(dir: &Path) {
 /// Warns if SQLite was built without our compile options. Such a binary works, but not as
 /// documented.
 fn check_sqlite() {
-    if let Err(missing) = db::connection::check_build() {
+    if let Err(missing) = engine::run::connection::check_build() {
         let text = format!(
             "this binary's SQLite lacks {}: it was linked with another SQLite than its own",
             missing.join(", ")

@@ -11,7 +11,7 @@ use super::{adopt, restart, serve_and_restart, setup};
 use crate::common::config::{Parsed, logging, remembered};
 use crate::common::os;
 use crate::common::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
-use crate::engine::db;
+use crate::engine;
 use crate::node;
 use crate::replication::inspect;
 
@@ -123,7 +123,7 @@ fn version() -> String {
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,
         std::env::consts::ARCH,
-        db::connection::sqlite_version(),
+        engine::run::connection::sqlite_version(),
         env!("QUORLITE_COMMIT")
     )
 }

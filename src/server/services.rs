@@ -16,7 +16,7 @@ use crate::api::forward::NodeCallError;
 use crate::api::{self, Api};
 use crate::common::config::Config;
 use crate::common::os::{self, Worker};
-use crate::engine::db;
+use crate::engine;
 use crate::integrations::cdc::CdcService;
 use crate::integrations::extensions::{self, ExtensionMonitor};
 use crate::integrations::otlp::{Collector, MetricsPusher};
@@ -99,7 +99,7 @@ fn watch_extensions(
     let differing = Arc::clone(&members.differing);
     let dir = config.folder.join(extensions::EXTENSIONS_DIR).display().to_string();
     api.show("extensions", move || {
-        json!({ "dir": dir, "names": db::extensions::names(), "differing": *os::lock(&differing) })
+        json!({ "dir": dir, "names": engine::run::extensions::names(), "differing": *os::lock(&differing) })
     });
     Ok(members)
 }

@@ -17,7 +17,7 @@ use crate::common::config::{Also, Config, DiskLimits, Queue, Secret};
 use crate::common::findings::warn_until_restart;
 use crate::common::memory::{self, BudgetOptions, MemoryShares};
 use crate::common::{duration, http, os};
-use crate::engine::db;
+use crate::engine;
 use crate::integrations::cdc::CDC_BYTES;
 use crate::recovery::backup::BackupNeeds;
 use crate::replication::transport;
@@ -56,7 +56,7 @@ pub(super) fn node(config: &Config, components: &Components, restores: bool) -> 
         optimize_interval: config.auto_optimize_interval.unwrap_or_default(),
         backups_max: config.limits.backups_max,
         restores,
-        backup_limits: db::snapshot::Limits {
+        backup_limits: engine::export::snapshot::Limits {
             wal_bytes_max: config.backup.wal_bytes_max,
             age_max: config.backup.age_max.unwrap_or(Duration::MAX),
             free_bytes_min: config.backup.free_bytes_min,
@@ -267,7 +267,7 @@ pub(super) fn install_budget(
         install_shares(shares, &machine);
         Ok(())
     })?;
-    db::temporary_vfs::keep_files_in(&config.folder);
+    engine::temporary_vfs::keep_files_in(&config.folder);
     Ok(())
 }
 
@@ -279,9 +279,9 @@ fn install_shares(shares: MemoryShares, machine: &os::MachineMemory) {
     if shares.is_small() {
         os::reuse_blocks_up_to(SMALL_REUSED_BYTES);
         let pages = memory::scaled(CACHE_PAGES).max(CACHE_PAGES_MIN);
-        db::heap::limit_caches(i32::try_from(pages).unwrap_or(i32::MAX));
+        engine::run::heap::limit_caches(i32::try_from(pages).unwrap_or(i32::MAX));
     }
-    if db::heap::draw_from_budget().is_none() {
+    if engine::run::heap::draw_from_budget().is_none() {
         log::warn!("another library has started SQLite, so its heap has no limit");
     }
 }

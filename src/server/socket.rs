@@ -19,7 +19,7 @@ use crate::common::config::extras::{ExtraConfig, SocketFlags};
 use crate::common::http::{self, Handler, Reply, Request};
 use crate::common::os::fs::{self, Permissions};
 use crate::common::util::advice::advice;
-use crate::engine::db::mark::Mark;
+use crate::engine::files::mark::Mark;
 
 /// The server on the socket. Dropping it removes the socket file and stops the server.
 pub(super) struct UnixSocketServer {

@@ -11,7 +11,7 @@ use super::world::World;
 use super::{DAY, MINUTE};
 use crate::common::os;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::{BackupCandidates, FetchError, TimelineOptions};
 

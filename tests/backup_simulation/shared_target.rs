@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::snapshot::{self, Limits, Pins};
+use crate::engine::export::snapshot::{self, Limits, Pins};
+use crate::engine::files::lineage::Lineage;
 use crate::node::Content;
 use crate::recovery::archive::NotLeading;
 use crate::recovery::backup::config;

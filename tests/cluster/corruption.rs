@@ -95,7 +95,7 @@ fn assert_not_served(cluster: &Cluster, number: usize) {
 fn corrupt_undetectably(cluster: &Cluster, number: usize) {
     corrupt_needle(cluster, number);
     let dir = cluster.node(number).directory().join("db");
-    let mark = quorlite::engine::db::mark::Mark::read(&dir).expect("it has a mark");
+    let mark = quorlite::engine::files::mark::Mark::read(&dir).expect("it has a mark");
     mark.write(&dir).expect("it can be written");
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorlite::engine::db::mark::Mark;
+use quorlite::engine::files::mark::Mark;
 
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};

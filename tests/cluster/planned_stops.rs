@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use quorlite::engine::db::delta;
+use quorlite::engine::export::delta;
 use serde_json::json;
 
 use super::harness::{Cluster, NetworkKind, Plan};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorlite::engine::db::readers::{Gone, QueryOptions, ReadError, Readers};
+use quorlite::engine::query::readers::{Gone, QueryOptions, ReadError, Readers};
 
 use crate::database::support::{Database, never_disconnected, query, rows, show, statement};
 

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorlite::engine::db::fault::FaultKind;
-use quorlite::engine::db::readers::QueryOptions;
-use quorlite::engine::db::scan;
+use quorlite::engine::query::readers::QueryOptions;
+use quorlite::engine::run::fault::FaultKind;
+use quorlite::engine::sql::scan;
 use quorlite::replication::command::Batch;
 
 use crate::database::support::{Database, batch, query, show, task};

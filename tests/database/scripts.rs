@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use quorlite::engine::db::fault::Fault;
+use quorlite::engine::run::fault::Fault;
 use quorlite::replication::command::Stamp;
 
 use crate::database::support::{Database, show};

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorlite::engine::db::apply::{Applied, Applier, Task};
-use quorlite::engine::db::connection::WriterSettings;
-use quorlite::engine::db::instruction_limit::Interrupter;
-use quorlite::engine::db::outcome::{Outcome, Rows, StatementResult};
-use quorlite::engine::db::readers::{Gone, QueryOptions, Readers};
+use quorlite::engine::query::readers::{Gone, QueryOptions, Readers};
+use quorlite::engine::run::connection::WriterSettings;
+use quorlite::engine::run::instruction_limit::Interrupter;
+use quorlite::engine::run::outcome::{Outcome, Rows, StatementResult};
+use quorlite::engine::write::apply::{Applied, Applier, Task};
 use quorlite::replication::command::{Batch, Stamp, Statement, Value};
 use quorlite::replication::raft::EntryId;
 use tempfile::TempDir;

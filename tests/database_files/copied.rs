@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::SystemTime;
 
-use quorlite::engine::db::mark::{Mark, State};
-use quorlite::engine::db::{recovery, replace};
+use quorlite::engine::files::mark::{Mark, State};
+use quorlite::engine::files::{recovery, replace};
 use tempfile::TempDir;
 
 use crate::database_files::support::{Node, crash_image, temp_dir, unlimited_pins};

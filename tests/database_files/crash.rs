@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use quorlite::engine::db::mark::{Mark, State};
-use quorlite::engine::db::recovery::{self, RecoveryError};
+use quorlite::engine::files::mark::{Mark, State};
+use quorlite::engine::files::recovery::{self, RecoveryError};
 
 use crate::database_files::support::{
     Node, assert_intact, crash_image, file_with_suffix, open_writer, query, temp_dir,

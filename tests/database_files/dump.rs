@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
 
-use quorlite::engine::db::dump::{self, Selection};
+use quorlite::engine::export::dump::{self, Selection};
 use rusqlite::Connection;
 
 use crate::database_files::support::{
@@ -224,7 +224,7 @@ fn a_utf16_database_round_trips() {
              CREATE TABLE t(a); INSERT INTO t VALUES(char(8364)||'x'),('a'||char(0)||'b'),('');",
         )
         .unwrap();
-    let snapshot = quorlite::engine::db::snapshot::connect(&path).unwrap();
+    let snapshot = quorlite::engine::export::snapshot::connect(&path).unwrap();
     let at = quorlite::replication::raft::EntryId::default();
     let snapshot = snapshot.pin(at, &unlimited_pins()).unwrap();
     let mut text = Vec::new();

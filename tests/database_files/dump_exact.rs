@@ -5,12 +5,12 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::Command;
 
-use quorlite::engine::db::apply::Applier;
-use quorlite::engine::db::connection::WriterSettings;
-use quorlite::engine::db::dump::{self, Selection};
-use quorlite::engine::db::instruction_limit::Interrupter;
-use quorlite::engine::db::outcome::StatementResult;
-use quorlite::engine::db::snapshot;
+use quorlite::engine::export::dump::{self, Selection};
+use quorlite::engine::export::snapshot;
+use quorlite::engine::run::connection::WriterSettings;
+use quorlite::engine::run::instruction_limit::Interrupter;
+use quorlite::engine::run::outcome::StatementResult;
+use quorlite::engine::write::apply::Applier;
 use quorlite::replication::command::Stamp;
 use quorlite::replication::raft::EntryId;
 use rusqlite::Connection;

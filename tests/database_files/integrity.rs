@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorlite::engine::db::load::{self, LoadError};
+use quorlite::engine::check::load::{self, LoadError};
 use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
@@ -314,7 +314,7 @@ fn a_name_in_latin_1_is_accepted() {
     let sql = "CREATE TABLE caf_(a UNIQUE); CREATE INDEX i ON caf_(a)";
     let path = create_latin_1_database(home.path(), sql);
     load::check(&path, || true).unwrap();
-    let elements = quorlite::engine::db::inventory::elements(&path).unwrap();
+    let elements = quorlite::engine::check::inventory::elements(&path).unwrap();
     assert_eq!((elements.len(), elements[0].name.as_str()), (2, "caf\u{fffd}"));
 }
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use quorlite::engine::db::load::{self, LoadError};
-use quorlite::engine::db::upload::{Kind, Room, Upload};
+use quorlite::engine::check::load::{self, LoadError};
+use quorlite::engine::check::upload::{Kind, Room, Upload};
 use rusqlite::Connection;
 
 use crate::database_files::support::{assert_intact, query, temp_dir};

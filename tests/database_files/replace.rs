@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorlite::engine::db::mark::Mark;
-use quorlite::engine::db::replace::{self, ReplaceError};
+use quorlite::engine::files::mark::Mark;
+use quorlite::engine::files::replace::{self, ReplaceError};
 use rusqlite::Connection;
 
 use crate::database_files::support::{

@@ -8,10 +8,10 @@ use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
 use flate2::read::MultiGzDecoder;
-use quorlite::engine::db::dump::{self, Selection};
-use quorlite::engine::db::pages::{Journal, Pages};
-use quorlite::engine::db::snapshot::{Breach, Limits, Pins, WAL_BYTES_WORTH_FREEING};
-use quorlite::engine::db::{compress, vacuum};
+use quorlite::engine::export::dump::{self, Selection};
+use quorlite::engine::export::pages::{Journal, Pages};
+use quorlite::engine::export::snapshot::{Breach, Limits, Pins, WAL_BYTES_WORTH_FREEING};
+use quorlite::engine::export::{compress, vacuum};
 use rusqlite::Connection;
 
 use crate::database_files::support::{
@@ -97,7 +97,7 @@ fn extreme_page_sizes_and_an_empty_database_can_be_streamed() {
         for index in 1..400 {
             connection.execute_batch(&insert_into_both(index)).unwrap();
         }
-        let pinned = quorlite::engine::db::snapshot::connect(&path).unwrap();
+        let pinned = quorlite::engine::export::snapshot::connect(&path).unwrap();
         let at = quorlite::replication::raft::EntryId::default();
         let snapshot = pinned.pin(at, &unlimited_pins()).unwrap();
         let mut bytes = Vec::new();

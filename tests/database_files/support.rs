@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorlite::engine::db::checkpoint::{Checkpoint, Marked};
-use quorlite::engine::db::mark::Standing;
-use quorlite::engine::db::recovery;
-use quorlite::engine::db::snapshot::{self, Limits, Pins, Snapshot};
+use quorlite::engine::export::snapshot::{self, Limits, Pins, Snapshot};
+use quorlite::engine::files::checkpoint::{Checkpoint, Marked};
+use quorlite::engine::files::mark::Standing;
+use quorlite::engine::files::recovery;
 use quorlite::replication::raft::EntryId;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;

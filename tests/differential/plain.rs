@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorlite::engine::db::outcome::{Rows, StatementResult};
+use quorlite::engine::run::outcome::{Rows, StatementResult};
 use quorlite::replication::command::{Parameters, Statement, Value};
 use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::{fmt, fs};
 
-use quorlite::engine::db::outcome::StatementResult;
+use quorlite::engine::run::outcome::StatementResult;
 use quorlite::replication::command::{Statement, Value};
 use rusqlite::{Connection, OpenFlags};
 
@@ -106,7 +106,7 @@ impl SeedRun<'_> {
         let mut requests: Vec<_> = (0..count).map(|_| self.generator.write()).collect();
         // The grammar writes a change of the setting `fk` as a request with only that pragma.
         requests.retain(|request| {
-            let Some(is_on) = quorlite::engine::db::part::foreign_keys(&request.statements[0].sql)
+            let Some(is_on) = quorlite::engine::sql::part::foreign_keys(&request.statements[0].sql)
             else {
                 return true;
             };

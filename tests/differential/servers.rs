@@ -1,6 +1,6 @@
 //! Runs the differential test on a cluster of real processes. Requests go to each node in turn.
 
-use quorlite::engine::db::outcome::{Rows, StatementResult};
+use quorlite::engine::run::outcome::{Rows, StatementResult};
 use quorlite::replication::command::{Parameters, Statement, Value};
 use serde_json::{Value as Json, json};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorlite::api::forward::{Forwarder, Gate, Lookup, Outgoing, Terms, Upload};
 use quorlite::api::{self, QueueSettings, QueueThread};
 use quorlite::common::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
-use quorlite::engine::db::snapshot;
+use quorlite::engine::export::snapshot;
 use quorlite::node::{self, Node};
 
 use crate::forwarding::support::{expect_response, leader_at, terms};

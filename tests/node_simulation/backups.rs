@@ -9,8 +9,8 @@ use rusqlite::Connection;
 use super::invariants::read_state;
 use super::node::{PendingPin, RunningNode};
 use super::world::World;
-use crate::engine::db::pages::{Journal, Pages};
-use crate::engine::db::snapshot::{self, Snapshot};
+use crate::engine::export::pages::{Journal, Pages};
+use crate::engine::export::snapshot::{self, Snapshot};
 use crate::node::messages::WriterMessage;
 use crate::replication::raft::Index;
 

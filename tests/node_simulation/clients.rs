@@ -12,7 +12,7 @@ use serde_json::json;
 use super::node::Node;
 use super::random::Random;
 use super::serializability::TABLES;
-use crate::engine::db::outcome::{Outcome, StatementResult};
+use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::node::loads::{Replaces, StagedBody};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{self, Proposal};

@@ -14,9 +14,10 @@ use std::sync::{Arc, Mutex, Weak};
 use super::random::{Random, to_usize};
 use super::world::World;
 use crate::common::os::lock;
-use crate::engine::db::mark::Mark;
-use crate::engine::db::readers::Readers;
-use crate::engine::db::{PageId, PageSource};
+use crate::engine::files::checksum::PageId;
+use crate::engine::files::healing::PageSource;
+use crate::engine::files::mark::Mark;
+use crate::engine::query::readers::Readers;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::replication::raft::Index;
 

@@ -22,9 +22,9 @@ use super::network::{
     Endpoint, FullSnapshot, InFlight, OutboxItem, Packet, SimulatedLinks, SimulatedOutbox,
 };
 use crate::common::os::lock;
-use crate::engine::db::fault::Fault;
-use crate::engine::db::meanwhile::do_meanwhile;
-use crate::engine::db::snapshot::Limits;
+use crate::engine::export::snapshot::Limits;
+use crate::engine::run::fault::Fault;
+use crate::engine::run::meanwhile::do_meanwhile;
 use crate::node::bodies::BodyRefs;
 use crate::node::identity::startup;
 use crate::node::peer_requests::PeerInbox;
@@ -44,7 +44,7 @@ const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
 pub(super) type PendingPin =
-    oneshot::Receiver<Result<crate::engine::db::snapshot::Snapshot, Fault>>;
+    oneshot::Receiver<Result<crate::engine::export::snapshot::Snapshot, Fault>>;
 
 /// A peer that is waiting for this node's response.
 pub(super) struct WaitingPeer {

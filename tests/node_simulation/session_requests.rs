@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crossbeam_channel::{Receiver, bounded};
 
 use crate::common::memory::MemoryTimeout;
-use crate::engine::db::session::SessionStep;
-use crate::engine::db::session_step::ResultBudget;
+use crate::engine::run::session_step::ResultBudget;
+use crate::engine::session::SessionStep;
 use crate::node::handle::HandleInner;
 use crate::node::messages::ConsensusEvent;
 use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};

@@ -10,7 +10,7 @@ use super::scripts::{self, Effect, Script};
 use super::serializability::{TransactionOutcome, TransactionRecord};
 use super::session_requests::{PolledRequest, no_answer};
 use super::world::World;
-use crate::engine::db::session::{SessionContext, SessionStep, SessionStepResult, StepCondition};
+use crate::engine::session::{SessionContext, SessionStep, SessionStepResult, StepCondition};
 use crate::node::requests::ProposeError;
 use crate::node::sessions::request::{LOST, lost};
 use crate::node::sessions::session::Session;

@@ -45,7 +45,7 @@ fn stopped_with(statements: &[&str], signal: Signal) -> Server {
 }
 
 fn wal_of(server: &Server) -> std::path::PathBuf {
-    quorlite::engine::db::wal::path_of(&corrupt::database_in(server.directory()))
+    quorlite::engine::files::wal::path_of(&corrupt::database_in(server.directory()))
 }
 
 fn erase_page_with(server: &Server, text: &str) {

@@ -262,7 +262,7 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
     // Rewrite the checkpoint record (`Mark`) as an older release wrote it, without the sum over the
     // page checksums.
     let dir = server.directory().join("db");
-    quorlite::engine::db::mark::Mark::read(&dir).unwrap().write(&dir).unwrap();
+    quorlite::engine::files::mark::Mark::read(&dir).unwrap().write(&dir).unwrap();
     server.start();
     let report = scrub(&server);
     let findings = report["findings"].as_array().expect("a list");
@@ -349,7 +349,7 @@ fn neither_rescue_nor_undo_treats_a_damaged_page_as_intact() {
     server.kill9();
     corrupt_needle(&server);
     // Remove the WAL, because an old frame in it would restore the page.
-    std::fs::remove_file(quorlite::engine::db::wal::path_of(&corrupt::database_in(
+    std::fs::remove_file(quorlite::engine::files::wal::path_of(&corrupt::database_in(
         server.directory(),
     )))
     .ok();

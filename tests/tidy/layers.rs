@@ -21,7 +21,7 @@ const COMPONENTS: [&str; 9] = [
 ];
 
 /// The components that consist of several modules in `LAYERS`. Each other one is a single module.
-const GROUPS: [&str; 5] = ["common", "replication", "engine", "recovery", "integrations"];
+const GROUPS: [&str; 4] = ["common", "replication", "recovery", "integrations"];
 
 /// The other entries of `src/`, which have no place in the order of the components.
 const OUTSIDE: [&str; 4] = ["bin", "fuzz", "lib", "manual"];
@@ -113,7 +113,7 @@ fn planted_imports_are_found() {
     let text = "use crate::replication::storage::log;\n\
                 use crate::common::{os, tls};\n\
                 use crate::{api, node};\n\
-                use crate::db::Mark;\n\
+                use crate::raft::Mark;\n\
                 // crate::api\n";
     let lines = |path| layers(path, text).iter().map(|(line, _)| *line).collect::<Vec<_>>();
     assert_eq!(lines("replication/raft/core.rs"), [1, 2, 2, 3, 3, 4]);

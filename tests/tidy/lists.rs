@@ -8,23 +8,21 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "cdc",
         &[
-            "auth", "command", "db", "fields", "memory", "node", "os", "outbound", "backends",
+            "auth", "command", "engine", "fields", "memory", "node", "os", "outbound", "backends",
             "proxy", "stats", "storage", "text", "tls",
         ],
     ),
-    ("extensions", &["db", "node", "os", "storage"]),
+    ("extensions", &["engine", "node", "os", "storage"]),
     ("config", &["duration", "fields", "manual", "os", "size", "text"]),
     ("discovery", &["auth", "config", "fields", "node", "os", "outbound", "proxy", "text", "tls"]),
     ("duration", &[]),
     ("fields", &["duration", "size"]),
     ("findings", &["os"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    ("db", &["command", "encrypt", "memory", "raft", "stats", "storage", "text", "os"]),
-    ("compare", &["db", "memory", "os", "raft", "text"]),
-    ("salvage", &["compare", "db", "os"]),
+    ("engine", &["command", "encrypt", "memory", "raft", "stats", "storage", "text", "os"]),
     (
         "revert",
-        &["command", "compare", "db", "memory", "node", "os", "raft", "restore", "storage", "text"],
+        &["command", "engine", "memory", "node", "os", "raft", "restore", "storage", "text"],
     ),
     ("encrypt", &["text"]),
     (
@@ -37,22 +35,23 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "archive",
         &[
-            "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "restore",
-            "backends", "storage",
+            "command", "engine", "duration", "encrypt", "fields", "memory", "node", "os",
+            "restore", "backends", "storage",
         ],
     ),
     (
         "restore",
         &[
-            "auth", "command", "db", "encrypt", "fields", "node", "os", "backends", "raft",
+            "auth", "command", "engine", "encrypt", "fields", "node", "os", "backends", "raft",
             "stats", "storage", "text",
         ],
     ),
     (
         "backup",
         &[
-            "archive", "auth", "config", "db", "duration", "encrypt", "fields", "memory", "node",
-            "os", "outbound", "restore", "backends", "proxy", "tls", "stats", "storage", "text",
+            "archive", "auth", "config", "engine", "duration", "encrypt", "fields", "memory",
+            "node", "os", "outbound", "restore", "backends", "proxy", "tls", "stats", "storage",
+            "text",
         ],
     ),
     ("http", &["memory", "os", "tls"]),
@@ -64,11 +63,10 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "node",
         &[
             "command",
-            "db",
+            "engine",
             "duration",
             "memory",
             "raft",
-            "salvage",
             "stats",
             "storage",
             "text",
@@ -80,8 +78,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "auth", "backup", "cdc", "command", "compare", "db", "duration", "encrypt", "http",
-            "memory", "restore", "revert", "node", "stats", "os", "outbound", "text", "tls",
+            "auth", "backup", "cdc", "command", "engine", "duration", "encrypt", "http", "memory",
+            "restore", "revert", "node", "stats", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -94,8 +92,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "backup",
             "cdc",
             "command",
-            "compare",
-            "db",
+            "engine",
             "duration",
             "encrypt",
             "extensions",
@@ -129,8 +126,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 16] = [
-    ("rusqlite", &["engine/compare/", "engine/db/", "recovery/revert/sql/", "engine/salvage/"]),
-    ("libsqlite3_sys", &["engine/db/"]),
+    ("rusqlite", &["engine/", "recovery/revert/sql/"]),
+    ("libsqlite3_sys", &["engine/"]),
     ("tiny_http", &["common/http/"]),
     (
         "ureq",
@@ -183,32 +180,25 @@ pub(super) const UNWATCHED: &[&str] = &[
 ];
 
 /// The folders that own the data directory. Even a question about a path goes through `os::fs`.
-pub(super) const DATA_OWNERS: &[&str] = &[
-    "recovery/archive/",
-    "engine/compare/",
-    "engine/db/",
-    "node/",
-    "recovery/revert/sql/",
-    "engine/salvage/",
-    "replication/storage/",
-];
+pub(super) const DATA_OWNERS: &[&str] =
+    &["recovery/archive/", "engine/", "node/", "recovery/revert/sql/", "replication/storage/"];
 
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[
-    "engine/db/cache/file.rs",
-    "engine/db/cache/slots.rs",
-    "engine/db/capture/hooks.rs",
-    "engine/db/files/mapping.rs",
-    "engine/db/files/resident.rs",
-    "engine/db/locks/virtual_table.rs",
-    "engine/db/run/data_version.rs",
-    "engine/db/vfs_adapter.rs",
-    "engine/db/run/heap.rs",
-    "engine/db/run/mapped_files.rs",
-    "engine/db/run/statement_cache.rs",
-    "engine/db/run/raw.rs",
-    "engine/db/run/series.rs",
-    "engine/db/export/snapshot.rs",
+    "engine/cache/file.rs",
+    "engine/cache/slots.rs",
+    "engine/capture/hooks.rs",
+    "engine/files/mapping.rs",
+    "engine/files/resident.rs",
+    "engine/locks/virtual_table.rs",
+    "engine/run/data_version.rs",
+    "engine/vfs_adapter.rs",
+    "engine/run/heap.rs",
+    "engine/run/mapped_files.rs",
+    "engine/run/statement_cache.rs",
+    "engine/run/raw.rs",
+    "engine/run/series.rs",
+    "engine/export/snapshot.rs",
     "common/os/process_tree.rs",
     "common/os/files.rs",
     "common/os/memory.rs",

@@ -208,7 +208,7 @@ fn words_stay_behind_their_fences() {
 fn files_are_reached_through_one_layer() {
     assert_tidy(&all("src", ".rs", file_access));
     let planted = "use std::fs::File;\nuse std::{fs, io};\na.exists()\nuse crate::os::fs;";
-    assert_eq!(file_access("engine/db/x.rs", planted).len(), 3);
+    assert_eq!(file_access("engine/x.rs", planted).len(), 3);
 }
 
 #[test]

@@ -11,13 +11,13 @@ fn the_rules_find_planted_faults() {
     assert_eq!(lines(&fences("api/x.rs", "use rusqlite::Connection;\n// rusqlite\n")), [1]);
     assert_eq!(lines(&fences("api/x.rs", "let a = \"by \\\" rusqlite\"; // rusqlite\n")), [0; 0]);
     assert_eq!(lines(&fences("api/x.rs", "let a = '\"'; rusqlite::open(\"a\");\n")), [1]);
-    assert_eq!(lines(&fences("engine/db/x.rs", "use rusqlite::Connection;\n")), [0; 0]);
+    assert_eq!(lines(&fences("engine/x.rs", "use rusqlite::Connection;\n")), [0; 0]);
     assert_eq!(
         lines(&fences("replication/raft/x.rs", "a\nlet t = Instant::now();\nstruct Profile;\n")),
         [2]
     );
     assert_eq!(lines(&fences("common/http/x.rs", "unsafe { f() }\n#![deny(unsafe_code)]\n")), [1]);
-    assert_eq!(lines(&fences("engine/db/run/raw.rs", "unsafe { f() }\n")), [0; 0]);
+    assert_eq!(lines(&fences("engine/run/raw.rs", "unsafe { f() }\n")), [0; 0]);
     assert_eq!(lines(&fences("node/x.rs", "println!(\"\");\nfile.sync_data()?;\n")), [1, 2]);
     assert_eq!(lines(&module_doc("use std::fs;\n")), [1]);
     assert_eq!(lines(&module_doc("//! What it is.\n")), [0; 0]);

@@ -17,7 +17,7 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::common::http::Outlet;
 use crate::engine::compare::report::{self, DiffAnswer, DiffRequest};
 use crate::engine::compare::{Comparison, DiffError};
-use crate::engine::db::virtual_file::{self, VirtualDatabase};
+use crate::engine::virtual_file::{self, VirtualDatabase};
 use crate::recovery::restore::{MOMENT_HEADER, Moment, Point};
 
 /// A comparison together with the two states that it reads, in the order old, new.

@@ -17,8 +17,8 @@ use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::common::http::Reply;
 use crate::common::util::stop::Stop;
-use crate::engine::db::history::{self, LoggedStatement};
-use crate::engine::db::lineage::Ancestor;
+use crate::engine::files::lineage::Ancestor;
+use crate::engine::history::{self, LoggedStatement};
 use crate::node::{Handle, Level};
 use crate::recovery::backup::Board;
 use crate::recovery::restore::{

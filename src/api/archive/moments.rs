@@ -23,7 +23,7 @@ use crate::api::params::{Params, QueryFlag, RequestOrigin};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::common::http::Reply;
 use crate::common::memory::MemoryJob;
-use crate::engine::db::readers::{QueryOptions, Readers};
+use crate::engine::query::readers::{QueryOptions, Readers};
 use crate::node::Reading;
 use crate::recovery::restore::{MOMENT_HEADER, Moment};
 

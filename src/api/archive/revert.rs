@@ -31,12 +31,12 @@ use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
+use crate::engine::check::upload::Room;
 use crate::engine::compare::{Counts, DiffError, Difference};
-use crate::engine::db::history::HistoryPage;
-use crate::engine::db::outcome::StatementResult;
-use crate::engine::db::running::{self, RunningWork};
-use crate::engine::db::upload::Room;
-use crate::engine::db::virtual_file::{TempCopy, VirtualDatabase};
+use crate::engine::history::HistoryPage;
+use crate::engine::run::outcome::StatementResult;
+use crate::engine::running::{self, RunningWork};
+use crate::engine::virtual_file::{TempCopy, VirtualDatabase};
 use crate::node::{Accept, Format, Level, WriteOptions};
 use crate::recovery::restore::{Archive, Moment};
 use crate::recovery::revert::{

@@ -20,11 +20,11 @@ use crate::api::params::QueryFlag;
 use crate::api::temp_db::{self, RebuiltState, TempGuard, TempSource};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
-use crate::engine::db::history::{self, HistoryPage};
-use crate::engine::db::state_pages::StatePages;
-use crate::engine::db::undo_log::{UndoError, UndoPoint, UndoReader};
-use crate::engine::db::upload::Room;
-use crate::engine::db::virtual_file::VirtualDatabase;
+use crate::engine::check::upload::Room;
+use crate::engine::history::{self, HistoryPage};
+use crate::engine::state_pages::StatePages;
+use crate::engine::undo_log::{UndoError, UndoPoint, UndoReader};
+use crate::engine::virtual_file::VirtualDatabase;
 use crate::node::{EarlierState, Level};
 use crate::recovery::backup::Board;
 use crate::recovery::restore::{

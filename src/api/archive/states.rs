@@ -22,8 +22,8 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
 use crate::api::{Api, body, temp_db};
 use crate::common::util::streams;
-use crate::engine::db::pages::{Journal, Pages};
-use crate::engine::db::snapshot::Snapshot;
+use crate::engine::export::pages::{Journal, Pages};
+use crate::engine::export::snapshot::Snapshot;
 use crate::node::{Accept, Answer, WriteOptions};
 use crate::recovery::restore::MOMENT_HEADER;
 

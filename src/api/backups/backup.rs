@@ -32,8 +32,8 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::common::http::{Method, Reply};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::lineage;
-use crate::engine::db::pages::Journal;
+use crate::engine::export::pages::Journal;
+use crate::engine::files::lineage;
 use crate::node::{self, Backup, BackupHead, EarlierState, Format, ReadError};
 
 /// Header with the index of the last entry in the backup.

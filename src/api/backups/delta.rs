@@ -6,13 +6,13 @@
 //! | `/db/checksums` | nothing | the checksums of the current database |
 //! | `/db/patch` | a delta against the current database | the result of loading it |
 //!
-//! The node keeps no state between these requests. The formats are defined in `db::delta`. None of
-//! the paths begins with `/db/backup` or `/db/load`, because a server without delta support would
-//! treat the request as one of those routes.
+//! The node keeps no state between these requests. The formats are defined in
+//! `engine::export::delta`. None of the paths begins with `/db/backup` or `/db/load`, because a
+//! server without delta support would treat the request as one of those routes.
 //!
 //! `/db/mirror` serves `quorlite mirror`, which keeps a local SQLite file up to date. The client
 //! first gets a delta and a log position (`compare`), and then polls for the changes after that
-//! position (`follow`). Those formats are defined in `db::mirror`.
+//! position (`follow`). Those formats are defined in `engine::write::mirror`.
 
 use std::io::{Cursor, Read as _};
 use std::time::{Duration, Instant};
@@ -26,9 +26,9 @@ use crate::api::sql::sender::upload_options;
 use crate::common::auth::{Needed, Permission};
 use crate::common::http::Reply;
 use crate::common::{memory, os};
-use crate::engine::db::delta::{self, Checksums, Patched};
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::mirror::MirrorPosition;
+use crate::engine::export::delta::{self, Checksums, Patched};
+use crate::engine::files::lineage::Lineage;
+use crate::engine::write::mirror::MirrorPosition;
 use crate::node::{Accept, Backup, Format, Level, LoadError, MirrorSteps};
 
 const UNSUPPORTED_FORMAT: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \

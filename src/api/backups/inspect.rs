@@ -18,11 +18,11 @@ use crate::api::temp_db;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
-use crate::engine::db::instruction_limit::Interrupter;
-use crate::engine::db::inventory::{self, Element};
-use crate::engine::db::load::{self, LoadError};
-use crate::engine::db::rehearse::{self, RehearsalError};
-use crate::engine::db::upload::{Kind, Room, Upload};
+use crate::engine::check::inventory::{self, Element};
+use crate::engine::check::load::{self, LoadError};
+use crate::engine::check::rehearse::{self, RehearsalError};
+use crate::engine::check::upload::{Kind, Room, Upload};
+use crate::engine::run::instruction_limit::Interrupter;
 
 pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (gone, stop, interrupter) = (call.gone(), Stop::default(), Interrupter::default());

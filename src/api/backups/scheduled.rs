@@ -14,7 +14,7 @@ use crate::api::encode::reply;
 use crate::api::queue::FLUSH_MAX;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::common::http::{Method, Reply};
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::verdict::DataVersion;
 use crate::node::{Level, Member};
 use crate::recovery::backup::{SyncAnswer, SyncRequest};
 use crate::recovery::restore::PinName;

@@ -21,8 +21,8 @@ use crate::api::sql::sender::upload_options;
 use crate::common::http::Method;
 use crate::common::os::UndoTrimming;
 use crate::common::util::stop::Stop;
-use crate::engine::db::history::later_writes::LaterWrites;
-use crate::engine::db::previous::Previous;
+use crate::engine::export::previous::Previous;
+use crate::engine::history::later_writes::LaterWrites;
 use crate::node::{Accept, Answer, LoadError, RestoreLog, WriteOptions, undo_policy};
 use crate::recovery::restore::Moment;
 

@@ -17,7 +17,7 @@ use crate::api::forward::{NodeCallError, NodeCallResult};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::db;
+use crate::engine;
 use crate::node::{Cluster, Member};
 use crate::recovery::backup::BackupsReport;
 
@@ -125,7 +125,7 @@ impl Api {
             trouble: self.node.fault().or_else(|| self.node.damage()).or_else(no_space),
             commit: Some(commit),
             applied: Some(applied),
-            extensions: db::extensions::names(),
+            extensions: engine::run::extensions::names(),
             version: RQLITE_VERSION.to_owned(),
             quorlite_version: Some(VERSION.to_owned()),
             http: self.settings.http_address.clone(),

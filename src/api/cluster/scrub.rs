@@ -21,7 +21,7 @@ use crate::api::params::QueryFlag;
 use crate::api::{Api, body};
 use crate::common::duration;
 use crate::common::http::Reply;
-use crate::engine::db::scrub::Finding;
+use crate::engine::check::scrub::Finding;
 use crate::node::{Comparison, DigestError, ScrubReport};
 
 /// The body limit of `/repair/page`, which fits the largest page when encoded as base64 in JSON.

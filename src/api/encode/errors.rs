@@ -7,7 +7,7 @@
 use super::reply::{NOT_DONE, status_for};
 use crate::common::memory::MemoryShortage;
 use crate::common::util::error_code::ErrorCode;
-use crate::engine::db::running;
+use crate::engine::running;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError, SessionError};
 use crate::recovery::restore::Point;
 

@@ -18,10 +18,10 @@ use super::text::TextFormat;
 use crate::api::params::{Params, QueryFlag};
 use crate::common::http::{Outlet, Reply};
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::db::codes;
-use crate::engine::db::outcome::{Cell, Outcome, Row, StatementResult};
-use crate::engine::db::report::ResultCodes;
-use crate::engine::db::session::StoredTexts;
+use crate::engine::run::codes;
+use crate::engine::run::outcome::{Cell, Outcome, Row, StatementResult};
+use crate::engine::session::StoredTexts;
+use crate::engine::write::report::ResultCodes;
 use crate::replication::command::Value;
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
@@ -329,7 +329,7 @@ impl ResponseSink for Outlet<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::db::outcome::Rows;
+    use crate::engine::run::outcome::Rows;
 
     const PLAIN: ResultOptions = ResultOptions {
         endpoint: SqlEndpoint::Request,

@@ -22,8 +22,8 @@ use super::table::ResultSetEncoder;
 use super::tag::{EtagReceiver, ResultEtag};
 use super::text::TextEncoder;
 use crate::common::http::Outlet;
-use crate::engine::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
-use crate::engine::db::running::{self, ListedWork, WorkSql};
+use crate::engine::run::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
+use crate::engine::running::{self, ListedWork, WorkSql};
 use crate::node::{ReadError, Reading};
 use crate::replication::command::Statement;
 

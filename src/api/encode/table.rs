@@ -10,7 +10,7 @@ use super::json::{
     push_string,
 };
 use super::results::{BlobForm, ResultOptions};
-use crate::engine::db::outcome::{Cell, Columns, Row};
+use crate::engine::run::outcome::{Cell, Columns, Row};
 
 /// The encoder for one result set.
 pub(in crate::api) struct ResultSetEncoder {

@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::api::backups::conditions::WEAK;
 use crate::common::util::hex;
-use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row};
+use crate::engine::run::outcome::{Cell, Columns, Outcome, Receiver, Row};
 
 /// The length of the digest, which makes a collision between two results negligible.
 const TAG_BYTES: usize = 16;

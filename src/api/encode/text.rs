@@ -16,7 +16,7 @@ use super::results::{ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
 use crate::common::util::column_kind::ColumnKind;
 use crate::common::util::separated::{Escaping, FieldWriter, TSV_NULL};
-use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
+use crate::engine::run::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
 use crate::node::ReadError;
 
 /// A value of the parameter `format`.

@@ -54,7 +54,7 @@ const RELAYED: [&str; 27] = [
     "WWW-Authenticate",
     "X-Content-Type-Options",
     error_code::HEADER,
-    crate::engine::db::lineage::HEADER,
+    crate::engine::files::lineage::HEADER,
     error_code::UNDO_BYTES_HEADER,
     error_code::UNDO_LOST_HEADER,
     error_code::WARNING_HEADER,

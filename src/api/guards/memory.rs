@@ -62,7 +62,7 @@ pub(in crate::api) fn status(requests: &MemoryPool, resident_bytes: u64) -> Valu
         "lent_to_cache_bytes": memory::spare().lent_bytes(),
         "body_max_bytes": requests.size_for_one() / BODY_COPIES,
         "schema_max_bytes": shares.schema_bytes_max(),
-        "value_max_bytes": crate::engine::db::connection::written_bytes_max(),
+        "value_max_bytes": crate::engine::run::connection::written_bytes_max(),
     });
     for (name, pool) in [("requests", requests.stats()), ("work", memory::work().stats())] {
         status[name] = json!({

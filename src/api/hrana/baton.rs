@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::common::os;
-use crate::engine::db::session::SessionContext;
+use crate::engine::session::SessionContext;
 use crate::node::SessionKey;
 
 const CHECKSUM_BYTES: usize = 12;
@@ -129,7 +129,7 @@ impl UsedBatons {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::db::session::SessionKind;
+    use crate::engine::session::SessionKind;
 
     #[test]
     fn baton_decodes_only_if_intact_and_for_its_owner() {

@@ -11,13 +11,13 @@
 
 use crate::api::sql::request_state;
 use crate::common::util::advice::advice;
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::connection::has_recursive_triggers;
-use crate::engine::db::lost_state::{LostState, NewRequestSettings};
-use crate::engine::db::pragmas::{Pragma, PragmaPolicy};
-use crate::engine::db::session::{
+use crate::engine::run::connection::has_recursive_triggers;
+use crate::engine::session::{
     SESSION_CLOSES, SessionKind, SessionStep, SessionStepResult, StepAction, StepError,
 };
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::lost_state::{LostState, NewRequestSettings};
+use crate::engine::sql::pragmas::{Pragma, PragmaPolicy};
 use crate::node::Session;
 
 const ROLLED_BACK: &str = "the client closes its session with this request, inside a transaction, \

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::baton::Baton;
 use super::parse::{HranaRequest, SqlSource};
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::session::StepAction;
-use crate::engine::db::splitter::Splitter;
+use crate::engine::session::StepAction;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::splitter::Splitter;
 use crate::node::{Handle, ProposeError, ReadError, SessionError};
 
 pub(super) const MAY_HAVE_COMMITTED: &str =

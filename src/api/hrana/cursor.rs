@@ -16,8 +16,8 @@ use crate::api::encode::reply;
 use crate::api::encode::results::{ResponseSink, RowWithTexts};
 use crate::api::encode::rows::BUFFER_BYTES_MAX;
 use crate::common::http::Reply;
-use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
-use crate::engine::db::session::{SessionStepResult, StepError, StepOutput};
+use crate::engine::run::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
+use crate::engine::session::{SessionStepResult, StepError, StepOutput};
 
 /// Builds the streamed response, which also runs the query in `caller.streamed`, if there is one.
 pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineResponse) -> Reply {

@@ -13,8 +13,8 @@ use crate::api::encode::chunked::{self, Spill};
 use crate::api::encode::json::{
     push_array, push_integer, push_positions, push_string, push_unsigned,
 };
-use crate::engine::db::outcome::{Cell, Rows};
-use crate::engine::db::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
+use crate::engine::run::outcome::{Cell, Rows};
+use crate::engine::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
 use crate::replication::command::Value;
 
 pub(super) const VEC_WRITE_INFALLIBLE: &str = "a Vec takes everything";

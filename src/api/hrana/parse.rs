@@ -19,8 +19,8 @@ use serde_json::value::RawValue;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions};
 use crate::api::guards::memory::BODY_COPIES;
 use crate::api::params::Params;
-use crate::engine::db::outcome::{Outcome, Rows, StatementResult};
-use crate::engine::db::session::{StepCondition, StoredTexts};
+use crate::engine::run::outcome::{Outcome, Rows, StatementResult};
+use crate::engine::session::{StepCondition, StoredTexts};
 use crate::replication::command::{Parameters, Value};
 
 /// Accepts base64 with or without padding, because clients differ.

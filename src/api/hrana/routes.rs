@@ -30,8 +30,8 @@ use crate::common::http::{Content, Reply, Request};
 use crate::common::memory::Reservation;
 use crate::common::settings::Setting;
 use crate::common::util::error_code::FOREIGN_KEYS_HEADER;
-use crate::engine::db::session::{SessionStepResult, StepError};
-use crate::engine::db::session_step::ResultBudget;
+use crate::engine::run::session_step::ResultBudget;
+use crate::engine::session::{SessionStepResult, StepError};
 use crate::node::{ClientRequestState, SessionClient};
 
 /// The content type has no charset, because the JavaScript client otherwise does not read an error

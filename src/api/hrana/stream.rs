@@ -18,13 +18,13 @@ use crate::common::memory::{MemoryShortage, Reservation};
 use crate::common::os;
 use crate::common::util::error_code::ErrorCode;
 use crate::common::util::sql_cause::NOT_PERMITTED;
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::running::WorkClient;
-use crate::engine::db::session::{
+use crate::engine::running::WorkClient;
+use crate::engine::session::{
     SessionContext, SessionKind, SessionStep, SessionStepResult, StepAction, StepCondition,
     StepError,
 };
-use crate::engine::db::splitter::Splitter;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::splitter::Splitter;
 use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
 use crate::replication::command::{self, Parameters};
 

@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use super::baton;
 use super::stream::{HranaCaller, PipelineError};
 use crate::common::os;
-use crate::engine::db::session::StepError;
+use crate::engine::session::StepError;
 use crate::node::{ActiveTicket, CommitReceipt, ReadError, SessionError, TicketOutcome};
 
 /// The number of used tickets that are remembered, at about 80 bytes each. Older tickets expire,

@@ -20,7 +20,7 @@ use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
 use crate::common::util::utc;
 use crate::common::{auth, duration, os, stats};
-use crate::engine::db;
+use crate::engine;
 use crate::node::{DatabaseStatus, Status};
 
 /// Timeout for probing the leader.
@@ -362,7 +362,7 @@ fn sqlite3(database: &DatabaseStatus) -> Value {
         "compile_options": database.compile_options,
         "db_size": database.bytes,
         "db_size_friendly": format_size(database.bytes),
-        "extensions": db::extensions::names(),
+        "extensions": engine::run::extensions::names(),
         "last_modified": format_unix_ms(database.modified_unix_milliseconds),
         "mem_stats": {
             "freelist_count": database.freelist_count,

@@ -22,7 +22,7 @@ use crate::api::sql::statements::check_legacy;
 use crate::api::sql::untyped;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::query_log;
+use crate::engine::run::query_log;
 use crate::node::undo_policy;
 use crate::replication::command::BadBody;
 

@@ -9,10 +9,10 @@ use crate::api::Limits;
 use crate::api::body::Submission;
 use crate::common::http::Reply;
 use crate::common::memory::Reservation;
-use crate::engine::db::history::REQUEST_SEPARATOR;
-use crate::engine::db::lexer::{Kind, Tokens};
-use crate::engine::db::query_log::SqlSender;
-use crate::engine::db::scan::{contains, must_run_alone};
+use crate::engine::history::REQUEST_SEPARATOR;
+use crate::engine::run::query_log::SqlSender;
+use crate::engine::sql::lexer::{Kind, Tokens};
+use crate::engine::sql::scan::{contains, must_run_alone};
 use crate::replication::command::sender::{CALLER_IDS_BYTES_MAX, WriteSender};
 use crate::replication::command::{Asked, Statement, parse_statements};
 

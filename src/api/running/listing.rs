@@ -10,7 +10,7 @@ use crate::api::params::RequestOrigin;
 use crate::common::http::{Content, Reply, Request};
 use crate::common::util::error_code::{QUEUED_HEADER, TAG_HEADER};
 use crate::common::util::streams::FnReader;
-use crate::engine::db::running::{ListedWork, QUEUED, WorkClient, WorkKind, WorkPhase};
+use crate::engine::running::{ListedWork, QUEUED, WorkClient, WorkKind, WorkPhase};
 
 impl RouteCall<'_, '_> {
     /// Registers the work of an authorised request.

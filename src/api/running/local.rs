@@ -16,7 +16,7 @@ use crate::common::auth::{Credentials, KILL, OWN_WORK, Verdict};
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::http::{Reply, Request};
 use crate::common::os;
-use crate::engine::db::running::{KillOutcome, RunningWork, WorkId, WorkPhase};
+use crate::engine::running::{KillOutcome, RunningWork, WorkId, WorkPhase};
 
 /// Work that has blocked writes for this long is reported by `doctor`. No ordinary write takes
 /// nearly as long.

@@ -20,7 +20,7 @@ use crate::api::cleartext::REMEDY;
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::common::os;
-use crate::engine::db::running::{KillOutcome, WorkId};
+use crate::engine::running::{KillOutcome, WorkId};
 
 /// The longest time for which an unresponsive member delays the list.
 const LIST_WAIT_MAX: Duration = Duration::from_secs(2);

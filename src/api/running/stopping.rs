@@ -10,7 +10,7 @@ use crossbeam_channel::RecvTimeoutError;
 
 use crate::api::Api;
 use crate::common::os;
-use crate::engine::db::running::QUEUED;
+use crate::engine::running::QUEUED;
 
 /// Work that blocks writes for this long is killed. No ordinary write takes as long, even on a slow
 /// SD card.

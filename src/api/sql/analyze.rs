@@ -18,7 +18,7 @@ use crate::api::params::{Params, QueryFlag};
 use crate::common::http::Method;
 use crate::common::os;
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::db::lexer::{Kind, Token, Tokens};
+use crate::engine::sql::lexer::{Kind, Token, Tokens};
 use crate::node::ReadError;
 use crate::replication::command::Statement;
 

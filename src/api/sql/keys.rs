@@ -1,5 +1,6 @@
 //! Handles the header `Idempotency-Key`, with which a client can safely repeat a write: the write
-//! runs only once, and a repeat gets the stored response. `db::idempotency` stores the keys.
+//! runs only once, and a repeat gets the stored response. `engine::write::idempotency` stores the
+//! keys.
 //!
 //! A server of an older release would ignore the header and run the write again. A request with the
 //! header is therefore forwarded or redirected to a path under `/db/once/`, which such a server
@@ -13,10 +14,10 @@ use crate::api::call::RouteCall;
 use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::common::http::{Reply, Request};
-use crate::engine::db::idempotency::{
+use crate::engine::keys::PLAIN;
+use crate::engine::write::idempotency::{
     AGE_SECONDS, ANSWER_BYTES_MAX, IdempotencyKey, KEY_RULE, SLOTS_MAX, SkipReason, is_key,
 };
-use crate::engine::db::keys::PLAIN;
 use crate::replication::command::Batch;
 
 const HEADER: &str = "Idempotency-Key";

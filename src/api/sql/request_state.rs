@@ -1,19 +1,20 @@
 //! The rules of rqlite's routes for pragmas and temporary objects, which end with their request.
 //!
-//! A request that would lose such state before using it is refused (see `db::lost_state`). There is
-//! one exception, because rqlite's backup guide teaches it: a request to `/db/execute` that holds
-//! only `PRAGMA foreign_keys=ON` turns on the cluster's setting `fk`.
+//! A request that would lose such state before using it is refused (see `engine::sql::lost_state`).
+//! There is one exception, because rqlite's backup guide teaches it: a request to `/db/execute`
+//! that holds only `PRAGMA foreign_keys=ON` turns on the cluster's setting `fk`.
 
 use crate::api::encode::results::SqlEndpoint;
 use crate::common::util::advice::advice;
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::connection::has_recursive_triggers;
-use crate::engine::db::lost_state::{LostState, NewRequestSettings};
-use crate::engine::db::splitter::Splitter;
+use crate::engine::run::connection::has_recursive_triggers;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::lost_state::{LostState, NewRequestSettings};
+use crate::engine::sql::splitter::Splitter;
 use crate::node::Handle;
 use crate::replication::command::Statement;
 
-/// Precedes the command with which an error ends, so that the client can add its connection options.
+/// Precedes the command with which an error ends, so that the client can add its connection
+/// options.
 pub(crate) const BEFORE_COMMAND: &str = "change the whole cluster with: ";
 
 /// Whether the request turns on the cluster's setting `fk`.

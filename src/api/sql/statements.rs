@@ -25,11 +25,11 @@ use crate::common::http::{Method, Reply};
 use crate::common::memory::{self, MemoryJob, MemoryShortage, Reservation};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::history::REQUEST_SEPARATOR;
-use crate::engine::db::idempotency::SkipReason;
-use crate::engine::db::outcome::{Outcome, StatementResult};
-use crate::engine::db::report::{RequestReport, ResultCodes};
-use crate::engine::db::running::{WorkKind, WorkSql};
+use crate::engine::history::REQUEST_SEPARATOR;
+use crate::engine::run::outcome::{Outcome, StatementResult};
+use crate::engine::running::{WorkKind, WorkSql};
+use crate::engine::write::idempotency::SkipReason;
+use crate::engine::write::report::{RequestReport, ResultCodes};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
 use crate::replication::command::{Batch, Statement};
 

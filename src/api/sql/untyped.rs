@@ -2,7 +2,7 @@
 //!
 //! The types are chosen before the request enters the queue or the log, and its JSON is rewritten
 //! with them. Whatever reads the log later, such as `history` and `revert`, sees the values that
-//! were bound. The rules are in `engine::db::run::untyped`.
+//! were bound. The rules are in `engine::run::untyped`.
 
 use serde_json::{Value as Json, json};
 

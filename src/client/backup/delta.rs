@@ -22,7 +22,7 @@ use crate::client::connection::{OpenedBody, ServerResponse};
 use crate::client::failure::{Failure, Status};
 use crate::common::os::fs::File;
 use crate::common::util::streams;
-use crate::engine::db::delta::{self, Patched};
+use crate::engine::export::delta::{self, Patched};
 
 /// The old backup that a delta builds on.
 pub(super) struct DeltaBase {

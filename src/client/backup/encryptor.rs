@@ -17,9 +17,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::download::Downloaded;
 use crate::client::failure::Failure;
-use crate::client::inspect::unwritable;
-use crate::client::interrupt::TempPath;
-use crate::client::{inspect, private_dir};
+use crate::client::input::inspect;
+use crate::client::input::inspect::unwritable;
+use crate::client::signals::interrupt::TempPath;
+use crate::client::temporary::private_dir;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::{self, File};

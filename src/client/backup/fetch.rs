@@ -24,12 +24,13 @@ use crate::client::connection::{
     CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
 use crate::client::failure::{Failure, Status};
+use crate::client::input::decrypt;
+use crate::client::temporary::private_dir;
 use crate::client::terminal::Terminal;
-use crate::client::{decrypt, private_dir};
 use crate::common::encrypt::Recipients;
 use crate::common::os;
-use crate::engine::db::lineage::{self, Lineage};
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::lineage::{self, Lineage};
+use crate::engine::files::verdict::DataVersion;
 use crate::replication::storage::pacing::WriteBehind;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries

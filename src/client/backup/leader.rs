@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::fetch::BackupRequest;
 use crate::client::connection::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};
-use crate::engine::db::delta;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::engine::export::delta;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 
 /// Long enough for an election. The wait is limited because a backup must work without a leader.
 const WAIT_MAX: Duration = Duration::from_secs(10);

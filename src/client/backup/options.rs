@@ -9,9 +9,9 @@ use std::time::Duration;
 use super::destination::{BackupOutput, FileDestination, stream_at};
 use super::run;
 use super::source::{BackupFileFormat, BackupSpec, SourceNode};
+use crate::client::command_line::values::{BadValue, read_duration, read_size};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::values::{BadValue, read_duration, read_size};
 use crate::common::encrypt::Recipients;
 
 /// Options shared by backup and dump.

@@ -16,14 +16,14 @@ use jiff::Timestamp;
 use super::recovery::{how_to_compare, how_to_restore};
 use super::source::is_dump;
 use crate::client::connection::ConnectionSettings;
-use crate::client::inspect;
-use crate::client::sidecar::{self, Sidecar};
+use crate::client::input::inspect;
+use crate::client::input::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::common::encrypt::is_encrypted;
 use crate::common::os::fs::{self, File, Metadata};
-use crate::engine::db::mirror::with_suffix;
-use crate::engine::db::upload;
-use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::engine::check::upload;
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
+use crate::engine::write::mirror::with_suffix;
 
 /// The suffix for the copy of a WAL that may belong to another database.
 pub(in crate::client) const UNKNOWN_WAL_ENDING: &str = ".saved-wal";

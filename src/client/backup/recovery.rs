@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use crate::client::connection::ConnectionSettings;
-use crate::client::sidecar::Sidecar;
+use crate::client::input::sidecar::Sidecar;
 use crate::common::util::advice::{Advice, absolute, advice};
 
 /// Returns advice on comparing the file `copy` with the live database. It needs no sidecar.

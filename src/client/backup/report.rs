@@ -12,15 +12,15 @@ use super::download::Downloaded;
 use super::fetch::{BackupHeaders, BackupRequest};
 use super::retention::PrunedFiles;
 use super::source::BackupFileFormat;
+use crate::client::command_line::values::name_of;
 use crate::client::failure::Failure;
-use crate::client::sidecar::{BackupFacts, BackupForm, Sidecar, format_time};
+use crate::client::input::sidecar::{BackupFacts, BackupForm, Sidecar, format_time};
 use crate::client::terminal::warn;
-use crate::client::values::name_of;
 use crate::common::duration::Span;
 use crate::common::encrypt::Recipients;
 use crate::common::util::hex;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::load;
+use crate::engine::check::load;
+use crate::engine::files::lineage::Lineage;
 
 /// A backup that has been downloaded completely.
 pub(super) struct FinishedBackup {

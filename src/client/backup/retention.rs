@@ -17,10 +17,10 @@ use std::time::SystemTime;
 
 use super::destination::{DirLock, FileDestination};
 use crate::client::failure::Failure;
-use crate::client::sidecar::{self, Sidecar};
+use crate::client::input::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::common::os::fs;
-use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::replication::storage::copies;
 
 /// The backups in a directory that match the destination's pattern.
@@ -216,7 +216,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::client::sidecar::BackupFacts;
+    use crate::client::input::sidecar::BackupFacts;
 
     fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> BackupInDir {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);

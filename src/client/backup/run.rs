@@ -31,16 +31,17 @@ use super::report::{FinishedBackup, pruning_summary};
 use super::retention::{BackupDir, PrunedFiles};
 use super::source::{BackupFileFormat, BackupSpec};
 use crate::client::failure::{Failure, Status};
-use crate::client::inspect::{self, VerifiedFile};
+use crate::client::input::inspect::{self, VerifiedFile};
+use crate::client::input::sidecar::Sidecar;
+use crate::client::output::read_ahead;
 use crate::client::session::Session;
-use crate::client::sidecar::Sidecar;
+use crate::client::temporary::private_dir;
 use crate::client::terminal::{Terminal, warn};
-use crate::client::{private_dir, read_ahead};
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::File;
-use crate::engine::db::upload::Kind;
-use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::engine::check::upload::Kind;
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::replication::storage::{copies, durable};
 
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.

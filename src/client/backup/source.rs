@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::client::command_line::values::name_of;
 use crate::client::connection::{
     BadAddress, Client, ConnectionSettings, Scheme, read_url, with_query,
 };
 use crate::client::failure::Failure;
-use crate::client::values::name_of;
-use crate::engine::db::load::LoadError;
-use crate::engine::db::upload;
+use crate::engine::check::load::LoadError;
+use crate::engine::check::upload;
 
 /// The format of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]

@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
-use crate::client::interrupt::TempPath;
+use crate::client::signals::interrupt::TempPath;
 use crate::common::os::fs::{self, File, Metadata, OpenOptions};
 use crate::common::os::in_use::{self, Claim};
 

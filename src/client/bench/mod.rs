@@ -39,10 +39,10 @@ use self::server::BenchServer;
 use self::shop::{CUSTOMERS_MAX, Shop};
 use self::url::BenchUrl;
 use self::workload::{Dataset, Workload, WorkloadKind};
+use super::command_line::values::{BadValue, read_size};
 use super::failure::Failure;
 use super::session::Session;
 use super::terminal;
-use super::values::{BadValue, read_size};
 use crate::common::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
 
 /// Help text below the options.

@@ -11,7 +11,7 @@ use super::http::{self, BenchConnection, BenchHttpError, ReplyHead};
 use super::sample::{ErrorCounts, median};
 use super::server::{BenchServer, describe, has_error, status_failure};
 use crate::client::failure::Failure;
-use crate::client::inspect;
+use crate::client::input::inspect;
 
 /// Transfers per result line, which shows their median.
 pub(super) const TRANSFERS: usize = 3;

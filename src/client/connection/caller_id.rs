@@ -12,7 +12,7 @@ use std::sync::{LazyLock, Mutex};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::client::temp_files::cache_dir;
+use crate::client::temporary::temp_files::cache_dir;
 use crate::common::os::{self, fs};
 use crate::replication::command::sender::{
     CallerCommand, ID_BITS, NAMED_CALLER, UNFINISHED_HEADER,

@@ -11,8 +11,8 @@ use super::client::{Client, NO_ANSWER};
 use super::request::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::response::ServerResponse;
 use super::settings::ConnectionSettings;
-use crate::client::cancel::{self, CANCEL_WAIT_MAX, KillReply};
 use crate::client::failure::{Failure, Status};
+use crate::client::signals::cancel::{self, CANCEL_WAIT_MAX, KillReply};
 use crate::common::util::error_code::ErrorCode;
 
 /// The timeout for asking what has blocked a write. A frozen member delays the answer by two

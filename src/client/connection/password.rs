@@ -9,7 +9,7 @@ use rustix::termios::{self, LocalModes, OptionalActions, Termios};
 
 use super::settings::UserAndPassword;
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt;
+use crate::client::signals::interrupt;
 use crate::client::terminal::warn;
 use crate::common::os::fs::{self, File};
 use crate::common::text::Utf8;

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use crate::client::spool::Spool;
+use crate::client::temporary::spool::Spool;
 
 /// Whether a request changes the server's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

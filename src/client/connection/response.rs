@@ -13,7 +13,7 @@ use super::send_failure;
 use super::settings::ConnectionSettings;
 use super::sources;
 use crate::client::failure::{Failure, Status};
-use crate::client::read_ahead::{AHEAD_BYTES, ReadAhead};
+use crate::client::output::read_ahead::{AHEAD_BYTES, ReadAhead};
 use crate::client::terminal::print_error;
 use crate::common::auth::Denial;
 use crate::common::util::advice::advice;

@@ -14,9 +14,9 @@ use super::address::{
     parse_node, split,
 };
 use super::{password, sources};
+use crate::client::command_line::values::read_duration;
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
-use crate::client::values::read_duration;
 use crate::common::tls::Trust;
 use crate::common::util::advice::{Advice, absolute, advice};
 

@@ -8,11 +8,11 @@
 use std::path::{Path, PathBuf};
 
 use crate::client::failure::Failure;
-use crate::client::inspect;
-use crate::client::sidecar::{self, Sidecar};
+use crate::client::input::inspect;
+use crate::client::input::sidecar::{self, Sidecar};
 use crate::client::terminal::{Terminal, warn};
 use crate::common::os::fs::File;
-use crate::engine::db::inventory;
+use crate::engine::check::inventory;
 use crate::recovery::restore::RecordedChecksum;
 
 /// Returns the file that a symbolic link points to, or else `path` as the user wrote it.

@@ -14,21 +14,24 @@
 //! | `companions` | compares a backup with its companion files |
 
 mod companions;
+pub(super) mod decrypt;
+pub(super) mod inspect;
+pub(super) mod local;
 mod raw;
+pub(super) mod sidecar;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use self::sidecar::Sidecar;
 use super::connection::OpenedBody;
 use super::failure::Failure;
-use super::interrupt::TempPath;
 use super::session::Session;
-use super::sidecar::Sidecar;
-use super::{decrypt, inspect};
+use super::signals::interrupt::TempPath;
 use crate::common::encrypt;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::mirror;
-use crate::engine::db::upload::{GZIP, check_zstd_window};
+use crate::engine::check::upload::{GZIP, check_zstd_window};
+use crate::engine::files::lineage::Lineage;
+use crate::engine::write::mirror;
 use crate::recovery::restore::old_sidecars;
 
 pub(super) use companions::{check_stdin, described_path, open_text};

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use crate::client::connection::OpenedBody;
 use crate::client::failure::Failure;
-use crate::client::inspect::{self, InodeStamp};
+use crate::client::input::inspect::{self, InodeStamp};
 use crate::common::os::fs::File;
 use crate::common::util::streams;
 

@@ -26,7 +26,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use crate::client::{interrupt, terminal};
+use crate::client::signals::interrupt;
+use crate::client::terminal;
 use crate::common::os::{self, process_tree};
 
 /// The first argument that makes the program run as a guard.

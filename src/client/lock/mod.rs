@@ -26,10 +26,11 @@ use std::time::{Duration, Instant};
 
 use self::guard::{CommandEnd, GuardProcess};
 use self::row::{LockClaim, LockRow, ObservedRow};
+use super::command_line::values::read_duration;
 use super::failure::{Failure, Status};
 use super::session::Session;
-use super::values::read_duration;
-use super::{connection, ctrl_c, terminal};
+use super::signals::ctrl_c;
+use super::{connection, terminal};
 use crate::common::duration;
 use crate::common::os::process_tree::uptime;
 

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
-use crate::client::results::{ResponseBody, StatementReply};
+use crate::client::sender::results::{ResponseBody, StatementReply};
 use crate::client::session::Session;
 use crate::client::sql::WatchRequest;
 use crate::common::os;
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::db::locks::CREATE;
+use crate::engine::locks::CREATE;
 
 /// The leader's clock in milliseconds.
 const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";

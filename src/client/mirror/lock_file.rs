@@ -17,7 +17,7 @@ use crate::client::failure::Failure;
 use crate::common::os;
 use crate::common::os::fs::{File, OpenOptions};
 use crate::common::os::process_tree::uptime;
-use crate::engine::db::mirror::{LOCK_ENDING, with_suffix};
+use crate::engine::write::mirror::{LOCK_ENDING, with_suffix};
 use crate::replication::storage::durable;
 
 /// Interval between writes of the time to the file, and so the maximum error of the age after a

@@ -24,14 +24,14 @@ use super::connection::{
     CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
 };
 use super::failure::{Failure, Status};
-use super::interrupt;
 use super::session::Session;
+use super::signals::interrupt;
 use super::terminal;
 use crate::common::os;
 use crate::common::os::fs;
-use crate::engine::db::delta::{self, Patched};
-use crate::engine::db::mirror as file;
-use crate::engine::db::mirror::{ContentRecord, MirrorError, MirrorPosition, with_suffix};
+use crate::engine::export::delta::{self, Patched};
+use crate::engine::write::mirror as file;
+use crate::engine::write::mirror::{ContentRecord, MirrorError, MirrorPosition, with_suffix};
 use crate::replication::storage::durable;
 
 /// How long one request waits for a change. Between requests, the file is checked and its age is

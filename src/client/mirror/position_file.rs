@@ -19,9 +19,9 @@ use crate::client::backup::PreserveReason;
 use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::common::os::fs::{self, File};
-use crate::engine::db::lineage::{Ancestor, Lineage, TermRange};
-use crate::engine::db::mirror::{LINE_BYTES, MirrorPosition, ORIGIN_ENDING, with_suffix};
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::lineage::{Ancestor, Lineage, TermRange};
+use crate::engine::files::verdict::DataVersion;
+use crate::engine::write::mirror::{LINE_BYTES, MirrorPosition, ORIGIN_ENDING, with_suffix};
 use crate::replication::storage::durable;
 
 /// Identifies a state of a cluster's database.

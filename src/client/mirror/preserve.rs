@@ -10,10 +10,10 @@ use std::path::Path;
 
 use crate::client::backup::{PreserveReason, PreservedFile, UNKNOWN_WAL_ENDING};
 use crate::client::connection::ConnectionSettings;
-use crate::client::interrupt::TempPath;
+use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal;
 use crate::common::os::fs::{self, File};
-use crate::engine::db::mirror::{Mirror, MirrorError, with_suffix};
+use crate::engine::write::mirror::{Mirror, MirrorError, with_suffix};
 use crate::replication::storage::{copies, durable};
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";

@@ -15,11 +15,11 @@ use unicode_width::UnicodeWidthStr as _;
 use super::raw;
 use super::summary::NodeStatus;
 use crate::api::LEADER_LINE;
+use crate::client::command_line::values::read_duration;
 use crate::client::connection::{ClientCall, TimeoutPolicy};
 use crate::client::failure::{self, Failure};
 use crate::client::session::Session;
 use crate::client::terminal;
-use crate::client::values::read_duration;
 use crate::common::duration;
 use crate::common::util::advice::advice;
 

@@ -13,7 +13,8 @@ use crate::api::running::messages::{KilledWork, WorkList, WorkRow};
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::{backups, terminal};
+use crate::client::targets::backups;
+use crate::client::terminal;
 use crate::common::duration;
 
 const PS_DETAILS: &str = "\

@@ -19,18 +19,19 @@ use serde_json::json;
 use crate::api::cluster::messages::{
     LastScrub, PageOffer, PageOutcome, ScrubComparison, ScrubFinding, ScrubState, SkippedTable,
 };
-use crate::client::backups::read;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
-use crate::client::local::LocalDatabase;
+use crate::client::input::inspect;
+use crate::client::input::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
-use crate::client::{inspect, terminal};
+use crate::client::targets::backups::read;
+use crate::client::terminal;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::url_in;
-use crate::engine::db::scrub::Finding;
+use crate::engine::check::scrub::Finding;
 use crate::recovery::backup;
 
 /// The request for the node's scrub state.

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::RowStyle;
 use crate::common::util::hex;
 use crate::common::util::separated::BLOB_PREFIX;
-use crate::engine::db::dump::literal;
+use crate::engine::export::dump::literal;
 
 /// The only key of an object that holds a blob, in base64.
 pub(super) const BLOB: &str = "$blob";

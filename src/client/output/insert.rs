@@ -6,8 +6,8 @@ use std::io::{self, Write};
 
 use super::cell::CellValue;
 use super::{RowStyle, write_rows};
-use crate::client::results::Rows;
-use crate::engine::db::dump::literal;
+use crate::client::sender::results::Rows;
+use crate::engine::export::dump::literal;
 
 pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -> io::Result<()> {
     let head =

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 use super::cell::{BLOB, CellValue, TEXT};
 use super::{RowStyle, write_rows};
-use crate::client::results::Rows;
+use crate::client::sender::results::Rows;
 
 /// Writes an array of objects, one per line.
 pub(super) fn write_array(

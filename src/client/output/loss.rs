@@ -3,7 +3,7 @@
 use serde_json::value::RawValue;
 
 use crate::client::failure::Failure;
-use crate::client::results::Rows;
+use crate::client::sender::results::Rows;
 
 /// How the rows of a response may differ from the stored values.
 #[derive(Debug, thiserror::Error)]

@@ -17,6 +17,8 @@ mod cell;
 mod insert;
 mod json;
 mod loss;
+pub(super) mod read_ahead;
+pub(super) mod screen;
 mod separated;
 mod table;
 
@@ -24,7 +26,7 @@ use std::io::{self, Write};
 
 use serde_json::value::RawValue;
 
-use super::results::Rows;
+use super::sender::results::Rows;
 use super::terminal;
 
 pub(super) use cell::CellValue;

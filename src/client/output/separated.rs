@@ -10,7 +10,7 @@ use std::io::{self, Write};
 
 use super::cell::CellValue;
 use super::{RowFormat, RowStyle, write_rows};
-use crate::client::results::Rows;
+use crate::client::sender::results::Rows;
 use crate::common::util::column_kind::ColumnKind;
 use crate::common::util::separated::{Escaping, FieldWriter, TSV_NULL};
 

@@ -11,8 +11,8 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::cell::CellValue;
 use super::{RowStyle, write_rows};
-use crate::client::results::Rows;
-use crate::client::screen;
+use crate::client::output::screen;
+use crate::client::sender::results::Rows;
 
 /// Writes one part of a result as a table. `widths` holds the column widths from the earlier parts,
 /// and a column is widened if this part needs more space.

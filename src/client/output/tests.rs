@@ -1,7 +1,7 @@
 //! Tests how each output format prints awkward values.
 
 use super::*;
-use crate::client::results::{Results, StatementReply};
+use crate::client::sender::results::{Results, StatementReply};
 
 /// A response with awkward values of every type.
 const ODD: &str = r#"{"results":[{"columns":["n","a","a","w\u003e"],"types":["integer","real","text","blob"],

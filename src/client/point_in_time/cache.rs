@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use super::files::temp_dir_in;
 use super::state::StateInArchive;
 use crate::client::failure::Failure;
-use crate::client::interrupt::TempPath;
-use crate::client::temp_files::cache_dir;
-use crate::client::{inspect, private_dir};
+use crate::client::input::inspect;
+use crate::client::signals::interrupt::TempPath;
+use crate::client::temporary::private_dir;
+use crate::client::temporary::temp_files::cache_dir;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 

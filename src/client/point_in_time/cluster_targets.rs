@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use super::targets::{ARCHIVE_VARIABLE, FoundTargets};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::settings_call;
+use crate::client::settings::settings_call;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::TargetUrl;
 use crate::recovery::backup::{TargetSpec, TargetSummary};

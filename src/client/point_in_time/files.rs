@@ -6,8 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::client::failure::Failure;
-use crate::client::interrupt::TempPath;
-use crate::client::{inspect, temp_files};
+use crate::client::input::inspect;
+use crate::client::signals::interrupt::TempPath;
+use crate::client::temporary::temp_files;
 use crate::common::os::fs;
 use crate::replication::storage::copies;
 

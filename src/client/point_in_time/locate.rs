@@ -19,10 +19,11 @@ use super::state::StateInArchive;
 use super::targets::ARCHIVE_VARIABLE;
 use crate::client::failure::{Failure, Status};
 use crate::client::history::warn_of_shared_entry;
-use crate::client::interrupt::TempPath;
-use crate::client::local::{LocalDatabase, OnBrokenIndex};
+use crate::client::input::inspect;
+use crate::client::input::local::{LocalDatabase, OnBrokenIndex};
+use crate::client::point_in_time::live_cluster;
 use crate::client::session::Session;
-use crate::client::{inspect, live_cluster};
+use crate::client::signals::interrupt::TempPath;
 use crate::recovery::restore::{ArchiveAnswer, Moment, Point};
 
 /// A historical state that has been located, by its source.

@@ -24,6 +24,7 @@
 mod cache;
 mod cluster_targets;
 mod files;
+pub(super) mod live_cluster;
 mod locate;
 mod on_node;
 mod options;

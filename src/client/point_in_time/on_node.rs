@@ -11,12 +11,12 @@ use jiff::Timestamp;
 use super::files::temp_dir_in;
 use crate::client::connection::{Client, ClientCall, ServerResponse, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
-use crate::client::inspect;
-use crate::client::interrupt::TempPath;
-use crate::client::local::{self, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
+use crate::client::input::inspect;
+use crate::client::input::local::{self, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use crate::client::session::Session;
+use crate::client::signals::interrupt::TempPath;
 use crate::common::os::fs;
-use crate::engine::db::lineage::{self, Lineage};
+use crate::engine::files::lineage::{self, Lineage};
 use crate::recovery::restore::{MOMENT_HEADER, Moment, Point, local_time};
 
 /// An example of a timestamp in a node's messages. Only its length is used.

@@ -13,13 +13,13 @@ use super::search::ArchiveOptions;
 use super::state::StateInArchive;
 use super::targets::config_file;
 use crate::client::failure::{Failure, Status};
-use crate::client::inspect;
-use crate::client::interrupt::TempPath;
+use crate::client::input::inspect;
 use crate::client::session::Session;
+use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal::show_logged_warnings;
 use crate::common::os;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{
     self, ArchiveError, BackupCandidates, FetchedBackup, Moment, PinName,

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 
 use super::targets::{ARCHIVE_VARIABLE, config_file, targets_without_waiting};
 use crate::client::failure::Failure;
-use crate::client::live_cluster;
+use crate::client::point_in_time::live_cluster;
 use crate::client::session::Session;
 use crate::client::terminal::{command_line, warn};
 use crate::common::util::advice::advice;

@@ -16,14 +16,15 @@ use super::state::StateInArchive;
 use super::targets::{ARCHIVE_VARIABLE, FoundTargets, config_file, targets};
 use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
+use crate::client::point_in_time::live_cluster;
 use crate::client::session::Session;
+use crate::client::temporary::private_dir;
 use crate::client::terminal::{command_line, warn};
-use crate::client::{live_cluster, private_dir};
 use crate::common::os;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
-use crate::engine::db::history::LoggedStatement;
+use crate::engine::history::LoggedStatement;
 use crate::recovery::restore::{
     Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions,
 };

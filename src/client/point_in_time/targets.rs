@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::cluster_targets;
 use crate::client::failure::Failure;
-use crate::client::inspect;
+use crate::client::input::inspect;
 use crate::client::session::Session;
 use crate::common::util::target_url::{TargetUrl, url_in};
 use crate::recovery::backup::TargetSpec;

@@ -10,9 +10,9 @@ use super::upload::{self, SentUpload};
 use super::{FinishedUpload, UploadOptions};
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
-use crate::client::local::OnBrokenIndex;
+use crate::client::input::local::OnBrokenIndex;
 use crate::client::session::Session;
-use crate::engine::db::upload::Kind;
+use crate::engine::check::upload::Kind;
 
 /// Help text below the options of `boot`.
 const BOOT_HELP: &str = "\

@@ -13,11 +13,11 @@ use super::upload::{RESTORE_ROUTE, SentUpload, check_accepted, explain, send, tr
 use crate::client::connection::{Client, ClientCall, TimeoutPolicy};
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
-use crate::client::inspect;
-use crate::client::interrupt::TempPath;
+use crate::client::input::inspect;
 use crate::client::session::Session;
-use crate::engine::db::delta::{self, Checksums};
-use crate::engine::db::upload::{GZIP, may_be_file};
+use crate::client::signals::interrupt::TempPath;
+use crate::engine::check::upload::{GZIP, may_be_file};
+use crate::engine::export::delta::{self, Checksums};
 
 /// A second attempt succeeds after a single concurrent write. Continuous writes would make further
 /// attempts fail too.

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use super::live::LiveSummary;
 use crate::client::input;
-use crate::client::inspect::VerifiedFile;
-use crate::client::sidecar::{self, Sidecar, format_time};
-use crate::engine::db::inventory::Element;
-use crate::engine::db::upload::Kind;
+use crate::client::input::inspect::VerifiedFile;
+use crate::client::input::sidecar::{self, Sidecar, format_time};
+use crate::engine::check::inventory::Element;
+use crate::engine::check::upload::Kind;
 
 const LABEL_WIDTH: usize = 16;
 

@@ -9,13 +9,13 @@ use std::path::Path;
 use crate::client::connection::ConnectionSettings;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
-use crate::client::inspect::{self, VerifiedFile};
+use crate::client::input::inspect::{self, VerifiedFile};
 use crate::client::session::Session;
 use crate::common::util::advice::{absolute, advice};
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::db::inventory::Element;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::upload::Kind;
+use crate::engine::check::inventory::Element;
+use crate::engine::check::upload::Kind;
+use crate::engine::files::lineage::Lineage;
 
 /// For `--replace`: returns the database that verifying the dump has built, as the file to upload.
 pub(super) fn as_database(

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use crate::client::connection::{Client, ClientCall, SideEffect};
 use crate::client::failure::Failure;
-use crate::client::results::{Results, Rows, StatementReply};
-use crate::engine::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
+use crate::client::sender::results::{Results, Rows, StatementReply};
+use crate::engine::check::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
 
 /// A summary of the live database.
 #[derive(Clone, Debug, PartialEq)]

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
-use crate::client::live_cluster;
+use crate::client::point_in_time::live_cluster;
 use crate::client::session::Session;
 use crate::recovery::restore::Point;
 use crate::recovery::revert::{SameRowsRequest, SameRowsResponse};

@@ -20,17 +20,19 @@ use super::{RestoreCommand, upload};
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
-use crate::client::interrupt::TempPath;
-use crate::client::local::LocalDatabase;
-use crate::client::results::ResponseBody;
+use crate::client::input::inspect;
+use crate::client::input::local::LocalDatabase;
+use crate::client::point_in_time::live_cluster;
 use crate::client::revert::{ConflictsFile, WaysOn};
+use crate::client::sender::results::ResponseBody;
 use crate::client::session::{self, Session};
+use crate::client::signals::interrupt::TempPath;
 use crate::client::sql::followed_tables;
 use crate::client::terminal::warn;
-use crate::client::{diff, inspect, live_cluster, revert};
+use crate::client::{diff, revert};
 use crate::common::util::advice::{Advice, advice};
+use crate::engine::check::rehearse;
 use crate::engine::compare::{Change, DiffError, Purpose, report};
-use crate::engine::db::rehearse;
 use crate::recovery::restore::Point;
 use crate::recovery::revert::{
     ATTEMPTS_MAX, DryRun, Rehearsed, Resolution, RevertError, RevertOptions, RevertPlan,

@@ -12,12 +12,12 @@ use super::{RestoreCommand, upload};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
-use crate::client::inspect;
-use crate::client::local::LocalDatabase;
-use crate::client::results::ResponseBody;
+use crate::client::input::inspect;
+use crate::client::input::local::LocalDatabase;
+use crate::client::sender::results::ResponseBody;
 use crate::client::session::{self, Session};
-use crate::engine::db::dump::TableCopy;
-use crate::engine::db::snapshot::Snapshot;
+use crate::engine::export::dump::TableCopy;
+use crate::engine::export::snapshot::Snapshot;
 
 /// Prefixes of the names that SQLite and Quorlite use for their own tables.
 const RESERVED_PREFIXES: [&str; 2] = ["sqlite_", "quorlite_"];

@@ -16,7 +16,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::common::util::advice::advice;
-use crate::engine::db::history::later_writes::LaterWrites;
+use crate::engine::history::later_writes::LaterWrites;
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -9,8 +9,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::client::failure::{Failure, Status};
-use crate::client::inspect;
-use crate::client::interrupt::TempPath;
+use crate::client::input::inspect;
+use crate::client::signals::interrupt::TempPath;
 use crate::common::os::fs::{self, File};
 use crate::common::util::advice::{Advice, advice};
 use crate::recovery::revert::{ConflictCounts, Resolution, RevertOptions};

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::conflicts_file::{ConflictsFile, WaysOn, with_file};
 use crate::client::failure::{Failure, Status};
-use crate::client::screen;
+use crate::client::output::screen;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::common::util::advice::{Advice, advice};

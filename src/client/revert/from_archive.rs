@@ -13,19 +13,19 @@ use super::dialogue::RevertDialogue;
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
-use crate::client::inspect;
-use crate::client::interrupt::TempPath;
-use crate::client::live_cluster;
-use crate::client::local::LocalDatabase;
+use crate::client::input::inspect;
+use crate::client::input::local::LocalDatabase;
+use crate::client::point_in_time::live_cluster;
 use crate::client::point_in_time::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
 use crate::client::restore::upload;
-use crate::client::results::ResponseBody;
+use crate::client::sender::results::ResponseBody;
 use crate::client::session::Session;
+use crate::client::signals::interrupt::TempPath;
 use crate::common::os;
+use crate::engine::check::rehearse;
 use crate::engine::compare::DiffError;
-use crate::engine::db::history::HistoryPage;
-use crate::engine::db::rehearse;
-use crate::engine::db::virtual_file::TempCopy;
+use crate::engine::history::HistoryPage;
+use crate::engine::virtual_file::TempCopy;
 use crate::recovery::restore::{Archive, Moment};
 use crate::recovery::revert::{
     DryRun, HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal,

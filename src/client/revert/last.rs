@@ -12,7 +12,7 @@ use super::command::RevertCommand;
 use super::dialogue::{AfterPreview, RevertDialogue, command_for};
 use crate::client::connection::{self, CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
-use crate::client::local::RESPONSE_TIMEOUT;
+use crate::client::input::local::RESPONSE_TIMEOUT;
 use crate::client::session::{self, Session};
 use crate::recovery::revert::{LoggedCommand, NewestCommands, RevertTarget};
 

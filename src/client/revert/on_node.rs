@@ -16,9 +16,9 @@ use crate::client::connection::{
     TimeoutPolicy,
 };
 use crate::client::failure::{Failure, Status};
+use crate::client::output::screen;
 use crate::client::point_in_time::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
 use crate::client::restore::upload::LOAD_TIMEOUT;
-use crate::client::screen;
 use crate::client::session::Session;
 use crate::client::terminal::Spinner;
 use crate::common::os;

@@ -10,7 +10,7 @@ use crate::client::sender::{
     AUTOCOMMIT_STATEMENTS_MAX, InputStatement, PendingStatement, REQUEST_BYTES_MAX,
     REQUEST_STATEMENTS_MAX, StatementKind, TransactionRole,
 };
-use crate::engine::db::class::StatementClass;
+use crate::engine::sql::class::StatementClass;
 
 /// The most SQL in a request outside a transaction. Larger requests are no faster.
 const AUTOCOMMIT_BYTES_MAX: usize = 1 << 20;

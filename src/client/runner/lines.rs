@@ -7,7 +7,7 @@
 //! A program may send one line and then wait for the result. A pause in the input therefore ends
 //! the statement too, unless running it early could change the wrong rows.
 
-use crate::engine::db::lexer::{Token, non_blank};
+use crate::engine::sql::lexer::{Token, non_blank};
 
 /// Keywords that start a statement.
 const BEGINNINGS: &str = "ALTER ANALYZE ATTACH BEGIN COMMIT CREATE DELETE DETACH DROP END EXPLAIN \

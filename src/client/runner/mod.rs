@@ -28,23 +28,25 @@ mod intake;
 mod lines;
 mod outcomes;
 mod reader;
+pub(super) mod sql_text;
+pub(super) mod statement_limit;
 mod unused;
 mod wrapper;
 
 use std::io::{self, Write as _};
 
 use self::wrapper::Wrapper;
-use super::cancel;
 use super::failure::{Failure, Status};
 use super::output::Printer;
-use super::results::{Rows, WriteCounts};
+use super::sender::results::{Rows, WriteCounts};
 use super::sender::{
     OnceOptions, PendingStatement, PendingStatements, SendOptions, StatementSender,
 };
 use super::session::Session;
+use super::signals::cancel;
 use super::terminal::print_error;
-use crate::engine::db::lost_state::RequestScan;
-use crate::engine::db::nesting::TransactionNesting;
+use crate::engine::sql::lost_state::RequestScan;
+use crate::engine::sql::nesting::TransactionNesting;
 
 pub(super) use input::Input;
 pub(super) use lines::{may_be_command, outermost};

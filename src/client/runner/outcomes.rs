@@ -8,14 +8,14 @@
 use super::{Delivery, ErrorPlace, Frontend, RunError, RunResult, Runner, TransactionRule};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::Printer;
-use crate::client::results::{Results, StatementReply};
+use crate::client::sender::results::{Results, StatementReply};
 use crate::client::sender::{
     PendingStatement, PendingStatements, SendError, SentRequest, SqlReplies, StatementKind,
     TransactionRole,
 };
 use crate::common::util::error_code::ErrorCode;
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::nesting::TransactionNesting;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::nesting::TransactionNesting;
 
 const GIVES_UP: &str = "--keep-going stops at this error, because the rest of the input may rely \
                         on a transaction or session that is lost";

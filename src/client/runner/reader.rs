@@ -8,12 +8,12 @@ use std::io::{self, BufRead as _, BufReader, Read};
 
 use super::lines;
 use crate::client::failure::Failure;
-use crate::client::sql_text::SqlText;
-use crate::client::statement_limit;
-use crate::engine::db::decoder::Decoder;
-use crate::engine::db::incomplete::is_incomplete;
-use crate::engine::db::scan::first_word;
-use crate::engine::db::splitter::{Splitter, count_lines};
+use crate::client::runner::sql_text::SqlText;
+use crate::client::runner::statement_limit;
+use crate::engine::sql::decoder::Decoder;
+use crate::engine::sql::incomplete::is_incomplete;
+use crate::engine::sql::scan::first_word;
+use crate::engine::sql::splitter::{Splitter, count_lines};
 
 /// The size of the read buffer. It is larger than a chunk of [`SqlText`], so that no pending line
 /// stays hidden in that reader's own buffer. A longer line of SQL is processed in parts.

@@ -1,14 +1,15 @@
 //! Refuses an input that only sets pragmas or creates temporary objects, which end with it.
 //!
-//! The server refuses such a request (see `db::lost_state`), but it cannot know that a session's
-//! input is over. An input that has done other work does not fail, because that work is committed.
+//! The server refuses such a request (see `engine::sql::lost_state`), but it cannot know that a
+//! session's input is over. An input that has done other work does not fail, because that work is
+//! committed.
 
 use super::{Frontend, Runner};
 use crate::api::{BEFORE_COMMAND, describe_lost_state};
 use crate::client::failure::Failure;
-use crate::client::results::StatementReply;
 use crate::client::sender::SqlBatch;
-use crate::engine::db::lost_state::LostState;
+use crate::client::sender::results::StatementReply;
+use crate::engine::sql::lost_state::LostState;
 
 impl<F: Frontend> Runner<'_, F> {
     pub(super) fn follow_state(&mut self, sql: &str) {

@@ -11,8 +11,8 @@
 use super::{Delivery, Frontend, RunResult, Runner};
 use crate::client::failure::Failure;
 use crate::client::sender::{InputStatement, PendingStatements};
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::nesting::TransactionNesting;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::nesting::TransactionNesting;
 
 const LATE_PRAGMA: &str = "with --transaction, a file with dot-commands or this large must set \
                            PRAGMA foreign_keys before BEGIN and all other statements; nothing of \

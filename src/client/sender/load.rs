@@ -17,11 +17,11 @@ use super::statement::StatementKind;
 use crate::client::connection::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::restore::upload::LOAD_TIMEOUT;
-use crate::client::results::{ResponseBody, StatementError, WriteCounts};
+use crate::client::sender::results::{ResponseBody, StatementError, WriteCounts};
 use crate::client::session::Session;
-use crate::client::spool::{Spool, SpoolReader, spool_failure};
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::dump::terminator;
+use crate::client::temporary::spool::{Spool, SpoolReader, spool_failure};
+use crate::engine::export::dump::terminator;
+use crate::engine::sql::class::StatementClass;
 
 const NOT_A_DUMP: &str = "the schema can be written directly only in the transaction of a dump, \
                           which has no errors or queries: load the dump with `quorlite restore`";

@@ -23,9 +23,11 @@
 mod batch;
 mod load;
 mod once;
+pub(super) mod parts;
 mod pending;
 mod replies;
 mod request;
+pub(super) mod results;
 mod statement;
 mod stream;
 

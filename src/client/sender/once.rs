@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use sha2::{Digest as _, Sha256};
 
+use crate::client::command_line::values::read_duration;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt;
-use crate::client::parts::ResponseParts;
-use crate::client::results::{PartPosition, ResponseBody};
+use crate::client::sender::parts::ResponseParts;
+use crate::client::sender::results::{PartPosition, ResponseBody};
 use crate::client::session::Session;
-use crate::client::spool::Spool;
-use crate::client::values::read_duration;
+use crate::client::signals::interrupt;
+use crate::client::temporary::spool::Spool;
 use crate::common::util::advice::shell_word;
 use crate::common::util::hex;
 use crate::common::{duration, os};
-use crate::engine::db::idempotency::is_key;
+use crate::engine::write::idempotency::is_key;
 
 /// The first and the longest pause between two attempts. An election takes about a second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));

@@ -9,8 +9,8 @@ use std::io::{self, BufReader, Read as _, Write as _};
 
 use super::statement::{InputStatement, StatementKind};
 use crate::client::failure::Failure;
-use crate::client::spool::{Spool, SpoolReader, spool_failure};
-use crate::engine::db::class::StatementClass;
+use crate::client::temporary::spool::{Spool, SpoolReader, spool_failure};
+use crate::engine::sql::class::StatementClass;
 
 /// Where a statement stands in the transactions of its input, provided that nothing fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,10 @@
 //! rqlite's stateless routes.
 
 use crate::client::failure::Failure;
-use crate::client::parts::ResponseParts;
-use crate::client::results::{ResponseBody, Results, StatementError, StatementReply, WriteCounts};
+use crate::client::sender::parts::ResponseParts;
+use crate::client::sender::results::{
+    ResponseBody, Results, StatementError, StatementReply, WriteCounts,
+};
 
 /// The outcome of one request.
 pub(in crate::client) struct SentRequest {

@@ -10,10 +10,10 @@ use super::replies::{SendError, SentRequest, SqlReplies};
 use super::statement::StatementKind;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::Failure;
-use crate::client::parts::ResponseParts;
+use crate::client::sender::parts::ResponseParts;
 use crate::client::session::Session;
-use crate::client::spool::{Spool, spool_failure};
-use crate::engine::db::class::StatementClass;
+use crate::client::temporary::spool::{Spool, spool_failure};
+use crate::engine::sql::class::StatementClass;
 
 const UNAUTHORISED: u16 = 401;
 

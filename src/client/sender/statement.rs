@@ -3,10 +3,10 @@
 //! The main question is whether a statement needs a *session*: the server-side equivalent of a
 //! SQLite connection, which keeps counters, temporary objects and pragmas between requests.
 
-use crate::engine::db::class::{self, StatementClass, statement as tokens};
-use crate::engine::db::lexer::{Token, non_blank};
-use crate::engine::db::pragmas::{self, Pragma};
-use crate::engine::db::scan::{contains, has_begin};
+use crate::engine::sql::class::{self, StatementClass, statement as tokens};
+use crate::engine::sql::lexer::{Token, non_blank};
+use crate::engine::sql::pragmas::{self, Pragma};
+use crate::engine::sql::scan::{contains, has_begin};
 
 /// The SQL functions whose value depends on earlier statements.
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];

@@ -16,16 +16,16 @@ use super::pending::{PendingStatement, PendingStatements};
 use super::replies::{SendError, StepOutcome};
 use super::statement::StatementKind;
 use crate::api::HranaResult;
-use crate::client::cancel;
 use crate::client::connection::{
     self, CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
 use crate::client::failure::Failure;
-use crate::client::results::{PartPosition, ResponseBody, StatementError, WriteCounts};
-use crate::client::spool::{Spool, spool_failure};
+use crate::client::sender::results::{PartPosition, ResponseBody, StatementError, WriteCounts};
+use crate::client::signals::cancel;
+use crate::client::temporary::spool::{Spool, spool_failure};
 use crate::common::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STEP};
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::db::class::StatementClass;
+use crate::engine::sql::class::StatementClass;
 
 /// A shorter run of INSERTs gets one step each, so that `ps` shows the one that is running.
 const SHARED_STATEMENTS_MIN: usize = 16;

@@ -19,10 +19,10 @@ use super::schema_cache::SchemaNameCache;
 use crate::client::connection;
 use crate::client::failure::Failure;
 use crate::client::runner::{may_be_command, outermost};
-use crate::client::{cancel, interrupt};
-use crate::engine::db::incomplete::is_incomplete;
-use crate::engine::db::lexer::{Token, non_blank};
-use crate::engine::db::splitter::Splitter;
+use crate::client::signals::{cancel, interrupt};
+use crate::engine::sql::incomplete::is_incomplete;
+use crate::engine::sql::lexer::{Token, non_blank};
+use crate::engine::sql::splitter::Splitter;
 
 /// The continuation prompt, right-aligned.
 const CONTINUED: &str = "...> ";

@@ -10,8 +10,8 @@ use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::{self, CheckedInput, RawInput};
 use crate::client::restore::upload::{RESTORE_ROUTE, transfer};
-use crate::client::results::{self, ResponseBody};
 use crate::client::runner::{Input, Syntax};
+use crate::client::sender::results::{self, ResponseBody};
 use crate::client::session::Session;
 use crate::common::os::fs::File;
 use crate::common::util::error_code::ErrorCode;
@@ -82,7 +82,7 @@ fn file(argument: &str, missing: &str) -> Result<PathBuf, ShellError> {
 /// tables.
 fn copy(shell: &mut Shell<'_>, path: &Path, dump_tables: Option<Vec<String>>) -> ShellResult {
     let copied = backup::to_file(path, dump_tables, shell.session);
-    crate::client::interrupt::forget_published();
+    crate::client::signals::interrupt::forget_published();
     let copied = copied.map_err(|failure| {
         let is_refused = failure.status == Status::Unauthorised;
         if is_refused { Failure::new(failure.status, "unauthorized") } else { failure }

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use crate::client::screen;
+use crate::client::output::screen;
 use crate::common::os::fs::{self, OpenOptions};
 use crate::replication::storage::durable::TemporaryPath;
 

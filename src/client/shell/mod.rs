@@ -48,7 +48,7 @@ use super::runner::{
 use super::session::Session;
 use super::sql::is_stdin_ready;
 use super::terminal;
-use crate::engine::db::lost_state::RequestScan;
+use crate::engine::sql::lost_state::RequestScan;
 
 /// How long a piped statement without a semicolon waits for a continuation line: long enough for a
 /// piped file, and too short to notice.

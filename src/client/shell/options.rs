@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use clap::ValueEnum as _;
 
 use super::{Shell, ShellResult, usage};
+use crate::client::command_line::values::name_of;
 use crate::client::failure::Failure;
 use crate::client::output::{RowFormat, RowStyle};
 use crate::client::sql::LevelOption;
-use crate::client::values::name_of;
 use crate::common::os::fs::File;
 
 /// The settings that `.show` prints.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::connection::{Client, ConnectionSettings, SideEffect};
 use crate::client::failure::Failure;
-use crate::client::results::Results;
+use crate::client::sender::results::Results;
 use crate::client::terminal::Terminal;
 
 /// Short, because the user is waiting after pressing TAB.

@@ -4,19 +4,20 @@
 use std::io::{Cursor, Write as _};
 
 use super::{ROLLED_BACK, Shell, ShellError, ShellMode, ShellResult, ShellState, commands};
+use crate::client::command_line::values::name_of;
 use crate::client::failure::{Failure, Status};
+use crate::client::output::screen;
 use crate::client::output::{LOSSLESS, Printer};
-use crate::client::results::{Rows, WriteCounts};
 use crate::client::runner::{
     ErrorPlace, Frontend, Input, InputItem, Interpreter, ItemKind, Syntax, TransactionRule,
 };
+use crate::client::sender::results::{Rows, WriteCounts};
 use crate::client::sender::{InputStatement, PendingStatement, SqlRoute};
 use crate::client::sql::LevelOption;
-use crate::client::values::name_of;
-use crate::client::{screen, terminal};
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::lexer::non_blank;
-use crate::engine::db::splitter::Splitter;
+use crate::client::terminal;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::lexer::non_blank;
+use crate::engine::sql::splitter::Splitter;
 
 const STOPPED: &str =
     "the rest of the input was not run; add --keep-going to pass errors outside transactions";

@@ -9,11 +9,11 @@ use super::level::ReadLevelOptions;
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::output::{CellValue, LOSSLESS};
-use crate::client::results::{ResponseBody, StatementReply};
 use crate::client::sender::SqlBatch;
+use crate::client::sender::results::{ResponseBody, StatementReply};
 use crate::client::session::Session;
-use crate::engine::db::dump::{ShadowTables, terminated};
-use crate::engine::db::raw_bytes::definition_text;
+use crate::engine::export::dump::{ShadowTables, terminated};
+use crate::engine::sql::raw_bytes::definition_text;
 
 /// Lists the schema without SQLite's internal objects.
 const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schema \

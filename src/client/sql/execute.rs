@@ -9,15 +9,15 @@ use std::time::Duration;
 use super::parameters::ParameterOptions;
 use super::printing::{self, PrintOptions};
 use super::source;
+use crate::client::command_line::values::read_duration;
 use crate::client::failure::Failure;
 use crate::client::output::{Printer, RowFormat, RowStyle};
-use crate::client::results::{Rows, WriteCounts};
 use crate::client::runner::{Delivery, ErrorPlace, Frontend, RunError, RunResult, Runner};
+use crate::client::sender::results::{Rows, WriteCounts};
 use crate::client::sender::{InputStatement, OnceOptions, PendingStatement, SqlRoute};
 use crate::client::session::Session;
-use crate::client::values::read_duration;
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::splitter::Splitter;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::splitter::Splitter;
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use crate::client::command_line::values::{name_of, read_duration};
 use crate::client::failure::Failure;
-use crate::client::values::{name_of, read_duration};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct ReadLevelOptions {

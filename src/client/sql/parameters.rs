@@ -2,7 +2,7 @@
 //! parameters of a statement, and checks that each parameter has exactly one value.
 //!
 //! Command-line arguments have no types, so the request asks the server to choose them from the
-//! statement (`engine::db::run::untyped`). No spelling may be lost on the way: only a number that
+//! statement (`engine::run::untyped`). No spelling may be lost on the way: only a number that
 //! SQLite prints identically is sent as a JSON number, and 01234 or 1.10 is sent as a string.
 //! `--text-params` and `--json-params` state the types instead.
 
@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::client::command_line::values::{PARAMETERS, read_parameter};
 use crate::client::failure::Failure;
 use crate::client::sender::InputStatement;
-use crate::client::values::{PARAMETERS, read_parameter};
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::lexer::{Kind, Tokens};
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::lexer::{Kind, Tokens};
 use crate::replication::command::hex_literal;
 
 #[derive(Clone, Debug, Default, clap::Args)]

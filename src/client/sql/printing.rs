@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use crate::client::failure::Failure;
 use crate::client::output::{LOSSLESS, Printer, RowFormat, RowStyle};
-use crate::client::results::{Rows, StatementError};
+use crate::client::sender::results::{Rows, StatementError};
 use crate::client::session::Session;
 use crate::common::util::sql_cause::SqlCause;
 

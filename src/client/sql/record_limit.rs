@@ -5,7 +5,7 @@
 //! instead of estimating the free memory, so that a large record is refused only if it really would
 //! not fit.
 
-use crate::client::statement_limit::has_memory_for;
+use crate::client::runner::statement_limit::has_memory_for;
 
 /// The limit if memory is plentiful, so that an unclosed quote in a huge file is reported quickly.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;

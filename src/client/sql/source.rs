@@ -12,14 +12,15 @@ use std::rc::Rc;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::client::failure::{Failure, Status};
+use crate::client::input;
+use crate::client::runner::sql_text::SqlText;
+use crate::client::runner::statement_limit;
 pub(super) use crate::client::runner::unreadable;
 use crate::client::runner::{Input, Syntax};
 use crate::client::sender::{InputStatement, REQUEST_BYTES_MAX};
-use crate::client::sql_text::SqlText;
 use crate::client::terminal::{ProgressMeter, Terminal};
-use crate::client::{input, statement_limit};
 use crate::common::os::fs;
-use crate::engine::db::splitter::Statements;
+use crate::engine::sql::splitter::Statements;
 
 /// Replaces a skipped statement, so that the others keep their numbers. SQLite ignores unknown
 /// pragmas (pragma.html).

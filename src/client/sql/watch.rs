@@ -13,14 +13,14 @@ use super::level::ReadLevelOptions;
 use super::parameters::ParameterOptions;
 use super::printing::{self, PrintOptions};
 use super::{query, source};
+use crate::client::command_line::values::read_duration;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt;
 use crate::client::output::{Printer, RowStyle};
-use crate::client::results::{PartPosition, ResponseBody, Results, Rows};
+use crate::client::sender::results::{PartPosition, ResponseBody, Results, Rows};
 use crate::client::sender::{CODES, InputStatement, SqlBatch};
 use crate::client::session::Session;
-use crate::client::values::read_duration;
+use crate::client::signals::interrupt;
 use crate::common::duration;
 
 /// How long the server may hold one request. Proxies commonly give up after a minute of silence.

@@ -160,7 +160,11 @@ mod tests {
             ("quorlite::server", Level::Info, "[quorlited] 2026/11/21 12:00:00 text"),
             ("quorlite", Level::Info, "[quorlited] 2026/11/21 12:00:00 text"),
             ("quorlite::common::http::listener", Level::Info, "[http] 2026/11/21 12:00:00 text"),
-            ("quorlite::engine::db::mark", Level::Warn, "[store] 2026/11/21 12:00:00 [WARN] text"),
+            (
+                "quorlite::engine::files::mark",
+                Level::Warn,
+                "[store] 2026/11/21 12:00:00 [WARN] text",
+            ),
             ("raft", Level::Error, "[raft] 2026/11/21 12:00:00 [ERROR] text"),
         ];
         for (target, level, expected) in table {
@@ -187,14 +191,8 @@ mod tests {
             shows(LevelFilter::Info, "quorlite::replication::raft", Level::Info),
             "raft at its level"
         );
-        assert!(
-            !shows(LevelFilter::Info, "quorlite::engine::db", Level::Debug),
-            "debug is asked for"
-        );
-        assert!(
-            shows(LevelFilter::Debug, "quorlite::engine::db", Level::Debug),
-            "debug was asked for"
-        );
+        assert!(!shows(LevelFilter::Info, "quorlite::engine", Level::Debug), "debug is asked for");
+        assert!(shows(LevelFilter::Debug, "quorlite::engine", Level::Debug), "debug was asked for");
         assert!(!shows(LevelFilter::Debug, "rustls::conn", Level::Debug), "another crate");
         assert!(!shows(LevelFilter::Info, "rustls_platform_verifier::a", Level::Error), "repeats");
     }

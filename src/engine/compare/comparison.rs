@@ -25,11 +25,11 @@ use rusqlite::Connection;
 use super::DiffError;
 use super::narrowing::find_filters;
 use super::rows::{self, Counts};
+use crate::engine::check::load;
 use crate::engine::compare::schema::{FileSchema, RowPairs, SchemaObject, TableInfo};
-use crate::engine::db::connection::cache_kib;
-use crate::engine::db::dump::RowStorage;
-use crate::engine::db::dump::literal::{literal_of, quote_name};
-use crate::engine::db::load;
+use crate::engine::export::dump::RowStorage;
+use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::run::connection::cache_kib;
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];

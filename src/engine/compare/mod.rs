@@ -55,7 +55,7 @@ impl DiffError {
 
 impl From<rusqlite::Error> for DiffError {
     fn from(error: rusqlite::Error) -> Self {
-        Self::Unreadable(crate::engine::db::fault::message(&error))
+        Self::Unreadable(crate::engine::run::fault::message(&error))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Narrows a comparison to the rows on changed pages, so that it need not scan whole tables.
 //!
 //! The changed pages are known only if both files are virtual databases (database states shown to
-//! SQLite through a VFS), and `db::virtual_file` has a record of the pages in which the two may
+//! SQLite through a VFS), and `engine::virtual_file` has a record of the pages in which the two may
 //! differ. `changed_rows` then finds the keys of the changed rows, and this module turns them into
 //! one filter for each table. A table that gets no filter is compared in full.
 
@@ -12,9 +12,9 @@ use crate::engine::compare::changed_rows::{
     ChangedRow, Presence, RowFilter, RowFinder, RowKey, TableRows,
 };
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableFilters};
-use crate::engine::db::dump::RowStorage;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::virtual_file::{self, RelatedStates};
+use crate::engine::export::dump::RowStorage;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::virtual_file::{self, RelatedStates};
 
 /// Returns a filter for each table whose changed rows are known. Rows outside a table's filter are
 /// equal in both databases.

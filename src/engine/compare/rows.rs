@@ -17,7 +17,7 @@ use rusqlite::types::ValueRef;
 use super::DiffError;
 use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::compare::schema::{KeyPart, TableInfo};
-use crate::engine::db::dump::literal::literal_of;
+use crate::engine::export::dump::literal::literal_of;
 
 /// How many keys are kept as examples of each kind of difference. They fit on a line or two.
 const KEYS_MAX: usize = 5;

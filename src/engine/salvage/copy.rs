@@ -22,10 +22,10 @@ use super::survey::{
     TreeRemains, rejection,
 };
 use super::virtual_tables;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::header::{DatabaseHeader, TextEncoding};
-use crate::engine::db::state_pages::StatePages;
-use crate::engine::db::untrusted::harden;
+use crate::engine::check::untrusted::harden;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::files::header::{DatabaseHeader, TextEncoding};
+use crate::engine::state_pages::StatePages;
 
 /// The table for rows that cannot be put into their own table. The `.recover` command of `sqlite3`
 /// uses the same name.

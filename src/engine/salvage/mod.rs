@@ -40,8 +40,8 @@ use std::io;
 
 use rusqlite::ErrorCode;
 
-use crate::engine::db::snapshot::{Snapshot, read_page};
-use crate::engine::db::state_pages::StatePages;
+use crate::engine::export::snapshot::{Snapshot, read_page};
+use crate::engine::state_pages::StatePages;
 
 pub(crate) use self::copy::copy_rows;
 pub(crate) use self::survey::{SalvageError, has_all_rows};

@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use rusqlite::types::ValueRef;
 
+use crate::engine::btree_page::{BtreeError, BtreePage, DEPTH_MAX};
+use crate::engine::check::index_scan::{record_values, utf8};
 use crate::engine::compare::changed_rows::btree::BtreeReader;
-use crate::engine::db::btree_page::{BtreeError, BtreePage, DEPTH_MAX};
-use crate::engine::db::dump::{RowStorage, VirtualModule};
-use crate::engine::db::header::TextEncoding;
-use crate::engine::db::index_scan::{record_values, utf8};
-use crate::engine::db::state_pages::StatePages;
+use crate::engine::export::dump::{RowStorage, VirtualModule};
+use crate::engine::files::header::TextEncoding;
+use crate::engine::state_pages::StatePages;
 
 /// The first and the last row id that a page can hold.
 pub(super) type RowidRange = (i64, i64);
@@ -299,6 +299,6 @@ pub(super) fn rejection<T>(ran: rusqlite::Result<T>) -> rusqlite::Result<Option<
         Some(CannotOpen | DiskFull | OperationInterrupted | OutOfMemory | SystemIoFailure) => {
             Err(error)
         }
-        _ => Ok(Some(crate::engine::db::fault::message(&error))),
+        _ => Ok(Some(crate::engine::run::fault::message(&error))),
     }
 }

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 
 use super::{copy_rows, has_all_rows};
 use crate::common::os::fs;
-use crate::engine::db::load;
-use crate::engine::db::state_pages::StatePages;
+use crate::engine::check::load;
+use crate::engine::state_pages::StatePages;
 
 const PAGE_BYTES: u32 = 512;
 

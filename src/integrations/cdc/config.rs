@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use super::endpoint::{CdcEndpoint, origin};
 use crate::common::fields::{ConfigError, Fields, expand, forbid, use_older_units};
 use crate::common::{os, outbound, text, tls};
-use crate::engine::db::capture::Wanted;
+use crate::engine::capture::Wanted;
 use crate::node::Capture;
 use crate::recovery::backends;
 

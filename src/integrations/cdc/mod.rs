@@ -1,7 +1,7 @@
 //! Change data capture (CDC): delivers every changed row to an endpoint, in order and at least
 //! once.
 //!
-//! The leader records change events while it runs SQL (`db::capture`). The events travel in the
+//! The leader records change events while it runs SQL (`engine::capture`). The events travel in the
 //! Raft log entry, and every voter keeps them in its outbox, an on-disk queue (`storage::outbox`).
 //! This module empties the outbox. Only the leader sends events, and the other voters drop theirs
 //! once the endpoint has confirmed them.

@@ -12,7 +12,7 @@ mod sources;
 
 use std::path::{Path, PathBuf};
 
-use crate::engine::db;
+use crate::engine;
 use crate::replication::storage::lock::{DirectoryLock, LockError};
 
 pub(crate) use monitor::ExtensionMonitor;
@@ -34,7 +34,7 @@ pub(crate) enum ExtensionLoadError {
     #[error(transparent)]
     Source(#[from] sources::BadSource),
     #[error(transparent)]
-    Refused(db::extensions::EnableError),
+    Refused(engine::run::extensions::EnableError),
 }
 
 /// Loads the extensions at these paths. Call it before the node starts.
@@ -45,7 +45,7 @@ pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), ExtensionL
     // Lock the data directory first, because a running node may be using the unpacked files.
     let _lock = DirectoryLock::take(directory)?;
     enable(paths, Some(&directory.join(EXTENSIONS_DIR).join("unpacked")))?;
-    log::info!("loaded extensions: {}", db::extensions::names().join(", "));
+    log::info!("loaded extensions: {}", engine::run::extensions::names().join(", "));
     Ok(())
 }
 
@@ -63,6 +63,6 @@ fn enable(paths: &[PathBuf], unpacked: Option<&Path>) -> Result<(), ExtensionLoa
     if cfg!(target_feature = "crt-static") {
         return Err(ExtensionLoadError::Static);
     }
-    db::extensions::enable(sources::libraries(paths, unpacked)?)
+    engine::run::extensions::enable(sources::libraries(paths, unpacked)?)
         .map_err(ExtensionLoadError::Refused)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::common::os::{self, Worker};
-use crate::engine::db;
+use crate::engine;
 use crate::node::Handle;
 
 /// The pause between comparisons doubles up to this. Extensions change only at a restart.
@@ -54,7 +54,7 @@ impl ExtensionMonitor {
 }
 
 fn compare(node: &Handle, info: &impl Fn(&str) -> Option<Value>) -> BTreeMap<String, Value> {
-    let (cluster, local) = (node.cluster(), json!(db::extensions::names()));
+    let (cluster, local) = (node.cluster(), json!(engine::run::extensions::names()));
     let others = cluster.members.into_values().filter(|member| member.id != cluster.id);
     others
         .filter_map(|member| {

@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 use super::membership::{Member, Membership, read_incarnation};
 use crate::common::os;
 use crate::common::os::fs;
-use crate::engine::db::recovery;
+use crate::engine::files::recovery;
 use crate::replication::raft::{Index, NodeId};
 use crate::replication::storage::durable;
 

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use super::Consensus;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::mark::Standing;
-use crate::engine::db::verdict::CopyVerdict;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::mark::Standing;
+use crate::engine::files::verdict::CopyVerdict;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::replication::raft::{Message, NodeId, Provenance};

@@ -56,7 +56,7 @@ use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
 use super::shared::SharedState;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::lineage::TermRange;
+use crate::engine::files::lineage::TermRange;
 use crate::replication::raft::{Core, Index, LogSummary, NO_ID, NodeId, Ready, Role, Start, Term};
 use crate::replication::transport::{Outbound, Own};
 

@@ -268,7 +268,7 @@ mod tests {
     use crossbeam_channel::{Receiver, unbounded};
 
     use super::*;
-    use crate::engine::db::readers::Readers;
+    use crate::engine::query::readers::Readers;
     use crate::node::bodies::BodyRefs;
     use crate::node::clocks::{self, SkewReading};
     use crate::node::cluster::membership::Membership;
@@ -341,7 +341,7 @@ mod tests {
             transport,
             links: Box::new(links),
             peers: PeerTracker::default(),
-            changed_before_start: crate::engine::db::lineage::TermRange::default(),
+            changed_before_start: crate::engine::files::lineage::TermRange::default(),
             changes: ChangeQueue::default(),
             state: WorkingState::default(),
         };

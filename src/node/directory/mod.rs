@@ -41,8 +41,8 @@ use super::settings::{Capture, HostSettings, Settings};
 use crate::common::os;
 use crate::common::os::fs;
 use crate::common::stats::{self, Stat};
-use crate::engine::db::state_machine::StateMachine;
-use crate::engine::db::undo_log;
+use crate::engine::state_machine::StateMachine;
+use crate::engine::undo_log;
 use crate::replication::command::{Command, Pages, Work};
 use crate::replication::raft::{
     Configuration, EntryId, EntryKind, HardState, History, Index, NO_ID, Term,

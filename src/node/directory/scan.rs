@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::{SCAN_BYTES, StartError, start_error};
 use crate::common::memory;
-use crate::engine::db::mark::Standing;
+use crate::engine::files::mark::Standing;
 use crate::node::cluster::membership::Membership;
 use crate::replication::command::Command;
 use crate::replication::raft::{

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::DataDirectory;
-use crate::engine::db::mark::Mark;
-use crate::engine::db::snapshot::Limits;
+use crate::engine::export::snapshot::Limits;
+use crate::engine::files::mark::Mark;
 use crate::node::settings::{ClusterSettings, DiskLimits, Settings};
 use crate::replication::raft::{EntryId, EntryKind, HardState};
 use crate::replication::storage::Entry;

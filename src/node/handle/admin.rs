@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::Handle;
-use crate::engine::db::running::QUEUED;
+use crate::engine::running::QUEUED;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::Member;
 use crate::node::messages::{ConsensusEvent, ask};

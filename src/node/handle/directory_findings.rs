@@ -14,8 +14,8 @@ use super::Handle;
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::fs::{self, File};
 use crate::common::util::advice::{absolute, advice};
-use crate::engine::db::mark::Mark;
-use crate::engine::db::wal;
+use crate::engine::files::mark::Mark;
+use crate::engine::files::wal;
 
 /// A checkpoint, a backup and a load each create a few files, so this threshold leaves the operator
 /// time to act.

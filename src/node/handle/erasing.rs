@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Handle;
-use crate::engine::db::outcome::StatementResult;
+use crate::engine::run::outcome::StatementResult;
 use crate::node::messages::{WriterMessage, ask};
 use crate::node::obstacles::{self, Obstacle};
 use crate::node::proposals::WriteOptions;

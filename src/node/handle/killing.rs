@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::Handle;
-use crate::engine::db::running::{self, KillOutcome, RunningWork, WorkList, WorkPhase};
+use crate::engine::running::{self, KillOutcome, RunningWork, WorkList, WorkPhase};
 use crate::node::messages::WriterMessage;
 use crate::node::requests::{Answer, ProposeError};
 

@@ -2,15 +2,15 @@
 //!
 //! Older releases keep the locks in a table of the database. Once all members are upgraded, the
 //! locks move to the cluster state (the replicated map of users, settings and locks), and the table
-//! is dropped. `db::locks` describes both locations.
+//! is dropped. `engine::locks` describes both locations.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Handle;
 use crate::common::os;
-use crate::engine::db::locks;
-use crate::engine::db::running;
+use crate::engine::locks;
+use crate::engine::running;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Answer, ProposeError};
 use crate::replication::command::{Batch, Statement, Value, Work};

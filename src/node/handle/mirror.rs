@@ -3,13 +3,13 @@
 //! The client first downloads a backup, then repeatedly requests the pages that later entries have
 //! changed. Those come from the log, so they cost the writer thread nothing. The node keeps no
 //! state for a mirror: the client sends its position, which consists of the cluster, a log index
-//! and the chain checksum that identifies its pages. `db::mirror` describes the format.
+//! and the chain checksum that identifies its pages. `engine::write::mirror` describes the format.
 
 use std::io::{Cursor, Read};
 
 use super::{Handle, backups};
 use crate::common::memory;
-use crate::engine::db::mirror::{MirrorPosition, encode};
+use crate::engine::write::mirror::{MirrorPosition, encode};
 use crate::node::requests::{Backup, BackupError, Format};
 use crate::replication::command::{Changes, Command, Work};
 use crate::replication::raft::{EntryKind, Index};

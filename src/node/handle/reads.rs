@@ -25,10 +25,11 @@ use crate::common::os;
 use crate::common::os::fs;
 use crate::common::stats::{self, Stat};
 use crate::common::util::injected_bug::{InjectedBug, planted};
-use crate::engine::db::outcome::Receiver;
-use crate::engine::db::previous::Previous;
-use crate::engine::db::readers::{self, Gone, QueryOptions};
-use crate::engine::db::{redact, scan};
+use crate::engine::export::previous::Previous;
+use crate::engine::query::readers::{self, Gone, QueryOptions};
+use crate::engine::run::outcome::Receiver;
+use crate::engine::sql::scan;
+use crate::engine::write::redact;
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
@@ -417,7 +418,7 @@ impl Handle {
         let readers = &self.inner.readers;
         readers.replaced_at().map(os::since).or_else(|| {
             let path = readers.path();
-            let first = crate::engine::db::recovery::next_name("");
+            let first = crate::engine::files::recovery::next_name("");
             if path.ends_with(first) {
                 return None;
             }

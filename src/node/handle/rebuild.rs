@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::Handle;
 use super::writes::replicate_body;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::node::loads::Replaces;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Accept, Allowance, LoadError};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::{Handle, HandleInner};
 use crate::common::os::{self, SpaceManager, UndoTrimming};
-use crate::engine::db::undo_log::{UndoError, UndoLog, UndoPoint, UndoReader};
+use crate::engine::undo_log::{UndoError, UndoLog, UndoPoint, UndoReader};
 use crate::node::messages::WriterMessage;
 use crate::replication::raft::Index;
 

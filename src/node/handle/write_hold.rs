@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Handle;
 use crate::common::os;
-use crate::engine::db::running::{self, WorkPhase};
+use crate::engine::running::{self, WorkPhase};
 use crate::node::messages::{WriteHoldRequest, WriterMessage};
 use crate::node::requests::ProposeError;
 

@@ -22,13 +22,13 @@ use super::locks::StoredLocks;
 use super::{Handle, HandleInner, InternalQueryError};
 use crate::common::memory;
 use crate::common::util::error_code::ErrorCode;
-use crate::engine::db::drafting::{ExistingTables, HAS_TABLES};
-use crate::engine::db::fault::{Fault, FaultKind};
-use crate::engine::db::keys::IS_EMPTY;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::locks::is_lock_request;
-use crate::engine::db::outcome::{Outcome, StatementResult};
-use crate::engine::db::running;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::keys::IS_EMPTY;
+use crate::engine::locks::is_lock_request;
+use crate::engine::run::fault::{Fault, FaultKind};
+use crate::engine::run::outcome::{Outcome, StatementResult};
+use crate::engine::running;
+use crate::engine::write::drafting::{ExistingTables, HAS_TABLES};
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
 use crate::node::proposals::{
@@ -505,8 +505,8 @@ mod tests {
     use std::time::Duration;
 
     use super::Restored;
-    use crate::engine::db::lineage::Lineage;
-    use crate::engine::db::snapshot::Limits;
+    use crate::engine::export::snapshot::Limits;
+    use crate::engine::files::lineage::Lineage;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
     use crate::node::requests::{Format, ProposeError};

@@ -21,7 +21,7 @@ use super::incoming::{self, PeerNotice};
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::fs;
 use crate::common::os::{self, lock};
-use crate::engine::db::readers::Readers;
+use crate::engine::query::readers::Readers;
 use crate::node::clocks::is_due;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::directory::StartError;

@@ -19,7 +19,7 @@ use super::rules;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
-use crate::engine::db::{alone, owner};
+use crate::engine::files::{alone, owner};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;

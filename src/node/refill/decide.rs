@@ -7,8 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::db::lineage::{Lineage, TermRange};
-use crate::engine::db::verdict::CopyVerdict;
+use crate::engine::files::lineage::{Lineage, TermRange};
+use crate::engine::files::verdict::CopyVerdict;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::replication::raft::{EntryId, Index, Term};
 

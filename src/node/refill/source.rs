@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 
 use super::decide::Offer;
 use crate::common::os::{self, lock};
-use crate::engine::db::delta::{self, Checksums};
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::mark::Stamp;
+use crate::engine::export::delta::{self, Checksums};
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::mark::Stamp;
 use crate::node::cluster::membership::Membership;
 use crate::node::handle::Handle;
 use crate::node::peer_requests::SnapshotProvider;

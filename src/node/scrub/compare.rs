@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 
 use super::error::{PeerDigestError, RepairRefusal};
 use crate::common::os::{self, lock};
-use crate::engine::db::dump::TEXT_VERSION;
-use crate::engine::db::mark::StoredEntryId;
+use crate::engine::export::dump::TEXT_VERSION;
+use crate::engine::files::mark::StoredEntryId;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::handle::digest::Digest;

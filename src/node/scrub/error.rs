@@ -4,8 +4,8 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::engine::db::fault::Fault;
-use crate::engine::db::scrub::Finding;
+use crate::engine::check::scrub::Finding;
+use crate::engine::run::fault::Fault;
 use crate::node::joining::error::JoinError;
 use crate::node::requests::{DigestError, MemberError};
 use crate::replication::raft::{Index, NodeId};

@@ -41,7 +41,7 @@ use super::messages::{ScrubTask, TaskReply, WriterMessage};
 use super::settings::ScrubSettings;
 use super::status::{Comparison, ScrubReport, SharedScrub};
 use crate::common::os::{self, lock};
-use crate::engine::db::scrub::{Finding, Slice, Structure};
+use crate::engine::check::scrub::{Finding, Slice, Structure};
 use crate::replication::raft::{EntryId, Index};
 
 pub(super) use compare::DigestJobs;

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::os::{self, fs};
-use crate::engine::db::remains::DatabaseRemains;
-use crate::engine::db::state_pages::StatePages;
-use crate::engine::db::temporary_vfs;
+use crate::engine::files::remains::DatabaseRemains;
 use crate::engine::salvage::{self, DamagedSnapshot, SalvageError};
+use crate::engine::state_pages::StatePages;
+use crate::engine::temporary_vfs;
 use crate::node::handle::Handle;
 use crate::node::handle::backups::{self, PinError};
 use crate::node::replay::Unapplied;

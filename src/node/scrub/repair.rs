@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::error::{RepairError, RepairRefusal};
 use super::{Scrubber, damage};
-use crate::engine::db::PageId;
+use crate::engine::files::checksum::PageId;
 use crate::node::handle::Handle;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterMessage, ask};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::request::SessionRequest;
 use crate::common::memory::MemoryShortage;
-use crate::engine::db::session::{SessionStep, SessionStepResult};
+use crate::engine::session::{SessionStep, SessionStepResult};
 use crate::node::requests::{ProposeError, ReadError};
 
 /// The steps of a batch, and the results of those that have finished.

@@ -2,7 +2,7 @@
 //! and marked as lost, as after a timeout, so that its statements fail until the client ends it.
 
 use super::session::Session;
-use crate::engine::db::session::StepError;
+use crate::engine::session::StepError;
 
 impl Session {
     /// Whether the session has a transaction that can still commit.

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use super::batch::BatchProgress;
 use crate::common::util::error_code::KILLED_STEP;
-use crate::engine::db::running::{
+use crate::engine::running::{
     self, ListedWork, WorkClient, WorkKind, WorkList, WorkPhase, WorkSql,
 };
-use crate::engine::db::session::StepError;
+use crate::engine::session::StepError;
 
 /// A session's entry in the list of running work.
 #[derive(Default)]

@@ -9,10 +9,10 @@ use super::request::{LOST, lost};
 use super::request_state::ClientRequestState;
 use super::session::{ReadSnapshot, ReadTransaction, Session, TransactionState};
 use crate::common::memory::MemoryJob;
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::readers::Readers;
-use crate::engine::db::session::{SessionStep, SessionStepResult, StepAction};
-use crate::engine::db::session_reader::RowStream;
+use crate::engine::query::readers::Readers;
+use crate::engine::query::session_reader::RowStream;
+use crate::engine::session::{SessionStep, SessionStepResult, StepAction};
+use crate::engine::sql::class::StatementClass;
 use crate::node::shared::SharedState;
 
 /// Memory for the stack and the buffers of a read.
@@ -55,7 +55,7 @@ impl Session {
         request_state: &mut ClientRequestState,
         (shared, readers): (&SharedState, &Readers),
         stream: &mut RowStream<'_>,
-    ) -> Result<Option<SessionStepResult>, crate::engine::db::readers::ReadError> {
+    ) -> Result<Option<SessionStepResult>, crate::engine::query::readers::ReadError> {
         let was_open = !self.is_autocommit();
         let mut reading = match std::mem::replace(&mut self.transaction, TransactionState::None) {
             TransactionState::ReadTransaction(reading) => Some(reading),

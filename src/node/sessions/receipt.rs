@@ -7,8 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::db::calls::{CallResult, SessionCall};
-use crate::engine::db::session::{SessionStepResult, StepOutput};
+use crate::engine::session::{SessionStepResult, StepOutput};
+use crate::engine::write::calls::{CallResult, SessionCall};
 use crate::replication::command::Value;
 use crate::replication::raft::Term;
 

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use super::receipt::{ActiveTicket, CommitReceipt};
 use crate::common::os;
-use crate::engine::db::calls::{CallEnd, CallResult, SessionCall};
-use crate::engine::db::locks::SeenLocks;
-use crate::engine::db::session::StepError;
+use crate::engine::locks::SeenLocks;
+use crate::engine::session::StepError;
+use crate::engine::write::calls::{CallEnd, CallResult, SessionCall};
 use crate::replication::command::Asked;
 use crate::replication::command::sender::{WriteSender, insert_record};
 use crate::replication::raft::EntryId;

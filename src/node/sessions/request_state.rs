@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::receipt::ActiveTicket;
 use super::request::SessionClient;
 use crate::common::memory::{self, MemoryTimeout, Reservation};
-use crate::engine::db::readers::Gone;
-use crate::engine::db::session_step::ResultBudget;
+use crate::engine::query::readers::Gone;
+use crate::engine::run::session_step::ResultBudget;
 
 /// Growth of the results below this size is not charged to the memory pool.
 const UNCHARGED_BYTES: u64 = 16 << 10;

@@ -22,14 +22,14 @@ pub(crate) use super::request_state::ClientRequestState;
 use crate::common::os;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::common::util::sql_cause::NOT_PERMITTED;
-use crate::engine::db::calls::{CallEnd, CallResult, SessionCall};
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::readers::Readers;
-use crate::engine::db::session::{
+use crate::engine::query::readers::Readers;
+use crate::engine::query::session_reader::{RowStream, SessionReader};
+use crate::engine::session::{
     SessionContext, SessionStep, SessionStepResult, StatementDescription, StepAction, StepError,
     StepOutput,
 };
-use crate::engine::db::session_reader::{RowStream, SessionReader};
+use crate::engine::sql::class::StatementClass;
+use crate::engine::write::calls::{CallEnd, CallResult, SessionCall};
 use crate::node::requests::ProposeError;
 use crate::node::shared::{RequestPermit, SharedState};
 use crate::replication::raft::EntryId;

@@ -184,7 +184,7 @@ impl SessionTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::db::session::SessionContext;
+    use crate::engine::session::SessionContext;
 
     fn session(bytes: usize) -> Session {
         let mut session = Session::new(SessionContext::default());

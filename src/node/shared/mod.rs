@@ -30,9 +30,9 @@ use super::snapshot_transfers::SnapshotTransfers;
 use super::status::ReadFaults;
 use super::unarchived::Unarchived;
 use crate::common::os::{self, lock};
-use crate::engine::db::fault::FaultKind;
-use crate::engine::db::readers::ReadError as QueryError;
-use crate::engine::db::running::{self, WorkId, WorkList};
+use crate::engine::query::readers::ReadError as QueryError;
+use crate::engine::run::fault::FaultKind;
+use crate::engine::running::{self, WorkId, WorkList};
 use crate::replication::command::Stamp;
 use crate::replication::raft::{EntryId, Index, NodeId};
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::Writer;
-use crate::engine::db::fault::Fault;
-use crate::engine::db::meanwhile;
+use crate::engine::run::fault::Fault;
+use crate::engine::run::meanwhile;
 use crate::replication::command::{Command, Pages, Work, events};
 use crate::replication::storage::Entry;
 use crate::replication::storage::outbox::Position;

@@ -17,9 +17,9 @@ use super::disk_space::SMALL_BYTES;
 use super::wear_limits::FlushLimiter;
 use crate::common::stats::{self, Stat};
 use crate::common::{memory, os};
-use crate::engine::db::WriteBackGoal;
-use crate::engine::db::checkpoint::Checkpoint;
-use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::files::checkpoint::Checkpoint;
+use crate::engine::run::fault::{Fault, FaultKind};
+use crate::engine::write_back::WriteBackGoal;
 use crate::replication::raft::{EntryId, Index};
 
 /// Lower bound on the WAL size that triggers an immediate checkpoint. A smaller size would make

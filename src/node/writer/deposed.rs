@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use super::Writer;
 use crate::common::os;
-use crate::engine::db::drafting::Drafted;
-use crate::engine::db::fault::Fault;
-use crate::engine::db::running::{self, RunningWork};
+use crate::engine::run::fault::Fault;
+use crate::engine::running::{self, RunningWork};
+use crate::engine::write::drafting::Drafted;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::ProposeError;
 use crate::node::shared::SharedState;

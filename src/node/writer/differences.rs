@@ -7,7 +7,7 @@
 //! database.
 
 use super::Writer;
-use crate::engine::db::fault::Fault;
+use crate::engine::run::fault::Fault;
 use crate::node::cluster::membership::Membership;
 use crate::node::messages::ScrubTask::{Differs, Repair};
 use crate::replication::command::Pages;

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use super::Writer;
 use super::saving::DiskShortage;
 use crate::common::os::{self, UndoTrimming};
-use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::run::fault::{Fault, FaultKind};
 use crate::node::settings::DiskLimits;
 use crate::node::status::{DISK_BYTES_PER_BYTE, DiskStatus};
 use crate::replication::raft::Index;

@@ -19,7 +19,7 @@ use crossbeam_channel::Sender;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::common::util::injected_bug::{InjectedBug, planted};
-use crate::engine::db::fault::Fault;
+use crate::engine::run::fault::Fault;
 use crate::node::bodies::BodyRefs;
 use crate::node::clocks::is_due;
 use crate::node::messages::ScrubTask;

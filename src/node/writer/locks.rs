@@ -6,7 +6,7 @@
 //! move misses no write to that table, and every later request sees the move.
 
 use super::Writer;
-use crate::engine::db::running;
+use crate::engine::running;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 use crate::replication::command::Command;
 

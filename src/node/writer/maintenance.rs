@@ -11,7 +11,7 @@ use crossbeam_channel::Sender;
 
 use super::Writer;
 use crate::common::os;
-use crate::engine::db::snapshot;
+use crate::engine::export::snapshot;
 use crate::node::bodies::discard;
 use crate::node::clocks::is_due;
 use crate::node::messages::{ScrubTask, WriterMessage};

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use super::Writer;
 use crate::common::os;
 use crate::common::settings::{Setting, SettingValues, UndoLogCutoff};
-use crate::engine::db::undo_log::UndoLimits;
-use crate::engine::db::{connection, redact};
+use crate::engine::run::connection;
+use crate::engine::undo_log::UndoLimits;
+use crate::engine::write::redact;
 use crate::node::sessions::write_lease::SessionLimits;
 
 impl Writer {

@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use crate::engine::db::fault::Fault;
+use crate::engine::run::fault::Fault;
 use crate::node::settings::Settings;
 use crate::replication::raft::Index;
 use crate::replication::storage::durable;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::Writer;
 use super::saving::LogSaver;
 use crate::common::os;
-use crate::engine::db::state_machine::StateMachine;
+use crate::engine::state_machine::StateMachine;
 use crate::node::messages::{PinAt, WriterMessage};
 use crate::replication::raft::Index;
 

@@ -5,9 +5,9 @@
 //! the appends that it issued before it knew of the failure are dropped too.
 //!
 //! A statement may take minutes, and votes, appends and acknowledgements must not wait for it.
-//! SQLite therefore calls back into this module between instructions (`db::meanwhile`), on the
-//! writer thread, to write the log. Messages that need the database wait until the statement ends,
-//! except for requests to pin a snapshot.
+//! SQLite therefore calls back into this module between instructions (`engine::run::meanwhile`), on
+//! the writer thread, to write the log. Messages that need the database wait until the statement
+//! ends, except for requests to pin a snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::Writer;
 use super::disk_space::{DiskSpace, SMALL_BYTES};
 use crate::common::os;
-use crate::engine::db::state_machine::StateMachine;
+use crate::engine::state_machine::StateMachine;
 use crate::replication::command::Pages;
 use crate::replication::storage::Entry;
 

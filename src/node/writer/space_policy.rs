@@ -9,7 +9,7 @@
 //!
 //! This module only does the arithmetic. `free_space` measures the disk and acts on the result.
 
-use crate::engine::db::undo_log::DiskCost;
+use crate::engine::undo_log::DiskCost;
 
 /// Less temporary data than this is always present. It is not worth waiting for, unless it covers
 /// the whole shortfall.

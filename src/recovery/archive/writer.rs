@@ -27,8 +27,8 @@ use super::timeline_lookup::TimelineLookup;
 use crate::common::util::clock_record::DatedEntry;
 use crate::common::util::stop::Stop;
 use crate::common::{memory, os};
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::verdict::CopyVerdict;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::verdict::CopyVerdict;
 use crate::node::{Fork, Handle, body_of};
 use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::restore::index::{

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::common::encrypt::WasEncrypted;
-use crate::engine::db::load::LoadError;
+use crate::engine::check::load::LoadError;
 use crate::recovery::archive::NotLeading;
 use crate::recovery::backends::BackendError;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::BackupError;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::running::{ListedWork, WorkClient, WorkKind};
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::verdict::DataVersion;
+use crate::engine::running::{ListedWork, WorkClient, WorkKind};
 use crate::node::{Content, Handle};
 use crate::recovery::archive::{self, NotLeading};
 use crate::recovery::restore::LiveState;

@@ -21,7 +21,7 @@ use crate::common::findings::FindingKind;
 use crate::common::os;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::{Ancestor, Lineage};
+use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::node::Handle;
 use crate::recovery::backends::BackendKind;
 use crate::recovery::restore::catalogue::Catalogue;

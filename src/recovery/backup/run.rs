@@ -30,7 +30,7 @@ use super::timetable::civil;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
-use crate::engine::db::verdict::CopyVerdict;
+use crate::engine::files::verdict::CopyVerdict;
 use crate::node::Content;
 use crate::recovery::archive::NotLeading;
 use crate::recovery::backends::BackendError;

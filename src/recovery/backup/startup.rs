@@ -12,7 +12,7 @@ use super::rollback::marker_path;
 use super::shared::combination::CombinedTargets;
 use super::spec::TargetSpec;
 use crate::common::settings::ClusterState;
-use crate::engine::db::mark::Mark;
+use crate::engine::files::mark::Mark;
 use crate::recovery::restore::ConfiguredArchives;
 
 /// The `-auto-backup` file as it was read. The default value represents a host without one.

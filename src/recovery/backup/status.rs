@@ -22,7 +22,7 @@ use super::target_status::{Gauges, TargetStatus};
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::os;
 use crate::common::util::stop::Stop;
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::verdict::DataVersion;
 use crate::recovery::archive::{
     ArchiveReport, ArchiveReportRequest, ArchiveStatus, DrainState, SharedArchiveStatus,
 };

@@ -16,7 +16,7 @@ use super::config::BackupPlan;
 use super::requests::{BackupRequests, LookupFailure, PendingLookup};
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::{duration, os};
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::recovery::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::recovery::backends::BackupDisk;
 use crate::recovery::restore::TargetLocation;

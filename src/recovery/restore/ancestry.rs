@@ -16,7 +16,7 @@ use super::descent::{self, StoredState, TimelineStates};
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::{Ancestor, Lineage, SOURCES_MAX, TermRange};
+use crate::engine::files::lineage::{Ancestor, Lineage, SOURCES_MAX, TermRange};
 
 /// Maximum number of timelines that a restored database records as abandoned. Each of them has
 /// recorded its own predecessors.

@@ -13,7 +13,7 @@ use super::error::FetchError;
 use super::moment::local_time;
 use super::presence::UnreadTarget;
 use super::reader::Archive;
-use crate::engine::db::database_bytes_after;
+use crate::engine::write::changes::database_bytes_after;
 use crate::replication::command::{Changes, Command, Work};
 
 /// How the caller wants diverged timelines to be handled.

@@ -18,7 +18,7 @@ use super::descent::{self, StoredState};
 use super::index::is_run_of;
 use super::location::TargetLocation;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Ancestor;
+use crate::engine::files::lineage::Ancestor;
 
 /// Maximum number of logs that one claim closes. A boot closes one for each target, and the lineage
 /// that stores the notes has a limited length.

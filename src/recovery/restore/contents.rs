@@ -17,7 +17,7 @@ use super::location::TargetLocation;
 use super::reader::{Archive, add_later_backups};
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::verdict::DataVersion;
 
 /// The states at a set of targets.
 #[derive(Default)]

@@ -22,8 +22,8 @@ use super::reader::Archive;
 use super::store::ArchiveError;
 use crate::common::os;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::{Ancestor, Lineage};
-use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::engine::files::lineage::{Ancestor, Lineage};
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::replication::raft::EntryId;
 
 /// What a leader knows about its own cluster.

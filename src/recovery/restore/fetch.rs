@@ -22,7 +22,7 @@ use super::location::TargetLocation;
 use super::presence::{UnreadTarget, check_access};
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::recovery::backends::{BackendKind, BoxedReader};
 use crate::replication::storage::durable;
 

@@ -6,7 +6,7 @@
 use super::log_file::FileDefect;
 use super::reader::Archive;
 use super::store::{ArchiveDamage, ArchiveError};
-use crate::engine::db::history::{self, LoggedStatement};
+use crate::engine::history::{self, LoggedStatement};
 
 impl Archive {
     /// Passes the statements up to entry `last` to `visit`, newest first, until it returns false.

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::moment::Point;
 use crate::common::util::clock_record::ClockRecord;
-use crate::engine::db::history::LoggedStatement;
+use crate::engine::history::LoggedStatement;
 
 /// A page of `/db/history`.
 #[derive(Serialize, Deserialize)]

@@ -28,8 +28,8 @@ use crate::common::fields::lenient;
 use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::interner::Interner;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::start::Start;
+use crate::engine::export::start::Start;
+use crate::engine::files::lineage::Lineage;
 
 /// Small files are merged once there are this many, because a reader of the newest state must fetch
 /// each of them.
@@ -434,7 +434,7 @@ pub(crate) mod stored_start {
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
     use serde_json::Value;
 
-    use crate::engine::db::start::Start;
+    use crate::engine::export::start::Start;
 
     pub(crate) fn serialize<S: Serializer>(
         start: &Start,

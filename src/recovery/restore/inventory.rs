@@ -24,7 +24,7 @@ use super::store::{ArchiveDamage, ArchiveError};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
-use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 
 /// The rank of a timeline that another timeline outranks.
 const EARLIER: &str = "earlier";

@@ -94,7 +94,7 @@ mod tests {
     fn a_label_round_trips_without_changing_the_content() {
         let backup =
             BackupRecord { name: "a".into(), tag: "c-2-7.ab".into(), ..BackupRecord::default() };
-        let packed = crate::engine::db::compress::compress(&b"content"[..]).unwrap();
+        let packed = crate::engine::export::compress::compress(&b"content"[..]).unwrap();
         let (mut stored, mut content) = (Vec::new(), String::new());
         attach_label(packed, &backup).unwrap().read_to_end(&mut stored).unwrap();
         flate2::read::GzDecoder::new(&stored[..]).read_to_string(&mut content).unwrap();

@@ -22,7 +22,7 @@ use super::store::ArchiveError;
 use crate::common::fields::ConfigError;
 use crate::common::os;
 use crate::common::util::stop::Stop;
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::verdict::DataVersion;
 use crate::recovery::backends::{
     self, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, IDLE_TIMEOUT,
     ListedFile, StorageBackend, versions,

@@ -18,7 +18,7 @@ use super::location::TargetLocation;
 use super::lost_index::log_once;
 use super::presence::{UnreadTarget, read_target};
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Ancestor;
+use crate::engine::files::lineage::Ancestor;
 
 impl TimelineOptions {
     /// Like [`Self::follow`], but also makes `locations` skip the old logs that cannot be the

@@ -17,7 +17,7 @@ use serde::Deserialize;
 
 use super::sidecar::{self, Sidecar, SidecarLocation};
 use crate::common::os::fs;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 
 const ATTRIBUTE: &str = "user.quorlite.sidecar";
 const ORIGIN_ATTRIBUTE: &str = "user.quorlite.origin";

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use super::moment::Point;
 use crate::common::os::fs::{self, File};
-use crate::engine::db::drafting::PagesTask;
-use crate::engine::db::mark::Standing;
-use crate::engine::db::patched_file::PatchedFile;
-use crate::engine::db::start::Start;
+use crate::engine::export::start::Start;
+use crate::engine::files::mark::Standing;
+use crate::engine::write::drafting::PagesTask;
+use crate::engine::write::patched_file::PatchedFile;
 use crate::node::{BodyOf, Replay, Unapplied};
 use crate::replication::command::{Changes, Command, Work};
 use crate::replication::storage::Entry;

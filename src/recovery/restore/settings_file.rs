@@ -27,7 +27,7 @@ use crate::common::settings::{NamedValues, STATE_BYTES_MAX, Setting};
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
-use crate::engine::db::lineage::{Ancestor, Lineage};
+use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::recovery::backends::{self, BackendError, BackendKind, BackendPurpose, LOG};
 
 pub(crate) const SETTINGS_FORMAT: u64 = 2;

@@ -20,9 +20,9 @@ use super::old_sidecars;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::streams;
-use crate::engine::db::lineage::{Ancestor, Lineage, SOURCES_MAX};
-use crate::engine::db::mirror::with_suffix;
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::lineage::{Ancestor, Lineage, SOURCES_MAX};
+use crate::engine::files::verdict::DataVersion;
+use crate::engine::write::mirror::with_suffix;
 
 /// The read limit. Real sidecars have at most 4 KiB.
 const BYTES_MAX: u64 = 64 << 10;

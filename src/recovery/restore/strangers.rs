@@ -12,8 +12,8 @@ use super::moment::{Moment, Point};
 use super::presence::read_target;
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Ancestor;
-use crate::engine::db::verdict::CopyVerdict;
+use crate::engine::files::lineage::Ancestor;
+use crate::engine::files::verdict::CopyVerdict;
 
 /// Another cluster that has written to a target.
 pub(crate) struct OtherWriter {

@@ -18,7 +18,7 @@ use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink, body_of, may_write};
 use crate::replication::raft::{EntryId, Index};
 use crate::replication::storage::{Entry, durable};

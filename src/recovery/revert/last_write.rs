@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::requests::{command_of, is_idle, is_lock_request, kind_of, line_of, target_of};
 use super::sql::RevertTarget;
-use crate::engine::db::history::{HistoryPage, LoggedStatement};
+use crate::engine::history::{HistoryPage, LoggedStatement};
 use crate::recovery::restore::local_time;
 use crate::replication::command::record::StatementOutcome;
 use crate::replication::command::sender::{CallerId, CommandId};

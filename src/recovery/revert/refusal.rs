@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::last_write::PARTS_MAX;
 use super::sql::{RevertError, RevertTarget};
 use crate::common::util::advice::{Advice, advice};
-use crate::engine::db::undo_log::UndoError;
+use crate::engine::undo_log::UndoError;
 use crate::recovery::restore::store::ArchiveError;
 
 /// Returns the suggested command that restores a table to its state before an entry.

@@ -12,9 +12,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde_json::{Value, json};
 
 use super::sql::RevertTarget;
-use crate::engine::db::history::LoggedStatement;
-use crate::engine::db::lexer::{self, Kind};
-use crate::engine::db::locks;
+use crate::engine::history::LoggedStatement;
+use crate::engine::locks;
+use crate::engine::sql::lexer::{self, Kind};
 use crate::replication::command::record::StatementOutcome;
 use crate::replication::command::sender::{CallerId, CommandId};
 

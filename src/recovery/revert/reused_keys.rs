@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use crate::engine::compare;
 use crate::engine::compare::changed_rows::{Presence, RowFinder, RowKey, TableRows};
 use crate::engine::compare::schema::{FileSchema, TableInfo, Trigger};
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::history::LoggedStatement;
-use crate::engine::db::lexer::{Tokens, non_blank};
-use crate::engine::db::statement::WriteStatement;
-use crate::engine::db::tokens::name_of;
-use crate::engine::db::undo_log::{UndoKind, UndoReader, UndoStep};
-use crate::engine::db::virtual_file::VirtualDatabase;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::history::LoggedStatement;
+use crate::engine::sql::lexer::{Tokens, non_blank};
+use crate::engine::sql::statement::WriteStatement;
+use crate::engine::sql::tokens::name_of;
+use crate::engine::undo_log::{UndoKind, UndoReader, UndoStep};
+use crate::engine::virtual_file::VirtualDatabase;
 
 /// Returns the lower-case names of those `tables`, and of their parents, in which each id and each
 /// name after the entry `after` still means the same after the entry `up_to`. In a table without a

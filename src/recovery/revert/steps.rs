@@ -17,8 +17,8 @@ use super::requests::{RevertedRequests, command_of};
 use super::source::{HostResult, RevertHost, RevertSource};
 use super::sql::{DryRun, Rehearsed, RevertError, RevertOptions, RevertPlan, RevertTarget};
 use crate::engine::compare::report as differences;
-use crate::engine::db::history::LoggedStatement;
-use crate::engine::db::virtual_file::TempCopy;
+use crate::engine::history::LoggedStatement;
+use crate::engine::virtual_file::TempCopy;
 
 /// A script that a concurrent write has invalidated is regenerated, up to this many attempts. On a
 /// node, other writes are blocked from the first attempt on.

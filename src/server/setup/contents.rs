@@ -13,8 +13,8 @@ use serde_json::Value;
 
 use super::{FRESH, SetupDir, SetupError};
 use crate::common::os::fs;
-use crate::engine::db::cluster_state::state_in;
-use crate::engine::db::owner;
+use crate::engine::files::cluster_state::state_in;
+use crate::engine::files::owner;
 use crate::node::{EMPTY_BYTES_MAX, may_write};
 use crate::replication::raft::EntryKind;
 use crate::replication::storage::watermark::StoredWatermark;

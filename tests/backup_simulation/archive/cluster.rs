@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::common::os::simulated::{self, Machine};
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::node::{Accept, Handle, Node, test_settings};
 use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, Peers};
 use crate::recovery::backup::config;

@@ -35,7 +35,7 @@ use super::{DAY, HOUR};
 use crate::chance::Random;
 use crate::common::fields::Fields;
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::recovery::backup::{PruneOptions, prune};
 use crate::recovery::restore::{
     self, ArchiveSet, BackupCandidates, FetchError, Moment, TargetLocation, TimelineOptions,

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::Read as _;
 
-use quorlite::engine::db::delta::{self, Checksums};
+use quorlite::engine::export::delta::{self, Checksums};
 use serde_json::Value;
 
 use super::{assert_sidecar_matches, file_names, fill};

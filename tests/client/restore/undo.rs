@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use quorlite::engine::db::mark::{Mark, Restores};
+use quorlite::engine::files::mark::{Mark, Restores};
 
 use super::tables::start_until_prompt;
 use super::{SCHEMA, digest, put_database, restore, server};

@@ -39,7 +39,7 @@ fn with_lost_page(back_up: &str) -> Server {
     server.terminate(Signal::TERM);
     let database = corrupt::database_in(server.directory());
     // Remove the WAL, because its old frames would supply an intact version of the page.
-    fs::remove_file(quorlite::engine::db::wal::path_of(&database)).ok();
+    fs::remove_file(quorlite::engine::files::wal::path_of(&database)).ok();
     corrupt::flip_text(&database, "the row");
     server.spawn();
     eventually("the damage is found", START_MAX, || {

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::read::GzEncoder;
-use quorlite::engine::db::delta::{self, Checksums};
+use quorlite::engine::export::delta::{self, Checksums};
 use serde_json::json;
 
 use super::account::{

@@ -27,7 +27,7 @@ fn restored() -> Server {
 
 fn open_live(server: &Server) -> Connection {
     let dir = server.directory().join("db");
-    let checkpoint = quorlite::engine::db::mark::Mark::read(&dir).expect("there is a mark");
+    let checkpoint = quorlite::engine::files::mark::Mark::read(&dir).expect("there is a mark");
     let file = database::open(&checkpoint.path(&dir));
     assert_eq!(database::rows(&file, "SELECT * FROM t").len(), 1, "it can be read");
     file.busy_timeout(Duration::ZERO).expect("it can be set");

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use encoding_rs::Encoding;
 
 use super::values::ValueOptions;
-use crate::client::values::BadValue;
+use crate::client::command_line::values::BadValue;
 
 /// Help text below the options.
 const DETAILS: &str = "\

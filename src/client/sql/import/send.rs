@@ -12,10 +12,10 @@ use super::table::Table;
 use super::wire::Rows;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt;
-use crate::client::results::ResponseBody;
 use crate::client::sender::SqlBatch;
+use crate::client::sender::results::ResponseBody;
 use crate::client::session::Session;
+use crate::client::signals::interrupt;
 use crate::common::util::sql_cause::SqlCause;
 
 pub(super) const TOO_LARGE: u16 = 413;

@@ -19,9 +19,9 @@ use super::text::CHUNK_BYTES;
 use super::wire::Rows;
 use crate::client::connection::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
-use crate::client::results::ResponseBody;
+use crate::client::sender::results::ResponseBody;
 use crate::client::session::Session;
-use crate::engine::db::delta::chunk_reader;
+use crate::engine::export::delta::chunk_reader;
 
 /// How long to wait for the response after the last byte. The server only then runs the SQL, which
 /// takes minutes per gigabyte.

@@ -8,13 +8,13 @@ use std::collections::HashMap;
 use super::options::ImportCommand;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
-use crate::client::results::ResponseBody;
 use crate::client::sender::SqlBatch;
+use crate::client::sender::results::ResponseBody;
 use crate::client::session::Session;
 use crate::client::sql::catalog;
 use crate::client::sql::level::ReadLevelOptions;
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::db::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::{literal_of, quote_name};
 
 /// Implicit columns, which a table can have without declaring them.
 const IMPLICIT_COLUMNS: [&str; 4] = ["rowid", "_rowid_", "oid", "docid"];

@@ -12,11 +12,11 @@ use std::rc::Rc;
 use encoding_rs::{Decoder, DecoderResult, Encoding};
 
 use crate::client::failure::Failure;
+use crate::client::runner::sql_text::ENCRYPTED;
 use crate::client::sql::{record_limit, source};
-use crate::client::sql_text::ENCRYPTED;
 use crate::common::encrypt::is_encrypted;
 use crate::common::util::streams;
-use crate::engine::db::delta::chunk_reader;
+use crate::engine::export::delta::chunk_reader;
 
 /// The number of bytes to read at a time. This is the capacity of a Linux pipe.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::options::{ConflictPolicy, ImportCommand};
 use super::values::Value;
 use crate::client::output::insert_head;
-use crate::engine::db::dump::literal::{self, quote_name};
+use crate::engine::export::dump::literal::{self, quote_name};
 
 /// The SQL before and after the values of a row, for one list of columns.
 #[derive(Default)]

@@ -21,10 +21,10 @@ use crate::client::sql::sqlite3::command_line::CommandLine;
 use crate::client::sql::sqlite3::words::unsupported;
 use crate::client::sql::sqlite3::{copies, placeholder};
 use crate::client::terminal;
-use crate::engine::db::class::{StatementClass, creates_temporary};
-use crate::engine::db::pragmas::{self, Pragma, PragmaPolicy};
-use crate::engine::db::scan::first_word;
-use crate::engine::db::splitter::{Splitter, count_lines};
+use crate::engine::sql::class::{StatementClass, creates_temporary};
+use crate::engine::sql::pragmas::{self, Pragma, PragmaPolicy};
+use crate::engine::sql::scan::first_word;
+use crate::engine::sql::splitter::{Splitter, count_lines};
 
 /// Help text below the options.
 pub(super) const DETAILS: &str = "\

@@ -14,7 +14,7 @@ use crate::client::sql::sqlite3::context::DotContext;
 use crate::client::sql::sqlite3::words::{self, expected, unsupported};
 use crate::client::sql::sqlite3::{catalog, copies, dump, import, modes};
 use crate::client::terminal;
-use crate::engine::db::splitter::is_shell_setting;
+use crate::engine::sql::splitter::is_shell_setting;
 
 type ContextCommand = fn(&mut DotContext<'_>, &[String]) -> Result<(), Failure>;
 

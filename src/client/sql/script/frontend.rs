@@ -6,14 +6,15 @@ use std::io;
 use super::{Script, ScriptProgress, ScriptRunner};
 use crate::client::failure::Failure;
 use crate::client::output::{ExportLoss, Printer};
-use crate::client::results::{Rows, WriteCounts};
 use crate::client::runner::{
     ErrorPlace, Frontend, InputItem, Interpreter, ItemKind, RunError, RunResult,
 };
+use crate::client::sender::results::{Rows, WriteCounts};
 use crate::client::sender::{InputStatement, PendingStatement, TransactionRole};
+use crate::client::signals::interrupt;
 use crate::client::sql::printing;
-use crate::client::{interrupt, private_dir};
-use crate::engine::db::class::StatementClass;
+use crate::client::temporary::private_dir;
+use crate::engine::sql::class::StatementClass;
 
 impl Interpreter for Script {
     fn run_item(runner: &mut ScriptRunner<'_>, item: InputItem) -> RunResult {

@@ -27,7 +27,7 @@ use crate::client::output::RowStyle;
 use crate::client::runner::{Runner, Syntax};
 use crate::client::sender::OnceOptions;
 use crate::client::session::Session;
-use crate::engine::db::lost_state::RequestScan;
+use crate::engine::sql::lost_state::RequestScan;
 
 pub(in crate::client) use as_sqlite3::Sqlite3Command;
 

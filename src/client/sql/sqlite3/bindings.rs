@@ -13,9 +13,9 @@ use super::context::DotContext;
 use super::words::{expected, unsupported};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::CellValue;
-use crate::engine::db::connection::PARAMETERS_MAX;
-use crate::engine::db::dump::literal::literal_of;
-use crate::engine::db::lexer::{Kind, non_blank};
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::run::connection::PARAMETERS_MAX;
+use crate::engine::sql::lexer::{Kind, non_blank};
 
 const NULL: &str = r#"{"type":"null"}"#;
 

@@ -7,9 +7,9 @@ use super::context::{DotContext, schema_text};
 use super::values::{ShownValue, sql_name, with_columns};
 use super::words::{check_no_options, expected, take_flag};
 use crate::client::failure::{Failure, Status};
-use crate::engine::db::dump::literal::literal_of;
-use crate::engine::db::dump::{terminated, terminator};
-use crate::engine::db::raw_bytes::definition_text;
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::export::dump::{terminated, terminator};
+use crate::engine::sql::raw_bytes::definition_text;
 
 /// The line length up to which `sqlite3` lists names side by side.
 const LINE_BYTES: usize = 80;

@@ -10,7 +10,7 @@ use super::redirect::Redirect;
 use super::values::ShownValue;
 use crate::client::failure::Failure;
 use crate::client::output::{ExportLoss, LOSSLESS};
-use crate::client::results::{Rows, StatementReply};
+use crate::client::sender::results::{Rows, StatementReply};
 use crate::client::sender::{
     InputStatement, PendingStatements, SendError, SendOptions, SqlBatch, SqlReplies, StatementKind,
     StatementSender,

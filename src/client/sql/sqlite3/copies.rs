@@ -8,16 +8,18 @@ use std::path::Path;
 use super::context::DotContext;
 use super::placeholder::path_and_query;
 use super::words::{check_no_options, expected, unsupported};
+use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
+use crate::client::input::inspect;
 use crate::client::input::{CheckedInput, SQLITE_MAGIC};
 use crate::client::output::CellValue;
 use crate::client::restore::upload;
-use crate::client::results::ResponseBody;
 use crate::client::sender::InputStatement;
-use crate::client::{backup, inspect, interrupt};
+use crate::client::sender::results::ResponseBody;
+use crate::client::signals::interrupt;
 use crate::common::os::fs;
-use crate::engine::db::class::{StatementClass, statement as tokens};
+use crate::engine::sql::class::{StatementClass, statement as tokens};
 
 pub(in crate::client::sql) fn backup(
     context: &mut DotContext<'_>,

@@ -15,11 +15,11 @@ use super::modes::{ModeKind, OutputMode};
 use super::records::LenientReader;
 use super::words::{check_no_options, expected, integer, take_flag, take_option};
 use crate::client::failure::{Failure, Status};
-use crate::client::results::StatementReply;
 use crate::client::sender::InputStatement;
+use crate::client::sender::results::StatementReply;
 use crate::client::sql::record_limit::COLUMNS_MAX;
 use crate::common::os::fs::File;
-use crate::engine::db::dump::literal::{self, quote_name};
+use crate::engine::export::dump::literal::{self, quote_name};
 
 /// The approximate size of the SQL in one request. The server holds that SQL and a result for each
 /// row in memory.

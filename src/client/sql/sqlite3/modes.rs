@@ -13,7 +13,7 @@ use super::context::DotContext;
 use super::values::{ShownValue, sql_name, with_columns};
 use super::words::{boolean, expected, integer, unsupported};
 use crate::client::failure::Failure;
-use crate::client::results::Rows;
+use crate::client::sender::results::Rows;
 
 /// `sqlite3` truncates separators and the text for NULL to this length.
 const SETTING_BYTES_MAX: usize = 19;

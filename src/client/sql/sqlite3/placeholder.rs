@@ -21,9 +21,9 @@ use super::command_line::CommandLine;
 use crate::client::connection;
 use crate::client::failure::Failure;
 use crate::client::input::SQLITE_MAGIC;
-use crate::client::inspect;
+use crate::client::input::inspect;
 use crate::common::os::fs;
-use crate::engine::db::mirror::with_suffix;
+use crate::engine::write::mirror::with_suffix;
 
 const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
 

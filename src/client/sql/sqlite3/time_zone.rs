@@ -15,8 +15,8 @@ use crate::client::sender::InputStatement;
 use crate::client::session::Session;
 use crate::client::sql::catalog::query_as_text;
 use crate::client::sql::level::ReadLevelOptions;
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::lexer::{Kind, Token, non_blank};
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::lexer::{Kind, Token, non_blank};
 use crate::recovery::restore::local_zone;
 
 const MODIFIERS: [&str; 2] = ["localtime", "utc"];

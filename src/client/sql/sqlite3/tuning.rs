@@ -5,8 +5,8 @@
 //! value that a script sets, and replaces the pragma with a SELECT that prints what SQLite would
 //! print.
 
-use crate::engine::db::class::statement as tokens;
-use crate::engine::db::pragmas::Pragma;
+use crate::engine::sql::class::statement as tokens;
+use crate::engine::sql::pragmas::Pragma;
 
 /// Each pragma's name, whether setting it prints the new value, and its keywords. For a pragma that
 /// prints nothing when set, a keyword stands for its index in the list (SQLite: pragma.html).

@@ -7,8 +7,8 @@ use serde_json::value::RawValue;
 
 use super::reals::{self, LONG_DIGITS, SHORT_DIGITS};
 use crate::client::output::CellValue;
-use crate::engine::db::dump::literal::{self, quote_name};
-use crate::engine::db::is_keyword;
+use crate::engine::export::dump::literal::{self, quote_name};
+use crate::engine::run::raw::is_keyword;
 
 /// The range in which `sqlite3` writes a whole-numbered real with all its digits, which is the
 /// range of a 64-bit integer.

@@ -1,5 +1,5 @@
 //! Reads b-tree pages, overflow pages and the free list directly from the pages of a database
-//! state, without SQLite. `db::btree_page` parses each b-tree page.
+//! state, without SQLite. `engine::btree_page` parses each b-tree page.
 //!
 //! `compare::changed_rows` uses this reader to find the rows on changed pages, and `salvage` uses
 //! it to read damaged databases. The input may therefore be malformed: a bad offset or a cycle of
@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::engine::db::btree_page::BtreeError::{self, Unusual};
-use crate::engine::db::btree_page::{BtreeCell, BtreePage, DEPTH_MAX, RESERVED_AT, number_at};
-use crate::engine::db::header::{DatabaseHeader, TextEncoding};
-use crate::engine::db::snapshot::LOCK_BYTE;
-use crate::engine::db::state_pages::StatePages;
+use crate::engine::btree_page::BtreeError::{self, Unusual};
+use crate::engine::btree_page::{BtreeCell, BtreePage, DEPTH_MAX, RESERVED_AT, number_at};
+use crate::engine::export::snapshot::LOCK_BYTE;
+use crate::engine::files::header::{DatabaseHeader, TextEncoding};
+use crate::engine::state_pages::StatePages;
 
 /// Header offset of the first trunk page of the free list.
 const FREE_LIST_AT: usize = 32;

@@ -38,8 +38,8 @@ use self::rows::RowCollector;
 use self::trees::SchemaTrees;
 use self::walk::PairWalk;
 use crate::common::memory;
-use crate::engine::db::btree_page::BtreeError;
-use crate::engine::db::state_pages::StatePages;
+use crate::engine::btree_page::BtreeError;
+use crate::engine::state_pages::StatePages;
 
 pub(crate) use self::rows::{ChangedRow, Presence, RowFilter, RowKey, TableRows};
 

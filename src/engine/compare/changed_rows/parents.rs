@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::btree::BtreeReader;
 use crate::common::memory;
-use crate::engine::db::btree_page::{BtreeError, BtreePage};
+use crate::engine::btree_page::{BtreeError, BtreePage};
 
 /// The memory limit for the hints, enough for a 64 GiB database with the default page size.
 const HINTS_BYTES_MAX: usize = 64 << 20;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use rusqlite::types::ValueRef;
 
-use crate::engine::db::dump::literal::literal_of;
-use crate::engine::db::header::TextEncoding;
-use crate::engine::db::index_scan::IndexRecord;
+use crate::engine::check::index_scan::IndexRecord;
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::files::header::TextEncoding;
 
 /// The memory that one row occupies in the map of a `RowCollector`.
 const ROW_BYTES: usize = 80;

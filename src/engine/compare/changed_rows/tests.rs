@@ -11,10 +11,10 @@ use rusqlite::Connection;
 use super::{ChangedRow, Presence, RowFinder, RowKey, TableRows};
 use crate::engine::compare::Comparison;
 use crate::engine::compare::tests::Dice;
-use crate::engine::db::dump::literal::literal_of;
-use crate::engine::db::state_pages::StatePages as _;
-use crate::engine::db::virtual_file::VirtualDatabase;
-use crate::engine::db::virtual_file::tests::MemoryState;
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::state_pages::StatePages as _;
+use crate::engine::virtual_file::VirtualDatabase;
+use crate::engine::virtual_file::tests::MemoryState;
 
 const SCHEMA: &str = "
     CREATE TABLE spare(a);

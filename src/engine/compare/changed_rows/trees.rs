@@ -12,9 +12,9 @@ use rusqlite::Connection;
 
 use super::btree::BtreeReader;
 use super::rows::FilterColumn;
-use crate::engine::db::btree_page::BtreeError;
-use crate::engine::db::load::open_untrusted;
-use crate::engine::db::virtual_file::VirtualDatabase;
+use crate::engine::btree_page::BtreeError;
+use crate::engine::check::load::open_untrusted;
+use crate::engine::virtual_file::VirtualDatabase;
 
 /// The root page of the schema table.
 const SCHEMA_ROOT: u32 = 1;

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use super::btree::BtreeReader;
 use super::parents::PageParents;
 use super::rows::{Presence, RowCollector};
-use crate::engine::db::btree_page::{BtreeError, BtreePage};
+use crate::engine::btree_page::{BtreeError, BtreePage};
 
 /// How much of a record is searched for its key. Few keys are longer.
 const KEY_BYTES_MAX: usize = 16 << 10;

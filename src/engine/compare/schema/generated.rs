@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use rusqlite::Result;
 
 use super::{FileSchema, SchemaObject};
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::lexer::{Token, non_blank};
-use crate::engine::db::tokens::name_of;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::lexer::{Token, non_blank};
+use crate::engine::sql::tokens::name_of;
 
 impl FileSchema {
     /// Returns each generated column of a table, with the names in its definition and in those of

@@ -25,10 +25,10 @@ use std::sync::Arc;
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
 use crate::engine::compare::changed_rows::RowFilter;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::dump::{RowStorage, ShadowTables, VirtualModule};
-use crate::engine::db::lexer::{Kind, Tokens};
-use crate::engine::db::scan;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::export::dump::{RowStorage, ShadowTables, VirtualModule};
+use crate::engine::sql::lexer::{Kind, Tokens};
+use crate::engine::sql::scan;
 
 pub(crate) use migration::TableMigration;
 pub(crate) use row_pairs::RowPairs;
@@ -109,10 +109,10 @@ impl FileSchema {
         let shadows =
             ShadowTables::from_schema(objects.iter().map(|object| (&object.name, &object.sql)));
         objects.retain(|object| !shadows.has(&object.owner));
-        let key_tables = crate::engine::db::keys::tables(&connection)?;
+        let key_tables = crate::engine::keys::tables(&connection)?;
         objects.retain(|object| !key_tables.contains(&object.owner.as_str()));
-        if crate::engine::db::locks::is_stored(&connection)? {
-            objects.retain(|object| object.owner != crate::engine::db::locks::NAME);
+        if crate::engine::locks::is_stored(&connection)? {
+            objects.retain(|object| object.owner != crate::engine::locks::NAME);
         }
         let mut positions = BTreeMap::new();
         for (index, object) in objects.iter_mut().enumerate() {

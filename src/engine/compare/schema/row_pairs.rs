@@ -15,7 +15,7 @@ use rusqlite::{Connection, OptionalExtension as _, Result};
 use sha2::{Digest as _, Sha256};
 
 use super::table::TableInfo;
-use crate::engine::db::dump::literal::literal_of;
+use crate::engine::export::dump::literal::literal_of;
 
 /// Fills the table `pairs` from `seen`, which has the id and a digest of every row.
 ///

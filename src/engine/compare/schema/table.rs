@@ -8,7 +8,7 @@ use rusqlite::{Connection, Result};
 use super::row_pairs::RowPairs;
 use super::{FileSchema, SchemaObject};
 use crate::engine::compare::changed_rows::RowFilter;
-use crate::engine::db::dump::literal::quote_name;
+use crate::engine::export::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
 pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use super::{FileSchema, SchemaObject};
-use crate::engine::db::lexer::{Token, Tokens};
-use crate::engine::db::statement::{VERBS, WriteStatement, WriteVerb};
-use crate::engine::db::tokens::{is_any, name_of, words};
+use crate::engine::sql::lexer::{Token, Tokens};
+use crate::engine::sql::statement::{VERBS, WriteStatement, WriteVerb};
+use crate::engine::sql::tokens::{is_any, name_of, words};
 
 /// The parts of a `CREATE TRIGGER`.
 pub(crate) struct Trigger<'e> {

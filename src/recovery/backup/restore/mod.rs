@@ -39,7 +39,7 @@ use self::settings::SettingsSource;
 use crate::common::os::fs;
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::{Ancestor, Lineage};
+use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::recovery::backup::config::{ConfigFileError, read_file};
 use crate::recovery::backup::shared::access;
 use crate::recovery::restore::{

@@ -12,7 +12,7 @@ use crate::common::auth::{UserError, Users};
 use crate::common::os::fs;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::node::{Handle, ProposeError, StateError};
 use crate::recovery::restore::{NO_SETTINGS, StoredSecrets, StoredSettings, TargetLocation};
 use crate::replication::storage::{copies, durable};

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use super::{BackupRecord, Catalogue};
 use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::interner::Interner;
-use crate::engine::db::lineage::TermRange;
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::lineage::TermRange;
+use crate::engine::files::verdict::DataVersion;
 use crate::recovery::restore::backup_list;
 use crate::recovery::restore::index::BaseBackup;
 

@@ -45,9 +45,9 @@ use super::backup_list;
 use super::index::{BaseBackup, stored_start};
 use crate::common::fields::lenient;
 use crate::common::util::compact_bytes::CompactBytes;
-use crate::engine::db::lineage::Lineage;
-use crate::engine::db::start::Start;
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::export::start::Start;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::verdict::DataVersion;
 use crate::replication::raft::EntryId;
 
 /// The version of the format.

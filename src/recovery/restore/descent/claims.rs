@@ -14,8 +14,8 @@
 //! it even if production writes nothing more.
 
 use super::{StoredState, TimelineStates};
-use crate::engine::db::lineage::{Ancestor, TermRange};
-use crate::engine::db::verdict::CopyVerdict;
+use crate::engine::files::lineage::{Ancestor, TermRange};
+use crate::engine::files::verdict::CopyVerdict;
 use crate::recovery::restore::catalogue::BackupRecord;
 
 impl StoredState {

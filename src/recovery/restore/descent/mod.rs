@@ -25,8 +25,8 @@ mod ranking;
 use std::cmp::Reverse;
 
 use super::catalogue::BackupRecord;
-use crate::engine::db::lineage::{Ancestor, TermRange};
-use crate::engine::db::verdict::DataVersion;
+use crate::engine::files::lineage::{Ancestor, TermRange};
+use crate::engine::files::verdict::DataVersion;
 use crate::replication::raft::EntryId;
 
 pub(crate) use claims::next_alive_at;

@@ -11,7 +11,7 @@
 //! timeline.
 
 use super::{StoredState, TimelineStates};
-use crate::engine::db::lineage::Ancestor;
+use crate::engine::files::lineage::Ancestor;
 
 struct TimelineRanking<'s> {
     /// All timelines, the most recently stored first.

@@ -1,11 +1,11 @@
 //! Tests the ranking of timelines.
 //!
 //! A state is written as its tag (`CLUSTER-TERM-INDEX`) and its lineage, whose syntax is described
-//! in `db::files::lineage`. For example, `3:2:30` is term 3 with id 2 up to entry 30, and
+//! in `engine::files::lineage`. For example, `3:2:30` is term 3 with id 2 up to entry 30, and
 //! `a:3:2:30` is the same range, loaded from cluster `a`.
 
 use super::*;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 
 /// Builds the states of one catalogue from their tags and lineages. They are named 1, 2 and so on.
 fn stored(backups: &[(&str, &str)]) -> Vec<StoredState> {

@@ -5,7 +5,7 @@
 //! change the result, and otherwise defers to the leader. For a state that is too old, the leader
 //! first copies older undo records from other members, and only then uses the archive.
 
-use crate::engine::db::undo_log::{UndoError, UndoPoint};
+use crate::engine::undo_log::{UndoError, UndoPoint};
 use crate::recovery::restore::moment::{Moment, Point};
 
 /// What a node knows after it has searched its own undo log.

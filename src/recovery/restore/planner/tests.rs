@@ -3,7 +3,7 @@
 use super::SearchOutcome::{EndsAt, Fails, Reaches};
 use super::*;
 use crate::common::util::clock_record::ClockSetback;
-use crate::engine::db::lineage::Lineage;
+use crate::engine::files::lineage::Lineage;
 use crate::recovery::restore::catalogue::BackupRecord;
 use crate::recovery::restore::index::TakeoverRecord;
 

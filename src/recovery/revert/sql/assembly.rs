@@ -17,8 +17,8 @@ use super::table::ChangedTable;
 use super::target::{UNMERGED_COMMENT, tables_comment};
 use crate::engine::compare::schema::{FileSchema, SchemaObject};
 use crate::engine::compare::{Counts, DiffError, Number};
-use crate::engine::db::dump::literal::{literal_of, quote_name};
-use crate::engine::db::keys;
+use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::keys;
 
 /// Only a trigger can raise an error in SQL.
 const BEGINNING: &str = "\

@@ -16,8 +16,8 @@ use super::plan::{Rehearsed, RevertPlan};
 use super::table::{ChangedTable, Slot};
 use crate::common::os::fs;
 use crate::engine::compare;
-use crate::engine::db::dump::literal::{literal_of, quote_name};
-use crate::engine::db::temporary_vfs;
+use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::temporary_vfs;
 use crate::replication::storage::checked_file::CheckedFile;
 
 const SETUP_SQL: &str = "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; BEGIN;

@@ -14,7 +14,7 @@ use super::script::{RevertScript, blame_reference};
 use super::verdict::Reason;
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::{FileSchema, ForeignKey};
-use crate::engine::db::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::{literal_of, quote_name};
 
 /// A foreign key of the resulting schema.
 pub(super) struct Reference {

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use crate::engine::compare::Comparison;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, Trigger};
-use crate::engine::db::dump::RowStorage;
-use crate::engine::db::lexer::non_blank;
-use crate::engine::db::statement::{WriteStatement, WriteVerb};
+use crate::engine::export::dump::RowStorage;
+use crate::engine::sql::lexer::non_blank;
+use crate::engine::sql::statement::{WriteStatement, WriteVerb};
 
 /// Returns the lower-case names of the indexes with `content=` that must be copied.
 pub(super) fn unmirrored(comparison: &Comparison) -> BTreeSet<String> {

@@ -19,8 +19,8 @@ use super::staging::InsertBatch;
 use super::table::{ChangedTable, Slot};
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::FileSchema;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::statement::WriteVerb;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::statement::WriteVerb;
 
 /// A newer row that gets another id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,11 +22,11 @@ use super::table::ChangedTable;
 use super::target::RevertTarget;
 use super::verdict::Reason;
 use crate::common::text::escaped;
+use crate::engine::check::rehearse::{self, RehearsalError};
 use crate::engine::compare::schema::FileSchema;
 use crate::engine::compare::{self, Change, Comparison, Counts, Difference};
-use crate::engine::db::fault::FaultKind;
-use crate::engine::db::part::RESTORE_COMMENT;
-use crate::engine::db::rehearse::{self, RehearsalError};
+use crate::engine::run::fault::FaultKind;
+use crate::engine::sql::part::RESTORE_COMMENT;
 use crate::replication::storage::checked_file::CheckedFile;
 
 /// The buffer size for writing the script, which is enough for its longest usual statements.

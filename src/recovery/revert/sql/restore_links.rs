@@ -15,9 +15,9 @@ use super::ties::{Tie, is_plain_insert, linking_hash};
 use super::verdict::Reason;
 use crate::engine::compare::schema::{SchemaObject, TableMigration};
 use crate::engine::compare::{DiffError, rows};
-use crate::engine::db::dump::RowStorage;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::statement::{WriteStatement, WriteVerb};
+use crate::engine::export::dump::RowStorage;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::statement::{WriteStatement, WriteVerb};
 
 /// A table, and the table from which it is maintained. The names are in lower case.
 #[derive(Default)]

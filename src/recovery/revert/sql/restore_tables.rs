@@ -16,7 +16,7 @@ use super::ties::Ties;
 use super::verdict::{Reason, Verdict};
 use crate::engine::compare::schema::{RowPairs, SchemaObject, TableInfo, TableMigration};
 use crate::engine::compare::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
-use crate::engine::db::dump::RowStorage;
+use crate::engine::export::dump::RowStorage;
 
 /// What the two files show about the conflicts of a restore. Empty for a revert.
 #[derive(Default)]

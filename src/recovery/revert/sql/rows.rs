@@ -10,13 +10,13 @@ use super::script::{RevertScript, blame, refuse_if};
 use super::staging::Stage;
 use super::table::{ChangedTable, Slot, Values};
 use super::verdict::{Reason, Verdict};
+use crate::engine::check::inventory::count_sql;
 use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::compare::schema::FileSchema;
 use crate::engine::compare::{Counts, DiffError};
-use crate::engine::db::dump::literal::{literal_of, quote_name};
-use crate::engine::db::inventory::count_sql;
-use crate::engine::db::lexer::non_blank;
-use crate::engine::db::tokens::name_of;
+use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::sql::lexer::non_blank;
+use crate::engine::sql::tokens::name_of;
 
 /// Fewer rows than this are reverted within a second by any method. It is also the number of rows
 /// that one DELETE removes, because SQLite keeps 24 bytes in memory for each.

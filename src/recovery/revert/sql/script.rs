@@ -6,7 +6,7 @@ use super::new_ids::NewIds;
 use super::verdict::Reason;
 use crate::engine::compare::Comparison;
 use crate::engine::compare::schema::{FileSchema, SchemaObject};
-use crate::engine::db::dump::literal::literal_of;
+use crate::engine::export::dump::literal::literal_of;
 
 /// Generates the script of a plan for a given live database.
 pub(super) struct RevertScript<'p> {

@@ -12,7 +12,7 @@ use rusqlite::types::ValueRef;
 use super::table::{ChangedTable, Values, values};
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::TableInfo;
-use crate::engine::db::dump::literal::push_value;
+use crate::engine::export::dump::literal::push_value;
 
 /// An INSERT ends after this many bytes. Longer statements run faster, and shorter ones need less
 /// memory.

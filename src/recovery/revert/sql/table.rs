@@ -17,8 +17,8 @@ use rusqlite::{CachedStatement, Row};
 use crate::engine::compare::rows::{self, is_identical};
 use crate::engine::compare::schema::{FileSchema, KeyPart, TableInfo};
 use crate::engine::compare::{Change, Comparison, DiffError, Difference, Purpose};
-use crate::engine::db::dump::literal::{literal_of, quote_name};
-use crate::engine::db::lexer::{Kind, Tokens};
+use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::sql::lexer::{Kind, Tokens};
 
 pub(super) type Values<'r> = &'r [ValueRef<'r>];
 

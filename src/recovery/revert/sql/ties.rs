@@ -16,8 +16,8 @@ use rusqlite::types::ValueRef;
 use super::table::{ChangedTable, Slot, Values};
 use super::verdict::Reason;
 use crate::engine::compare::schema::FileSchema;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::statement::{WriteStatement, WriteVerb};
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::statement::{WriteStatement, WriteVerb};
 
 /// A lower-case table name, and quoted columns.
 pub(super) type End = (String, Vec<String>);

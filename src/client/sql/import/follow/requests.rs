@@ -3,19 +3,19 @@
 //! Every request is safe to repeat, so the client abandons a frozen node early instead of waiting
 //! for it.
 //!
-//! The progress record is a row in the table of idempotency keys (`PLAIN`). `db::history`
+//! The progress record is a row in the table of idempotency keys (`PLAIN`). `engine::history`
 //! recognises the statements on that table by their beginnings, so keep the two modules in step.
 
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use crate::client::failure::Failure;
-use crate::client::results::{ResponseBody, StatementError};
 use crate::client::sender::SqlBatch;
+use crate::client::sender::results::{ResponseBody, StatementError};
 use crate::client::session::Session;
 use crate::client::sql::import::send::TOO_LARGE;
 use crate::common::os;
 use crate::common::util::sql_cause::SqlCause;
-use crate::engine::db::history::IMPORT_START;
-use crate::engine::db::keys::PLAIN;
+use crate::engine::history::IMPORT_START;
+use crate::engine::keys::PLAIN;
 
 /// A record older than this is renewed when it is used, which makes it the newest key. Keys expire
 /// after a day, so an outage then begins with nearly a full day left, and the record does not keep

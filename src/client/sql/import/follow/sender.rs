@@ -15,7 +15,7 @@ use super::fit::FitWatch;
 use super::outage::Outage;
 use super::requests::{TransactionResult, post};
 use crate::client::failure::{Failure, Status};
-use crate::client::results::StatementError;
+use crate::client::sender::results::StatementError;
 use crate::client::session::Session;
 use crate::client::sql::import::options::ImportCommand;
 use crate::client::sql::import::pipe::Pipe;

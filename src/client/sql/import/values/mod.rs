@@ -44,7 +44,7 @@ pub(super) use self::non_finite::replace_words;
 use self::numbers::{Lookahead, NumberReader};
 use self::options::{Decimal, MismatchPolicy};
 pub(super) use self::options::{HELP, ValueOptions};
-use crate::client::screen::unescaped;
+use crate::client::output::screen::unescaped;
 use crate::common::util::column_kind::{ColumnKind, is_sqlite_number};
 use crate::common::util::separated::{TSV_NULL, name_needs_quotes};
 

@@ -3,7 +3,7 @@
 use clap::Parser;
 
 use super::*;
-use crate::engine::db::dump::literal::literal_of;
+use crate::engine::export::dump::literal::literal_of;
 
 const COMMAS: Dialect = Dialect::Csv { separator: b',' };
 const SEMICOLONS: Dialect = Dialect::Csv { separator: b';' };

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::engine::db::lexer::{Kind, Token};
-use crate::engine::db::tokens::{is_any, name_of, qualifier_of};
+use crate::engine::sql::lexer::{Kind, Token};
+use crate::engine::sql::tokens::{is_any, name_of, qualifier_of};
 
 #[derive(Clone, Default)]
 pub(super) struct Mentions {

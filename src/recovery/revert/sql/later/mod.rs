@@ -42,11 +42,11 @@ use super::table::ChangedTable;
 use super::target::{RevertTarget, UNMERGED_COMMENT, listed_tables};
 use crate::engine::compare::schema::FileSchema;
 use crate::engine::compare::{Change, Comparison, DiffError};
-use crate::engine::db::class::StatementClass;
-use crate::engine::db::history::LoggedStatement;
-use crate::engine::db::lexer::{Token, non_blank};
-use crate::engine::db::redact::is_variable;
-use crate::engine::db::tokens::{is_any, name_of};
+use crate::engine::history::LoggedStatement;
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::lexer::{Token, non_blank};
+use crate::engine::sql::tokens::{is_any, name_of};
+use crate::engine::write::redact::is_variable;
 use crate::replication::command::record::StatementOutcome;
 
 pub(super) use self::marks::{Marks, TableMarks};

@@ -14,11 +14,11 @@ use super::mentions::Mentions;
 use super::values::{KnownRow, is_integer, is_literal, text_of};
 use super::written::WrittenColumns;
 use crate::engine::compare::schema::KeyPart;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::lexer::{Kind, Token};
-use crate::engine::db::redact::is_variable;
-use crate::engine::db::statement::{WriteStatement, WriteVerb};
-use crate::engine::db::tokens::{is_any, name_of, top_level};
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::lexer::{Kind, Token};
+use crate::engine::sql::statement::{WriteStatement, WriteVerb};
+use crate::engine::sql::tokens::{is_any, name_of, top_level};
+use crate::engine::write::redact::is_variable;
 
 /// The words that a filter may contain apart from columns. None depends on the time or on a
 /// setting, as LIKE does.

@@ -15,10 +15,10 @@ use super::values::with_rows;
 use super::written::WrittenColumns;
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::Trigger;
-use crate::engine::db::dump::literal::quote_name;
-use crate::engine::db::lexer::{Tokens, non_blank};
-use crate::engine::db::statement::{WriteStatement, WriteVerb};
-use crate::engine::db::tokens::{name_of, qualifier_of, words};
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::sql::lexer::{Tokens, non_blank};
+use crate::engine::sql::statement::{WriteStatement, WriteVerb};
+use crate::engine::sql::tokens::{name_of, qualifier_of, words};
 
 /// The number of steps that are followed for one statement. Dense triggers could need billions.
 const STEPS_MAX: usize = 100_000;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use rusqlite::types::ValueRef;
 use serde_json::json;
 
-use crate::engine::db::dump::literal::literal_of;
-use crate::engine::db::history::LoggedStatement;
-use crate::engine::db::lexer::{Kind, Token, Tokens};
-use crate::engine::db::redact::is_variable;
-use crate::engine::db::tokens::{name_of, words};
+use crate::engine::export::dump::literal::literal_of;
+use crate::engine::history::LoggedStatement;
+use crate::engine::sql::lexer::{Kind, Token, Tokens};
+use crate::engine::sql::tokens::{name_of, words};
+use crate::engine::write::redact::is_variable;
 use crate::replication::command::{Parameters, Value, parse_statements};
 
 /// A longer value is hardly a key, and is not worth copying.

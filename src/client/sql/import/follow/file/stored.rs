@@ -36,8 +36,8 @@ use crate::client::sql::import::wire::RowPlace;
 use crate::client::terminal;
 use crate::common::os::fs;
 use crate::common::util::hex;
-use crate::engine::db::dump::literal::{literal_of, quote_name};
-use crate::engine::db::keys::PLAIN;
+use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::keys::PLAIN;
 
 /// The length of a version. A node recognises a position by this length of `request`, and does not
 /// let the row expire.

@@ -1,0 +1,111 @@
+//! Compares a local backup with its sidecar (the metadata file `FILE.json`), and writes the sidecar
+//! of a restored file.
+
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use jiff::Timestamp;
+
+use crate::client::failure::Failure;
+use crate::client::terminal::Terminal;
+use crate::common::os::fs::{self, File};
+use crate::common::util::stop::Stop;
+use crate::common::util::streams;
+use crate::engine::files::lineage::Lineage;
+use crate::recovery::backends::hashing::digest;
+pub(crate) use crate::recovery::restore::sidecar::{
+    BackupFacts, BackupForm, Sidecar, is_replaceable, path_for, path_of,
+};
+use crate::replication::storage::{copies, durable};
+
+/// Formats a time as RFC 3339, in whole seconds.
+pub(crate) fn format_time(at: Timestamp) -> String {
+    format!("{at:.0}")
+}
+
+/// Returns the sidecar, if any, after checking the backup's size and hash against it.
+///
+/// # Errors
+/// `Status::BadFile` if the backup has changed, which a structural check might miss.
+/// `Status::LocalFile` if it is unreadable.
+pub(crate) fn read_verified(backup: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
+    let Some((sidecar, location)) = Sidecar::find(backup) else { return Ok(None) };
+    let shown = backup.display();
+    if matches(&sidecar, backup, terminal).map_err(|error| Failure::unreadable(&shown, &error))? {
+        return Ok(Some(sidecar));
+    }
+    Err(Failure::bad_file(format!(
+        "{shown} is not the file that {} describes: it has changed since it was taken ({})",
+        location.name(),
+        location.remedy()
+    )))
+}
+
+/// Whether the backup is readable, and has the recorded size and hash. Reads the whole file.
+pub(crate) fn is_intact(sidecar: &Sidecar, backup: &Path, terminal: Terminal) -> bool {
+    matches(sidecar, backup, terminal).unwrap_or(false)
+}
+
+fn matches(sidecar: &Sidecar, backup: &Path, terminal: Terminal) -> io::Result<bool> {
+    let mut file = File::open(backup)?;
+    if !sidecar.has_size(file.metadata()?.len()) {
+        return Ok(false);
+    }
+    let progress = terminal.progress("reading", sidecar.facts.bytes);
+    let mut counted = streams::from_fn(|buffer| {
+        streams::read(&mut file, buffer).inspect(|count| progress.add(*count as u64))
+    });
+    Ok(sidecar.facts.sha256 == Some(digest(&mut counted, &Stop::default())?))
+}
+
+/// Writes the sidecar of a file from `restore -o`. `time` is that of its data, in milliseconds since
+/// 1970.
+pub(crate) fn write_restored(file: &Path, origin: Lineage, time: Option<i64>) -> io::Result<()> {
+    let path = path_for(file);
+    if !is_replaceable(&path) {
+        return Err(io::Error::other("a file that is not quorlite's has that name"));
+    }
+    // The sidecar of an earlier file of this name must not stay, even if the next steps fail.
+    fs::remove_file(&path).ok();
+    let sidecar = Sidecar::new(BackupFacts {
+        sequence: Some(0),
+        bytes: Some(fs::metadata(file)?.len()),
+        sha256: Some(digest(&mut File::open(file)?, &Stop::default())?),
+        is_verified: true,
+        taken_at: time.and_then(|time| Timestamp::from_millisecond(time).ok()).map(format_time),
+        origin,
+        ..BackupFacts::default()
+    });
+    let mut written = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+    written.write_all(sidecar.text().as_bytes())?;
+    durable::sync(&written, &path).and_then(|()| copies::sync_folder_of(&path))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::client::failure::Status;
+
+    const QUIET: Terminal = Terminal { is_quiet: true };
+
+    #[test]
+    fn an_unreadable_backup_is_not_reported_as_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        // Opening a directory succeeds, but reading it fails.
+        let path = dir.path().join("a.db");
+        std::fs::create_dir(&path).unwrap();
+        let bytes = path.metadata().unwrap().len();
+        let sidecar = json!({"bytes": bytes, "sha256": "00", "sequence": 1});
+        std::fs::write(path_of(&path), sidecar.to_string()).unwrap();
+        assert_eq!(read_verified(&path, QUIET).unwrap_err().status, Status::LocalFile);
+    }
+
+    #[test]
+    fn times_are_formatted_in_whole_seconds() {
+        let at = Timestamp::from_nanosecond(1_700_000_005_923_456_789).unwrap();
+        assert_eq!(format_time(at), "2023-11-14T22:13:25Z");
+    }
+}

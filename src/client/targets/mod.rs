@@ -1,0 +1,8 @@
+//! The commands for backup targets (the configured destinations of scheduled backups).
+
+pub(super) mod backups;
+pub(super) mod configure;
+pub(super) mod pins;
+pub(super) mod sync;
+pub(super) mod url_options;
+pub(super) mod verify;

@@ -1,0 +1,266 @@
+//! The `verify` command, which checks that backup files or the scheduled backups can be restored.
+//!
+//! A file passes the checks that `restore` makes before an upload. A target (a destination of
+//! scheduled backups) is checked by `recovery::restore`. Neither needs a running node, unless the
+//! cluster is asked for its targets. A failure does not stop the remaining checks, and the first
+//! one determines the exit status.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::backups::{for_each_target, print_unless_quiet};
+use crate::client::command_line::values::read_duration;
+use crate::client::failure::Failure;
+use crate::client::input::CheckedInput;
+use crate::client::input::inspect;
+use crate::client::input::sidecar::{self, Sidecar, format_time};
+use crate::client::point_in_time;
+use crate::client::point_in_time::ArchiveOptions;
+use crate::client::session::Session;
+use crate::client::settings::settings_call;
+use crate::client::temporary::private_dir;
+use crate::client::terminal::{Terminal, warn};
+use crate::common::os::fs;
+use crate::common::util::advice::advice;
+use crate::common::{duration, os};
+use crate::engine::check::upload::Kind;
+use crate::recovery::backup::TargetSpec;
+use crate::recovery::restore::{
+    ArchiveError, BackupInventory, VerifiedBackup, local_time, verify, verify_pins, verify_together,
+};
+
+/// Help text below the options.
+const DETAILS: &str = "\
+A FILE must match the checksum in FILE.json, if there is one. Then every page and index of a
+database is checked, or every statement of a dump is run in a temporary database.
+
+Examples:
+  quorlite verify app.db
+  quorlite verify -q --from backup.json --identity backup.key";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(crate) struct VerifyCommand {
+    /// Verify these backups or dumps instead of the targets; - is standard input
+    #[arg(value_name = "FILE", conflicts_with = "from")]
+    files: Vec<PathBuf>,
+    /// The URL or file that specifies the targets; by default, the cluster is asked
+    #[arg(long, value_name = "URL|FILE")]
+    from: Option<PathBuf>,
+    /// Fail if a FILE, or the newest state at a target, is older than this, even if nothing was
+    /// written since
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    max_age: Option<Duration>,
+    /// Print the result as a JSON object, also if a check fails
+    #[arg(long)]
+    json: bool,
+}
+
+/// The description of a file or target that has passed its checks.
+struct Passed {
+    text: String,
+    /// The same facts, for `--json`.
+    fields: Value,
+}
+
+impl VerifyCommand {
+    pub(crate) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let mut results = Vec::new();
+        let (key, outcome) = if self.files.is_empty() {
+            ("targets", self.verify_targets(&mut results, session))
+        } else {
+            ("files", self.verify_files(&mut results, session))
+        };
+        if self.json {
+            writeln!(session.output, "{}", json!({ "ok": outcome.is_ok(), key: results }))?;
+            session.output.flush()?;
+        }
+        outcome
+    }
+
+    /// Adds an outcome to the JSON `results`, named by the pair `(key, name)`. Returns the text to
+    /// print, if any.
+    fn record(
+        &self,
+        (key, name): (&str, Value),
+        outcome: Result<Passed, Failure>,
+        results: &mut Vec<Value>,
+    ) -> Result<Option<String>, Failure> {
+        let mut result = match &outcome {
+            Ok(passed) => passed.fields.clone(),
+            Err(failure) => json!({ "error": failure.text }),
+        };
+        (result[key], result["ok"]) = (name, outcome.is_ok().into());
+        results.push(result);
+        outcome.map(|passed| (!self.json).then_some(passed.text))
+    }
+
+    fn verify_files(&self, results: &mut Vec<Value>, session: &mut Session) -> Result<(), Failure> {
+        let mut outcome = Ok(());
+        // A pattern such as `app-*` also matches the sidecars, which are checked with their files.
+        let sidecars: BTreeSet<_> = self.files.iter().map(|file| sidecar::path_for(file)).collect();
+        for file in self.files.iter().filter(|file| !sidecars.contains(*file)) {
+            let name = ("file", file.to_string_lossy().into());
+            match self.record(name, self.verify_file(file, session), results) {
+                Ok(text) => text.map_or(Ok(()), |text| print_unless_quiet(&text, session))?,
+                Err(failure) if outcome.is_ok() => outcome = Err(failure),
+                Err(failure) => warn(failure),
+            }
+        }
+        outcome
+    }
+
+    fn verify_file(&self, file: &Path, session: &Session) -> Result<Passed, Failure> {
+        // A URL may hold credentials, so it is not repeated.
+        if file.is_dir() || file.to_string_lossy().contains("://") {
+            return Err(Failure::usage("FILE must be a backup file: name a target with --from"));
+        }
+        let input = CheckedInput::from_argument(file, session)?.spooled()?;
+        let (name, path) = (&input.name, input.path().unwrap_or(file));
+        let temp_dir = inspect::temp_file_dir();
+        let verified = inspect::examine(name, path, &temp_dir, session.terminal)?.loadable()?;
+        let taken_at = input.sidecar.as_ref().and_then(|sidecar| sidecar.facts.taken_at.as_deref());
+        let time = taken_at.and_then(|time| time.parse().ok()).map(Timestamp::as_millisecond);
+        let advice = match time {
+            Some(_) => "Check the job that takes it",
+            None => "Only its sidecar records that time. For scheduled backups, use --from",
+        };
+        self.check_age(name, time, advice)?;
+        let mut tables = verified.elements()?;
+        tables.retain(|element| element.kind == "table");
+        let (count, rows) = (tables.len(), tables.iter().filter_map(|t| t.rows).sum::<u64>());
+        let checksum = match input.sidecar {
+            Some(_) => "it matches its sidecar",
+            None => "it has no sidecar",
+        };
+        Ok(Passed {
+            text: format!("{name} is valid: tables {count}, rows {rows}; {checksum}"),
+            fields: json!({
+                "kind": if verified.kind == Kind::Database { "database" } else { "sql" },
+                "has_sidecar": input.sidecar.is_some(),
+                "taken_at": taken_at,
+                "tables": count,
+                "rows": rows,
+            }),
+        })
+    }
+
+    fn verify_targets(
+        &self,
+        results: &mut Vec<Value>,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let (dir, terminal) = (private_dir::enter()?, session.terminal);
+        // Build the `restore` command that messages suggest, with only those URL parameters that
+        // reading needs.
+        let options = ArchiveOptions::with_from(self.from.as_deref()).to_repeat(session);
+        let command = advice!("quorlite restore").and([options]).to_string();
+        let targets = point_in_time::targets(self.from.as_deref(), session)?;
+        let unread = targets.unread.iter();
+        results
+            .extend(unread.map(|it| json!({ "label": it.label, "ok": false, "error": it.reason })));
+        let has_log = targets.specs.iter().any(TargetSpec::has_log);
+        let locations: Vec<_> = targets.specs.iter().map(|spec| spec.location.clone()).collect();
+        for_each_target(targets, session, |spec| {
+            let outcome = self.verify_target(&spec, &command, &dir, terminal);
+            self.record(("label", spec.location.label.as_str().into()), outcome, results)
+        })?;
+        if locations.len() > 1 {
+            verify_together(&locations, has_log, &command)?;
+        }
+        if point_in_time::config_file(self.from.as_deref()).is_none() {
+            check_own_data(session)?;
+        }
+        Ok(())
+    }
+
+    fn verify_target(
+        &self,
+        spec: &TargetSpec,
+        command: &str,
+        dir: &Path,
+        terminal: Terminal,
+    ) -> Result<Passed, Failure> {
+        let _waiting = terminal.spinner("verifying");
+        let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(dir)?;
+        let verified = verify(&spec.location, spec.has_log(), command, &temp_dir)
+            .map_err(|error| with_advice(error, spec).with_dir_advice(dir, os::SET_TMPDIR))?;
+        self.check_age("the newest state", verified.time, "Check the node")?;
+        let VerifiedBackup { backup, time, end, verified_from } = verified;
+        let pins = verify_pins(&spec.location, &temp_dir)
+            .map_err(|error| error.with_dir_advice(dir, os::SET_TMPDIR))?;
+        let time = time.and_then(|time| Timestamp::from_millisecond(time).ok());
+        let fields = json!({
+            "backup": backup,
+            "newest_state_at": time.map(format_time),
+            "last_entry": end.map(|end| end.entry),
+            "replayed_from": verified_from,
+            "pins": pins,
+        });
+        let mut text = format!("{backup} is sound");
+        text.extend(verified_from.map(|old| format!("; {old} and the log give the same pages")));
+        text.extend(end.map(|end| format!("; the log is sound up to {end}")));
+        text.extend((pins > 0).then(|| format!("; intact pinned backups: {pins}")));
+        Ok(Passed { text, fields })
+    }
+
+    /// Fails if `time`, in milliseconds since 1970, is older than `--max-age` or is unknown.
+    fn check_age(&self, subject: &str, time: Option<i64>, advice: &str) -> Result<(), Failure> {
+        let Some(age_max) = self.max_age else { return Ok(()) };
+        let since = |time| Duration::from_millis(u64::try_from(time).unwrap_or(0));
+        let text = match time {
+            Some(time) if os::wall_clock().saturating_sub(since(time)) <= age_max => return Ok(()),
+            Some(time) => format!("is of {}", local_time(time)),
+            None => "has no known time".to_owned(),
+        };
+        let allowed = duration::print_days(age_max);
+        Err(Failure::not_ready(format!("{subject} {text}, and --max-age is {allowed}. {advice}")))
+    }
+}
+
+/// Fails if a restore from the cluster's targets would return the data of another cluster, such as
+/// a test cluster that was restored from them and then backed up to them.
+fn check_own_data(session: &mut Session) -> Result<(), Failure> {
+    let inventory: BackupInventory =
+        serde_json::from_value(settings_call::get("backups", session)?)
+            .map_err(|_| Failure::not_of_this_api())?;
+    for target in &inventory.targets {
+        if let Some(timeline) = target.timelines.iter().find(|timeline| timeline.is_foreign) {
+            let doctor =
+                session.client.settings().with_connection_options(advice!("quorlite doctor"));
+            return Err(Failure::usage(format!(
+                "a restore from {} would return another cluster's data, the timeline {}. If this \
+                 cluster has the right rows, stop the other one's backups to that target. For the \
+                 remedies, run: {doctor}",
+                target.place, timeline.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn with_advice(error: ArchiveError, spec: &TargetSpec) -> ArchiveError {
+    let ArchiveError::Damaged(reason) = error else { return error };
+    if let Some(file) = newest_manual_backup(spec) {
+        return ArchiveError::Damaged(format!(
+            "nothing was verified: this directory holds files of the command backup or dump, and \
+             --from reads only targets of scheduled backups. To check the newest file, run: {}",
+            advice!("quorlite verify {}", file.display())
+        ));
+    }
+    ArchiveError::Damaged(format!(
+        "{reason}. A restore may still work from an older backup. Check the target, and take a backup"
+    ))
+}
+
+/// Returns the newest manual backup, if the target is a directory without scheduled backups.
+fn newest_manual_backup(spec: &TargetSpec) -> Option<PathBuf> {
+    let paths = spec.location.files_of_unused_directory()?;
+    let backups = paths.into_iter().filter(|path| path.is_file() && Sidecar::read(path).is_some());
+    backups.max_by_key(|path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok())
+}

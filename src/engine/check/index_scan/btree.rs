@@ -1,0 +1,127 @@
+//! Reads the entries of an index b-tree in key order, directly from the database file, for the
+//! index scans (SQLite: fileformat2.html, section 1.6).
+//!
+//! The pages may be corrupt, because `quick_check` is still running concurrently. A walk therefore
+//! limits its depth, the number of pages that it reads and the size of an entry.
+
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use super::Unverified;
+use super::record::varint;
+use crate::common::os::fs::File;
+use crate::engine::btree_page::{
+    BtreeCell, BtreeError, BtreePage, DEPTH_MAX, RESERVED_AT, number_at,
+};
+use crate::engine::check::untrusted::CheckCancellation;
+use crate::engine::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
+
+/// At most this many bytes of an entry are read, to bound memory use. Few keys are longer.
+const ENTRY_BYTES_MAX: usize = 256 << 10;
+
+/// Pages between cancellation checks: a few milliseconds of work.
+const CANCEL_CHECK_PAGES: u64 = 128;
+
+/// Called with the leading bytes of each entry, and whether they are the complete entry.
+type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], bool) -> Result<(), Unverified>;
+
+/// A database file, opened for reading b-tree pages without SQLite.
+pub(super) struct BtreeFile {
+    file: File,
+    pages: u64,
+    page_bytes: usize,
+    /// Page size minus the reserved bytes.
+    usable: usize,
+    pub(super) encoding: TextEncoding,
+}
+
+impl BtreeFile {
+    pub(super) fn open(path: &Path) -> Result<Self, Unverified> {
+        let file = File::open(path).or(Err(Unverified))?;
+        let mut head = [0; HEADER_BYTES];
+        file.read_exact_at(&mut head, 0).or(Err(Unverified))?;
+        let header = DatabaseHeader::parse(&head).or(Err(Unverified))?;
+        let pages = file.metadata().or(Err(Unverified))?.len() / u64::from(header.page_bytes);
+        let page_bytes = header.page_bytes as usize;
+        let usable = page_bytes - usize::from(head[RESERVED_AT]);
+        Ok(Self { file, pages, page_bytes, usable, encoding: header.encoding })
+    }
+
+    pub(super) fn walk(
+        &self,
+        root: u32,
+        cancel: &CheckCancellation,
+        visit: EntryVisitor<'_>,
+    ) -> Result<(), Unverified> {
+        BtreeWalk { trees: self, cancel, visit, pages_read: 0 }.descend(root, 0)
+    }
+}
+
+struct BtreeWalk<'a, 'v> {
+    trees: &'a BtreeFile,
+    cancel: &'a CheckCancellation,
+    visit: EntryVisitor<'v>,
+    pages_read: u64,
+}
+
+impl BtreeWalk<'_, '_> {
+    fn descend(&mut self, number: u32, depth: usize) -> Result<(), Unverified> {
+        let page = BtreePage::new(number, self.read(number)?)?;
+        if !page.is_index() || (!page.is_leaf() && depth >= DEPTH_MAX) {
+            return Err(Unverified);
+        }
+        let (cells, children) = (page.cells()?, page.children()?);
+        // Only a root leaf may have no cells. SQLite fails on any other empty page, but
+        // `quick_check` does not report it.
+        if cells.is_empty() && !(page.is_leaf() && depth == 0) {
+            return Err(Unverified);
+        }
+        // An interior page has one child before each cell, and one after the last cell.
+        let mut children = children.into_iter();
+        for cell in &cells {
+            if let Some(child) = children.next() {
+                self.descend(child, depth + 1)?;
+            }
+            self.visit_cell(cell)?;
+        }
+        children.try_for_each(|child| self.descend(child, depth + 1))
+    }
+
+    fn visit_cell(&mut self, cell: &BtreeCell<'_>) -> Result<(), Unverified> {
+        // Unlike the page's parser, this accepts only the encoding that SQLite writes.
+        let bytes = varint(&mut { cell.size_field })?;
+        if cell.overflow_bytes == 0 {
+            return (self.visit)(cell.local, true);
+        }
+        let (mut entry, mut next) = (cell.local.to_vec(), cell.first_overflow);
+        let wanted = bytes.min(ENTRY_BYTES_MAX);
+        while entry.len() < wanted {
+            let page = self.read(next)?;
+            next = number_at(&page, 0)?;
+            let content = &page[size_of::<u32>()..];
+            entry.extend_from_slice(&content[..content.len().min(wanted - entry.len())]);
+        }
+        (self.visit)(&entry, wanted == bytes)
+    }
+
+    /// Returns the usable bytes of a page, which are at least 480.
+    fn read(&mut self, number: u32) -> Result<Vec<u8>, Unverified> {
+        self.pages_read += 1;
+        let is_stopped =
+            self.pages_read.is_multiple_of(CANCEL_CHECK_PAGES) && !self.cancel.should_continue();
+        // Page 1 belongs to the schema.
+        if number < 2 || self.pages_read > self.trees.pages || is_stopped {
+            return Err(Unverified);
+        }
+        let mut page = vec![0; self.trees.usable];
+        let at = u64::from(number - 1) * self.trees.page_bytes as u64;
+        self.trees.file.read_exact_at(&mut page, at).or(Err(Unverified))?;
+        Ok(page)
+    }
+}
+
+impl From<BtreeError> for Unverified {
+    fn from(_: BtreeError) -> Self {
+        Self
+    }
+}

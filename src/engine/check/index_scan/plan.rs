@@ -1,0 +1,328 @@
+//! Plans the index scans, which compare each index with its table. For each index, this module
+//! reads from the schema its root page and sort order, and builds the `SELECT` that computes from
+//! the table the entries that the index should contain.
+//!
+//! A definition that is unusual or unsupported yields `Unverified`, which leaves the table to
+//! `PRAGMA integrity_check`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::{Connection, Row};
+
+use super::Unverified;
+use crate::engine::export::dump::literal::quote_name;
+use crate::engine::files::header::TextEncoding;
+use crate::engine::run::extensions;
+use crate::engine::sql::lexer::{Kind, Tokens};
+
+/// The column number that `PRAGMA index_xinfo` reports for the row id.
+const ROW_ID: i64 = -1;
+
+/// The indexes of a database.
+pub(super) struct IndexScanPlan {
+    pub(super) indexes: Vec<IndexTree>,
+    /// Tables with an index that cannot be scanned.
+    pub(super) unverified: BTreeSet<String>,
+}
+
+/// An index b-tree.
+pub(super) struct IndexTree {
+    pub(super) table: String,
+    pub(super) root: u32,
+    /// The columns that order the entries.
+    pub(super) columns: Vec<SortColumn>,
+    /// For a unique index, the number of leading columns that form the unique key.
+    pub(super) unique: Option<usize>,
+    pub(super) content: TreeContent,
+}
+
+pub(super) enum TreeContent {
+    /// The rows of a WITHOUT ROWID table. Their other columns follow the key.
+    TableRows,
+    IndexEntries {
+        /// The query that computes the entries from the table. In a UTF-16 database it selects each
+        /// value twice, the second time as a blob, because SQLite returns text as UTF-8.
+        select: String,
+        ends_with_row_id: bool,
+    },
+}
+
+pub(super) struct SortColumn {
+    pub(super) collation: Collation,
+    pub(super) is_descending: bool,
+    pub(super) may_be_null: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Collation {
+    Binary,
+    NoCase,
+    RightTrim,
+}
+
+/// A table or an index in `sqlite_schema`.
+struct BtreeObject {
+    name: String,
+    is_table: bool,
+    root: u32,
+    sql: String,
+}
+
+/// The tables and indexes, keyed by lower-case name.
+type BtreeObjects = BTreeMap<String, BtreeObject>;
+
+/// A row of `PRAGMA index_list`.
+struct IndexListRow {
+    name: String,
+    is_unique: bool,
+    is_primary: bool,
+    is_partial: bool,
+}
+
+/// A row of `PRAGMA index_xinfo`.
+struct IndexInfoRow {
+    /// The column's number in the table. Negative for the row id and for an expression.
+    number: i64,
+    is_descending: bool,
+    collation: String,
+    is_key: bool,
+}
+
+struct IndexedTable<'a> {
+    /// The table's row in `sqlite_schema`.
+    stored: &'a BtreeObject,
+    /// The name of each column, and whether it is NOT NULL.
+    columns: Vec<(String, bool)>,
+    /// The index that holds the rows of a WITHOUT ROWID table.
+    row_index: Option<&'a str>,
+    encoding: TextEncoding,
+}
+
+pub(super) fn read(
+    connection: &Connection,
+    encoding: TextEncoding,
+) -> Result<IndexScanPlan, Unverified> {
+    let schema = schema(connection)?;
+    let mut plan = IndexScanPlan { indexes: Vec::new(), unverified: BTreeSet::new() };
+    for stored in schema.values().filter(|stored| stored.is_table) {
+        match indexes_of(connection, &schema, stored, encoding) {
+            Ok(indexes) => plan.indexes.extend(indexes),
+            Err(Unverified) => plan.unverified.extend([stored.name.clone()]),
+        }
+    }
+    Ok(plan)
+}
+
+/// Reads the tables and indexes from `sqlite_schema`. Fails if SQLite might interpret the rows
+/// differently, and therefore use other root pages.
+fn schema(connection: &Connection) -> Result<BtreeObjects, Unverified> {
+    let mut statement =
+        connection.prepare("SELECT type, name, rootpage, sql FROM sqlite_schema")?;
+    let (mut schema, mut rows) = (BtreeObjects::new(), statement.query([])?);
+    while let Some(row) = rows.next()? {
+        let (kind, name): (String, String) = (row.get(0)?, row.get(1)?);
+        let sql = row.get::<_, Option<String>>(3)?.unwrap_or_default();
+        // SQLite treats any row without SQL as the automatic index of a constraint.
+        if name.contains('\0') || sql.contains('\0') || (sql.is_empty() && kind != "index") {
+            return Err(Unverified);
+        }
+        let is_table = match kind.as_str() {
+            "table" => true,
+            "index" => false,
+            "view" | "trigger" => continue,
+            _ => return Err(Unverified),
+        };
+        let stored = BtreeObject { name, is_table, root: row.get(2)?, sql };
+        if schema.insert(stored.name.to_ascii_lowercase(), stored).is_some() {
+            return Err(Unverified);
+        }
+    }
+    Ok(schema)
+}
+
+fn indexes_of(
+    connection: &Connection,
+    schema: &BtreeObjects,
+    stored: &BtreeObject,
+    encoding: TextEncoding,
+) -> Result<Vec<IndexTree>, Unverified> {
+    let listed = pragma(connection, "index_list", &stored.name, |row| {
+        let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
+        Ok(IndexListRow {
+            name,
+            is_unique,
+            is_primary: row.get::<_, String>(3)? == "pk",
+            is_partial,
+        })
+    })?;
+    if listed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let columns =
+        pragma(connection, "table_xinfo", &stored.name, |row| Ok((row.get(1)?, row.get(3)?)))?;
+    // Given a table name, this pragma returns rows only for a WITHOUT ROWID table.
+    let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
+    let primary = listed.iter().find(|index| index.is_primary && !has_row_id);
+    let table =
+        IndexedTable { stored, columns, row_index: primary.map(|index| &*index.name), encoding };
+    let plan = |index: &IndexListRow| {
+        let parts = pragma(connection, "index_xinfo", &index.name, |row| {
+            let (number, is_descending) = (row.get(1)?, row.get(3)?);
+            Ok(IndexInfoRow { number, is_descending, collation: row.get(4)?, is_key: row.get(5)? })
+        })?;
+        table.index(index, parts, schema.get(&index.name.to_ascii_lowercase()))
+    };
+    listed.iter().map(plan).collect()
+}
+
+/// Runs `PRAGMA pragma(name)` and maps its rows. The table-valued form of the pragma is not used,
+/// because a table with the same name could shadow it.
+fn pragma<T>(
+    connection: &Connection,
+    pragma: &str,
+    name: &str,
+    read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<Vec<T>> {
+    let mut statement =
+        connection.prepare(&format!("PRAGMA main.{pragma}({})", quote_name(name)))?;
+    statement.query_map([], read)?.collect()
+}
+
+impl IndexedTable<'_> {
+    /// Plans the scan of one index. `parts` are its columns, and `stored` is its row in
+    /// `sqlite_schema`, if it has one.
+    fn index(
+        &self,
+        listed: &IndexListRow,
+        mut parts: Vec<IndexInfoRow>,
+        stored: Option<&BtreeObject>,
+    ) -> Result<IndexTree, Unverified> {
+        let keys = parts.iter().filter(|part| part.is_key).count();
+        let (root, content) = if self.row_index == Some(&listed.name) {
+            // The primary key of a WITHOUT ROWID table has no separate row in the schema.
+            if stored.is_some() {
+                return Err(Unverified);
+            }
+            parts.truncate(keys);
+            (self.stored.root, TreeContent::TableRows)
+        } else {
+            let stored = stored.ok_or(Unverified)?;
+            let select = self.select(listed, &parts, &stored.sql)?;
+            (
+                stored.root,
+                TreeContent::IndexEntries { select, ends_with_row_id: self.row_index.is_none() },
+            )
+        };
+        let column = |part: &IndexInfoRow| {
+            Ok(SortColumn {
+                collation: Collation::from_name(&part.collation)?,
+                is_descending: part.is_descending,
+                may_be_null: !self.column(part).is_some_and(|(_, is_not_null)| *is_not_null),
+            })
+        };
+        let columns = parts.iter().map(column).collect::<Result<_, Unverified>>()?;
+        let unique = listed.is_unique.then_some(keys);
+        Ok(IndexTree { table: self.stored.name.clone(), root, columns, unique, content })
+    }
+
+    fn column(&self, part: &IndexInfoRow) -> Option<&(String, bool)> {
+        self.columns.get(usize::try_from(part.number).ok()?)
+    }
+
+    /// Builds the query that computes an index's entries from the table. `sql` is the index's
+    /// definition.
+    fn select(
+        &self,
+        listed: &IndexListRow,
+        parts: &[IndexInfoRow],
+        sql: &str,
+    ) -> Result<String, Unverified> {
+        let (terms, condition) = split(sql);
+        let mut values = Vec::new();
+        for (at, part) in parts.iter().enumerate() {
+            let value = match self.column(part) {
+                Some((name, _)) => quote_name(name),
+                None if part.number == ROW_ID => self.row_id()?.to_owned(),
+                None => format!("({})", terms.get(at).ok_or(Unverified)?),
+            };
+            values.push(match self.encoding {
+                TextEncoding::Utf8 => value,
+                TextEncoding::Utf16Little | TextEncoding::Utf16Big => {
+                    format!("{value}, CAST({value} AS BLOB)")
+                }
+            });
+        }
+        // SQLite ignores NOT INDEXED on a WITHOUT ROWID table, and would read the index itself.
+        let index_hint = self.row_index.map(|index| format!("INDEXED BY {}", quote_name(index)));
+        let index_hint = index_hint.as_deref().unwrap_or("NOT INDEXED");
+        let (values, table) = (values.join(", "), quote_name(&self.stored.name));
+        let select = format!("SELECT {values} FROM main.{table} {index_hint}");
+        if !listed.is_partial {
+            return Ok(select);
+        }
+        Ok(format!("{select} {}", filter(&condition)))
+    }
+
+    /// Returns an alias of the row id that no column name shadows.
+    fn row_id(&self) -> Result<&'static str, Unverified> {
+        let is_taken =
+            |name| self.columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
+        ["rowid", "_rowid_", "oid"].into_iter().find(|name| !is_taken(name)).ok_or(Unverified)
+    }
+}
+
+impl Collation {
+    fn from_name(name: &str) -> Result<Self, Unverified> {
+        match name.to_ascii_uppercase().as_str() {
+            "BINARY" => Ok(Self::Binary),
+            // An extension may have replaced the other two.
+            _ if extensions::are_loaded() => Err(Unverified),
+            "NOCASE" => Ok(Self::NoCase),
+            "RTRIM" => Ok(Self::RightTrim),
+            _ => Err(Unverified),
+        }
+    }
+}
+
+/// The WHERE clause that selects the rows of a partial index. `None` for any other index.
+pub(in crate::engine::check) fn partial_index_filter(sql: &str) -> Option<String> {
+    let (_, condition) = split(sql);
+    (!condition.is_empty()).then(|| filter(&condition))
+}
+
+/// Builds a WHERE clause in which CASE hides the condition from the query planner, so that every
+/// row is tested.
+fn filter(condition: &str) -> String {
+    format!("WHERE CASE WHEN ({condition}) THEN 1 END")
+}
+
+/// Splits a valid CREATE INDEX statement into its indexed terms, without ASC and DESC, and its
+/// WHERE condition, which is empty if there is none.
+fn split(sql: &str) -> (Vec<String>, String) {
+    let significant = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
+    let mut tokens = significant.take_while(|token| !token.is_sign(";"));
+    tokens.find(|token| token.is_sign("("));
+    let (mut terms, mut depth, mut start) = (Vec::new(), 0_usize, None);
+    let mut end = 0;
+    for token in tokens.by_ref() {
+        if depth == 0 && (token.is_sign(",") || token.is_sign(")")) {
+            terms.push(sql[start.take().unwrap_or(end)..end].to_owned());
+            if token.is_sign(")") {
+                break;
+            }
+        } else if depth > 0 || !(token.is_word("ASC") || token.is_word("DESC")) {
+            depth = depth + usize::from(token.is_sign("(")) - usize::from(token.is_sign(")"));
+            start.get_or_insert(offset(sql, token.text));
+            end = offset(sql, token.text) + token.text.len();
+        }
+    }
+    let after_where = tokens.next().map(|token| offset(sql, token.text) + token.text.len());
+    let last = tokens.last().map(|token| offset(sql, token.text) + token.text.len());
+    let condition = after_where.zip(last).map(|(start, end)| sql[start..end].to_owned());
+    (terms, condition.unwrap_or_default())
+}
+
+/// Returns the byte offset of `part` in `whole`, of which it must be a slice.
+fn offset(whole: &str, part: &str) -> usize {
+    part.as_ptr().addr() - whole.as_ptr().addr()
+}

@@ -1,0 +1,84 @@
+//! The metadata of a base backup, which point-in-time recovery needs in order to apply archived log
+//! entries to it: the position in the log, the original file header, and a digest of the pages.
+
+use std::io;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::snapshot::Snapshot;
+use crate::engine::files::header::HEADER_BYTES;
+use crate::engine::files::mark::Standing;
+use crate::engine::write::changes::without_counters;
+
+/// Pages that are hashed at a time: 4 MiB at the largest page size.
+const PAGES_PER_READ: u32 = 64;
+
+/// The state of the database when a backup was taken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Start {
+    /// The applied state: the position in the log and the replicated metadata.
+    pub standing: Standing,
+    /// The file header. SQLite's backup API changes it, and entries expect the original.
+    pub(in crate::engine) header: [u8; HEADER_BYTES],
+    /// The [`digest`] of the pages.
+    pub digest: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredStart {
+    /// As [`Standing::encode`] writes it.
+    standing: Value,
+    /// In base64.
+    header: String,
+    digest: String,
+}
+
+impl Start {
+    /// Reads the whole snapshot. Cancels if `should_continue` returns false.
+    pub fn of(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Result<Self> {
+        let mut page = vec![0; snapshot.page_bytes() as usize];
+        snapshot.read_pages(1, &mut page)?;
+        Ok(Self {
+            standing: Standing { membership: String::new(), ..snapshot.standing().clone() },
+            header: *page.first_chunk().expect("a page is longer than the header"),
+            digest: digest(snapshot, should_continue)?,
+        })
+    }
+
+    /// Serialises the metadata for storage.
+    pub fn to_json(&self) -> Value {
+        let standing: Value = serde_json::from_slice(&self.standing.encode()).expect("it is JSON");
+        let (header, digest) = (STANDARD.encode(self.header), self.digest.clone());
+        json!(StoredStart { standing, header, digest })
+    }
+
+    /// Parses the output of [`Self::to_json`].
+    pub fn from_json(value: &Value) -> Option<Self> {
+        let StoredStart { standing, header, digest } = StoredStart::deserialize(value).ok()?;
+        Some(Self {
+            standing: Standing::decode(standing.to_string().as_bytes())?,
+            header: STANDARD.decode(header).ok()?.try_into().ok()?,
+            digest,
+        })
+    }
+}
+
+/// Returns the SHA-256 of all pages in base64, without the counters that differ between nodes.
+pub fn digest(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Result<String> {
+    let (mut digest, mut bytes) = (Sha256::new(), Vec::new());
+    for first in (1..=snapshot.pages()).step_by(PAGES_PER_READ as usize) {
+        if !should_continue() {
+            return Err(io::Error::other("the node is stopping"));
+        }
+        let pages = PAGES_PER_READ.min(snapshot.pages() - first + 1);
+        bytes.resize((pages * snapshot.page_bytes()) as usize, 0);
+        snapshot.read_pages(first, &mut bytes)?;
+        without_counters(first, &mut bytes);
+        digest.update(&bytes);
+    }
+    Ok(STANDARD.encode(digest.finalize()))
+}

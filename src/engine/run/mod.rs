@@ -1,0 +1,64 @@
+//! Runs SQL on one SQLite connection. Both the reader pool and the writer thread use this module.
+//!
+//! `connection` opens and configures connections, and `execute` runs one SQL text on them. The
+//! other files provide the parts:
+//!
+//! | area | files |
+//! |---|---|
+//! | what SQL may do | `authorizer`, `denial`, `schema` |
+//! | compiling | `compile`, `statement_cache`, `literals`, `bind`, `untyped` |
+//! | results | `cursor`, `columns`, `rows`, `row_spool`, `outcome` |
+//! | errors | `fault`, `codes`, `limit_errors` |
+//! | what a write has done | `effects`, `fail_clause`, `uncommitted` |
+//! | limits and long statements | `instruction_limit`, `meanwhile`, `query_log` |
+//! | memory | `heap`, `recycled_blocks` |
+//! | replaced built-ins | `counters`, `data_version`, `random`, `search` |
+//! | added SQL features | `alter_column`, `alter_default`, `extensions`, `regexp`, `series` |
+//! | the schemas and dumps of `sqlite3` | `dumped` |
+//! | sessions | `session_step` |
+//! | files | `vfs`, `checksum_vfs`, `watched_vfs`, `mapped_files`, `sliced_checkpoint` |
+//! | calls that `rusqlite` does not offer | `raw` |
+
+mod alter_column;
+mod alter_default;
+pub(super) mod authorizer;
+pub(crate) mod bind;
+pub(super) mod checksum_vfs;
+pub(crate) mod codes;
+mod columns;
+pub(super) mod compile;
+pub mod connection;
+pub(crate) mod counters;
+mod cursor;
+pub(super) mod data_version;
+pub(super) mod denial;
+mod dumped;
+pub(crate) mod effects;
+pub(super) mod execute;
+pub(crate) mod extensions;
+pub(super) mod fail_clause;
+pub mod fault;
+pub(crate) mod heap;
+pub mod instruction_limit;
+mod limit_errors;
+pub(super) mod literals;
+pub(super) mod mapped_files;
+pub mod meanwhile;
+pub mod outcome;
+pub(crate) mod query_log;
+pub(super) mod random;
+pub(crate) mod raw;
+mod recycled_blocks;
+mod regexp;
+pub(super) mod row_spool;
+pub(super) mod rows;
+pub(super) mod schema;
+mod search;
+mod series;
+pub(crate) mod session_step;
+pub(super) mod sliced_checkpoint;
+pub(super) mod statement_cache;
+pub(super) mod uncommitted;
+mod untyped;
+pub(super) mod vfs;
+mod watched_vfs;

@@ -1,0 +1,48 @@
+//! Read access to the pages of one fixed state of a database, wherever they are stored.
+//! `engine::virtual_file` presents such a state to SQLite as a database file.
+
+use std::io;
+
+use super::files::header::{DatabaseHeader, HEADER_BYTES};
+use crate::replication::storage::checked_file::CheckedFile;
+
+/// The pages of a database that does not change.
+pub(crate) trait StatePages: Send + Sync {
+    fn page_bytes(&self) -> u32;
+
+    /// The number of pages, which is at least 1.
+    fn pages(&self) -> u32;
+
+    /// Fills `into` with one whole page, counted from 1. The call fails rather than return a wrong
+    /// page.
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()>;
+}
+
+/// A database in a temporary file.
+pub(super) struct FileState {
+    file: CheckedFile,
+    page_bytes: u32,
+}
+
+impl FileState {
+    pub(super) fn new(file: CheckedFile) -> io::Result<Self> {
+        let mut header = [0; HEADER_BYTES];
+        file.read_at(&mut header, 0)?;
+        let page_bytes = DatabaseHeader::parse(&header).map_err(io::Error::other)?.page_bytes;
+        Ok(Self { file, page_bytes })
+    }
+}
+
+impl StatePages for FileState {
+    fn page_bytes(&self) -> u32 {
+        self.page_bytes
+    }
+
+    fn pages(&self) -> u32 {
+        u32::try_from(self.file.length() / u64::from(self.page_bytes)).unwrap_or(u32::MAX)
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        self.file.read_at(into, u64::from(number - 1) * u64::from(self.page_bytes)).map(drop)
+    }
+}

@@ -1,0 +1,454 @@
+//! Runs the statements of a session (a client's logical connection, as in Hrana) in the draft, the
+//! leader's copy-on-write overlay for running SQL.
+//!
+//! A session sends a batch of *steps* to the writer thread as a *call*. The session's pragmas and
+//! temporary tables are put on the shared write connection for the call, and taken off when no
+//! transaction remains open.
+//!
+//! A call holds either statements that commit one by one, or a part of one transaction. It ends
+//! where that would change, and the session sends the remaining steps in a new call. A transaction
+//! that stays open is therefore never preceded, in the same call, by changes that need a log entry.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use rusqlite::TransactionState;
+use rusqlite::config::DbConfig;
+use serde_json::json;
+
+use super::apply::{Applied, Applier, CommittedGroup};
+use super::summary::RequestSummary;
+use crate::common::memory;
+use crate::engine::run::connection::{WriteConnection, without_foreign_keys};
+use crate::engine::run::execute::{ExecError, Executor, ReturnedRows};
+use crate::engine::run::fault::Fault;
+use crate::engine::run::instruction_limit::IsGone;
+use crate::engine::run::session_step::ResultBudget;
+use crate::engine::session::{
+    SessionContext, SessionStep, SessionStepResult, StepAction, StepError, TempDatabase,
+};
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::scan;
+use crate::replication::command::{Asked, Parameters, Stamp, Statement, Value};
+
+/// The pragma that SQLite turns off at the end of each transaction.
+const DEFER: &str = "defer_foreign_keys";
+
+/// The remaining steps of a session's batch, with everything that is needed to run them again.
+pub(crate) struct SessionCall {
+    pub(crate) steps: Arc<[SessionStep]>,
+    /// For each step before this call, whether it has succeeded.
+    pub(crate) succeeded: Vec<bool>,
+    pub(crate) context: SessionContext,
+    /// The statements that opened the current transaction, if it has not written yet.
+    pub(crate) opening: Vec<String>,
+    /// Whether the call continues the transaction that is open in the draft.
+    pub(crate) continues: bool,
+    /// The instruction limit of each statement; 0 means the default.
+    pub(crate) instructions_max: u64,
+    pub(crate) results: ResultBudget,
+    /// Returns true once the client has disconnected.
+    pub(crate) is_gone: IsGone,
+}
+
+/// The result of a call.
+pub(crate) struct CallResult {
+    /// The results of the steps that the call has handled. There is at least one.
+    pub(crate) done: Vec<SessionStepResult>,
+    pub(crate) context: SessionContext,
+    pub(crate) results: ResultBudget,
+    pub(crate) end: CallEnd,
+    /// The statements for the log entry.
+    pub(crate) recorded: Asked,
+}
+
+/// The state of the transaction after a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallEnd {
+    /// The transaction has committed in the draft, or there was none.
+    Committed,
+    Open,
+    /// The client's SQL has rolled the transaction back.
+    RolledBack,
+    /// The node has rolled the transaction back, which the client's SQL does not expect.
+    Aborted,
+    /// Nothing has run, because the database has changed since the transaction read it.
+    Stale,
+}
+
+/// The applier's state for the session that it is serving.
+#[derive(Default)]
+pub(super) struct ActiveSession {
+    /// The statements for the log entry, as an unterminated JSON array. Reads are omitted.
+    record: RecordedStatements,
+    /// A summary of the statements that did not fit into `record`.
+    pub(super) summary: Option<RequestSummary>,
+    /// The number of rows that each recorded statement changed, or `None` if it failed.
+    pub(super) outcomes: Vec<Option<u64>>,
+    /// Whether the open transaction was begun as read-only.
+    is_read_only: bool,
+}
+
+impl SessionCall {
+    /// The steps that are left.
+    pub(crate) fn rest(&self) -> &[SessionStep] {
+        &self.steps[self.succeeded.len()..]
+    }
+
+    /// Returns the call's only step, if that is a write that depends on no connection state.
+    pub(super) fn only_write(&self) -> Option<&SessionStep> {
+        let is_plain = self.context.pragmas.is_empty() && !self.context.has_temporary();
+        let is_alone = !self.continues && self.opening.is_empty();
+        match self.rest() {
+            [step] if step.kind == StepAction::RunInserts => None,
+            [step] if step.class().is_write() && is_plain && is_alone => Some(step),
+            _ => None,
+        }
+    }
+
+    /// The instruction limit of a step. A read gets the lower of the read limit and the call's
+    /// limit.
+    fn limit_of(&self, step: &SessionStep) -> u64 {
+        let read_limit =
+            if step.class().may_read() { self.results.read_instructions_max } else { 0 };
+        [read_limit, self.instructions_max]
+            .into_iter()
+            .filter(|limit| *limit > 0)
+            .min()
+            .unwrap_or(0)
+    }
+
+    fn empty_result(&self, end: CallEnd) -> CallResult {
+        let (context, results, recorded) = (self.context.clone(), self.results, Asked::default());
+        CallResult { done: Vec::new(), context, results, end, recorded }
+    }
+
+    /// Estimates the bytes that the call occupies in a log entry.
+    pub(crate) fn recorded_bytes(&self) -> usize {
+        let value_bytes = |value: &Value| match value {
+            Value::Null | Value::Integer(_) | Value::Real(_) => size_of::<Value>(),
+            Value::Text(text) => text.len(),
+            Value::Blob(bytes) => "255,".len() * bytes.len(),
+        };
+        let bytes = |SessionStep { statement, .. }: &SessionStep| {
+            let values: usize = match &statement.parameters {
+                Parameters::Positional(values) | Parameters::Mixed { values, .. } => {
+                    values.iter().map(value_bytes).sum()
+                }
+                Parameters::Named(names) => names.iter().map(|(_, value)| value_bytes(value)).sum(),
+            };
+            statement.sql.len() + values
+        };
+        let count = |step: &SessionStep| match step.kind {
+            StepAction::RunInserts => {
+                1 + memchr::memchr_iter(b';', step.statement.sql.as_bytes()).count()
+            }
+            StepAction::Run(_) | StepAction::Describe | StepAction::Invalid(_) => 1,
+        };
+        Asked::bytes(self.rest().iter().map(bytes).sum(), self.rest().iter().map(count).sum())
+    }
+}
+
+impl Applier {
+    /// Runs a call. It is included in a log entry only if it commits, or if it contains a whole
+    /// transaction.
+    pub(super) fn call(
+        &mut self,
+        call: &SessionCall,
+        stamp: Stamp,
+    ) -> Result<CommittedGroup, Fault> {
+        let mut result = call.empty_result(CallEnd::Open);
+        if call.continues != self.is_in_transaction() {
+            return Err(Fault::stopped("the draft belongs to another transaction"));
+        }
+        let entered = if call.continues { Ok(()) } else { self.enter(call, stamp) };
+        self.writer.vfs.set_time(stamp.unix_milliseconds);
+        match entered {
+            Ok(()) => self.run_steps(call, &mut result)?,
+            Err(ExecError::Failed(message)) => {
+                let failure = StepError::from_sqlite(self.writer.authorizer.take_code(), message);
+                result.done.push(SessionStepResult::Failed(failure));
+                result.end =
+                    if call.opening.is_empty() { CallEnd::Committed } else { CallEnd::Aborted };
+            }
+            Err(stop) => return Err(stop.into_fault()),
+        }
+        let kept = result.results.bytes - call.results.bytes;
+        memory::keep(kept).map_err(Fault::short_of)?;
+        let is_bulk = self.is_bulk();
+        if result.end != CallEnd::Open {
+            self.leave(&mut result)?;
+        }
+        if matches!(result.end, CallEnd::RolledBack | CallEnd::Aborted) && !call.continues {
+            self.forget_written();
+        }
+        let is_logged = match result.end {
+            CallEnd::Committed => true,
+            CallEnd::Open => false,
+            CallEnd::RolledBack | CallEnd::Aborted | CallEnd::Stale => !call.continues,
+        };
+        let mut committed =
+            CommittedGroup { called: vec![result], is_bulk, ..CommittedGroup::default() };
+        if is_logged {
+            committed.applied =
+                vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
+            committed.effects = vec![self.effects.get_mut().finish()];
+        }
+        Ok(committed)
+    }
+
+    /// Runs a call's only write in a shared transaction. Returns `None` if it must run alone.
+    pub(super) fn shared_call(
+        &mut self,
+        call: &SessionCall,
+        limit: u64,
+    ) -> Result<Option<CallResult>, Fault> {
+        let mut result = call.empty_result(CallEnd::Committed);
+        self.session = ActiveSession::default();
+        let done = self.run_step(&call.rest()[0], limit, &mut result)?;
+        if !done.has_succeeded() {
+            return Ok(None);
+        }
+        memory::keep(result.results.bytes - call.results.bytes).map_err(Fault::short_of)?;
+        (result.done, result.recorded) =
+            (vec![done], std::mem::take(&mut self.session).into_recorded());
+        Ok(Some(result))
+    }
+
+    /// Puts the session's state on the connection.
+    fn enter(&mut self, call: &SessionCall, stamp: Stamp) -> Result<(), ExecError> {
+        self.limit_growth(stamp).map_err(ExecError::Fault)?;
+        self.start(stamp);
+        self.session = ActiveSession::default();
+        if let Some(temporary) = &call.context.temporary {
+            self.writer.authorizer.session_state.set(true);
+            self.writer.meter.start(0);
+            let WriteConnection { connection, authorizer, .. } = &mut self.writer;
+            let put = authorizer.as_trusted(|| temporary.copy_to(connection.exclusively()));
+            put.map_err(|error| ExecError::Fault(Fault::from_sqlite(&error)))?;
+        }
+        self.executor(ReturnedRows::All, false).set_pragmas(&call.context)?;
+        for sql in &call.opening {
+            let statement = Statement::plain(sql);
+            Executor { effects: Some(&self.effects), ..self.executor(ReturnedRows::All, false) }
+                .execute(&statement)?;
+            self.end_text(&statement, true);
+            self.session.note(&statement, Some(0));
+        }
+        Ok(())
+    }
+
+    fn run_steps(&mut self, call: &SessionCall, result: &mut CallResult) -> Result<(), Fault> {
+        let (mut succeeded, mut has_run) = (call.succeeded.clone(), false);
+        for step in call.rest() {
+            let was_open = self.is_in_transaction();
+            let is_due = step.is_due(&succeeded, !was_open);
+            if is_due
+                && has_run
+                && (step.is_described_apart() || !was_open && step.class().begins())
+            {
+                break;
+            }
+            let done = if is_due {
+                // Stop if the client disconnects, because it would neither receive the rows nor
+                // commit, and other writes must not wait for it.
+                let is_for_client = was_open || step.class().may_read();
+                self.writer.meter.watch_client(is_for_client.then(|| Arc::clone(&call.is_gone)));
+                let done = self.run_step(step, call.limit_of(step), result);
+                self.writer.meter.watch_client(None);
+                done?
+            } else {
+                SessionStepResult::Skipped
+            };
+            has_run |= is_due;
+            succeeded.push(done.has_succeeded());
+            let end = match &done {
+                _ if !was_open || self.is_in_transaction() => None,
+                SessionStepResult::Failed(failure) if !failure.is_constraint() => {
+                    Some(CallEnd::Aborted)
+                }
+                SessionStepResult::Ran(_) if step.class().commits() => Some(CallEnd::Committed),
+                _ => Some(CallEnd::RolledBack),
+            };
+            result.done.push(done);
+            if let Some(end) = end {
+                result.end = end;
+                return Ok(());
+            }
+        }
+        result.end = if self.is_in_transaction() { CallEnd::Open } else { CallEnd::Committed };
+        Ok(())
+    }
+
+    pub(super) fn run_step(
+        &mut self,
+        step: &SessionStep,
+        limit: u64,
+        result: &mut CallResult,
+    ) -> Result<SessionStepResult, Fault> {
+        if step.kind == StepAction::RunInserts {
+            return self.run_inserts(&step.statement.sql, limit, result);
+        }
+        if !self.is_in_transaction() {
+            self.session.is_read_only = step.class() == StatementClass::BeginToRead;
+        } else if self.session.is_read_only && step.class().is_write() {
+            return Ok(SessionStepResult::Failed(StepError::read_only()));
+        }
+        let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
+        let class = step.class();
+        let skips_keys = result.context.suspends_foreign_keys(class);
+        let run = Executor {
+            keep_compiled: class.is_control() || !scan::must_run_alone(sql),
+            is_exact: true,
+            before_each: &|| self.writer.meter.start(limit),
+            effects: Some(&self.effects),
+            ..self.executor(ReturnedRows::All, false)
+        };
+        let CallResult { context, results, .. } = result;
+        let mut perform = || run.perform(step, context, results, None);
+        let done = if skips_keys {
+            without_foreign_keys(run.connection, perform)
+                .map_err(|error| Fault::from_sqlite(&error))?
+        } else {
+            perform()
+        };
+        let done = match done {
+            Ok(SessionStepResult::Failed(failure)) => {
+                SessionStepResult::Failed(context.explain(step, failure))
+            }
+            Ok(done) => done,
+            Err(stop) => SessionStepResult::Failed(self.step_error(stop)?),
+        };
+        // The leading keywords do not reveal every write, because a pragma or a function may write
+        // too.
+        if self.session.is_read_only && self.has_written() {
+            return self.rollback().map(|()| SessionStepResult::Failed(StepError::read_only()));
+        }
+        self.note_rows(sql, total);
+        let has_changed = self.writer.connection.total_changes() != total;
+        let is_read = class.may_read() && !has_changed && !class.is_pragma();
+        if !is_read && class != StatementClass::Blank {
+            let rows =
+                if let SessionStepResult::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
+            self.session.note(&step.statement, rows);
+            self.end_text(&step.statement, rows.is_some());
+        } else {
+            self.effects.get_mut().skip_text();
+        }
+        Ok(done)
+    }
+
+    pub(super) fn step_error(&self, stop: ExecError) -> Result<StepError, Fault> {
+        match stop {
+            ExecError::Failed(message) => {
+                Ok(StepError::from_sqlite(self.writer.authorizer.take_code(), message))
+            }
+            ExecError::Interrupted if self.writer.meter.take_exceeded() => {
+                Ok(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
+            }
+            stop => Err(stop.into_fault()),
+        }
+    }
+
+    fn has_written(&self) -> bool {
+        self.writer.connection.transaction_state(None::<&str>) == Ok(TransactionState::Write)
+    }
+
+    /// Takes the session's state off the connection.
+    fn leave(&mut self, result: &mut CallResult) -> Result<(), Fault> {
+        self.rollback()?;
+        let (context, fault) = (&mut result.context, |error| Fault::from_sqlite(&error));
+        let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+        context.foreign_keys = self.writer.connection.db_config(config).map_err(fault)?;
+        self.session_foreign_keys = Some(context.foreign_keys);
+        if context.pragmas.contains_key(DEFER) {
+            let query = |connection: &rusqlite::Connection| {
+                connection.pragma_query_value(None, DEFER, |row| row.get::<_, bool>(0))
+            };
+            let is_deferred = self.as_trusted(query).map_err(fault)?;
+            context.pragmas.retain(|name, _| name != DEFER || is_deferred);
+        }
+        if self.writer.authorizer.session_state.get() {
+            context.temporary = self.as_trusted(TempDatabase::copy_from).map_err(fault)?;
+        }
+        let session = std::mem::take(&mut self.session);
+        result.recorded =
+            if result.end == CallEnd::Committed { session } else { ActiveSession::default() }
+                .into_recorded();
+        self.clean_up()
+    }
+}
+
+impl ActiveSession {
+    /// Records a statement for the log entry, or only in the summary if the record is full. `rows`
+    /// is `None` if the statement failed.
+    fn note(&mut self, statement: &Statement, rows: Option<u64>) {
+        // An error only means that the record is full.
+        let is_recorded = self.record.push(statement).is_ok();
+        if !is_recorded {
+            let begin = || RequestSummary::from_position(self.outcomes.len());
+            self.summary.get_or_insert_with(begin).note(&statement.sql);
+        }
+        if is_recorded || self.outcomes.len() < Asked::OUTCOMES_MAX {
+            self.outcomes.push(rows);
+        }
+    }
+
+    fn into_recorded(self) -> Asked {
+        let RecordedStatements(mut payload) = self.record;
+        if payload.len() < Asked::JSON_BYTES_MAX {
+            payload.extend_from_slice(if payload.is_empty() { b"[]" } else { b"]" });
+        }
+        payload.extend(self.summary.iter().flat_map(RequestSummary::encode));
+        Asked { payload, outcomes: self.outcomes }
+    }
+}
+
+/// Statements in rqlite's JSON request format, truncated at the length that a log entry keeps.
+#[derive(Default)]
+struct RecordedStatements(Vec<u8>);
+
+impl RecordedStatements {
+    fn push(&mut self, Statement { sql, parameters }: &Statement) -> io::Result<()> {
+        self.write_all(if self.0.is_empty() { b"[[" } else { b",[" })?;
+        serde_json::to_writer(&mut *self, sql)?;
+        match parameters {
+            Parameters::Positional(values) | Parameters::Mixed { values, .. } => {
+                for value in values {
+                    self.write_all(b",")?;
+                    self.push_value(value)?;
+                }
+            }
+            Parameters::Named(names) => {
+                for (position, (name, value)) in names.iter().enumerate() {
+                    write!(self, "{}{}:", if position == 0 { ",{" } else { "," }, json!(name))?;
+                    self.push_value(value)?;
+                }
+                self.write_all(if names.is_empty() { b"" } else { b"}" })?;
+            }
+        }
+        self.write_all(b"]")
+    }
+
+    fn push_value(&mut self, value: &Value) -> io::Result<()> {
+        Ok(match value {
+            Value::Null => serde_json::to_writer(self, &()),
+            Value::Integer(integer) => serde_json::to_writer(self, integer),
+            Value::Real(real) => serde_json::to_writer(self, real),
+            Value::Text(text) => serde_json::to_writer(self, text),
+            Value::Blob(bytes) => serde_json::to_writer(self, bytes),
+        }?)
+    }
+}
+
+impl Write for RecordedStatements {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = bytes.len().min(Asked::JSON_BYTES_MAX - self.0.len());
+        self.0.extend_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Runs a step of a session's batch that holds many INSERT statements, such as the rows of a dump.
+//!
+//! The first INSERT runs normally. The following INSERTs of the same shape then take a faster path
+//! (`Executor::rows_like`). The rows, the counters and any error must be the same as if each
+//! statement were a separate step.
+
+use std::time::Instant;
+
+use super::apply::Applier;
+use super::calls::CallResult;
+use crate::engine::run::execute::{ExecError, Executor, ReturnedRows};
+use crate::engine::run::fault::Fault;
+use crate::engine::run::literals::InsertedRows;
+use crate::engine::run::query_log;
+use crate::engine::session::{
+    SessionContext, SessionStep, SessionStepResult, StepAction, StepError, StepOutput,
+};
+use crate::engine::sql::class::StatementClass;
+use crate::engine::sql::scan;
+use crate::engine::sql::splitter::Splitter;
+use crate::replication::command::{Asked, Statement};
+
+/// The most SQL text whose values are copied at a time. The memory budget does not count that copy.
+const AHEAD_BYTES_MAX: usize = 64 << 10;
+
+impl Applier {
+    pub(super) fn run_inserts(
+        &mut self,
+        mut rest: &str,
+        limit: u64,
+        result: &mut CallResult,
+    ) -> Result<SessionStepResult, Fault> {
+        let (started, mut inserts_done, mut output) = (Instant::now(), 0, StepOutput::default());
+        let failure = loop {
+            if scan::is_blank(rest) {
+                output.last_insert_id = Some(result.context.last_insert_id);
+                return Ok(SessionStepResult::Ran(StepOutput {
+                    time: started.elapsed(),
+                    ..output
+                }));
+            }
+            let end = Splitter::new().find_end(rest.as_bytes());
+            let (sql, following) = rest.split_at(end.map_or(rest.len(), |last| last + 1));
+            let step = SessionStep { wants_rows: false, ..SessionStep::new(Statement::plain(sql)) };
+            if step.kind != StepAction::Run(StatementClass::Insert) {
+                break StepError::new("SQL_NOT_INSERT", "the field inserts takes only INSERTs");
+            }
+            match self.run_step(&step, limit, result)? {
+                SessionStepResult::Failed(failure) => break failure,
+                SessionStepResult::Ran(ran) => output.rows_changed += ran.rows_changed,
+                SessionStepResult::Skipped | SessionStepResult::Described(_) => {}
+            }
+            let (inserted, stop) =
+                self.run_similar(&step.statement, following, limit, &mut result.context);
+            inserts_done += 1 + inserted.counts.len();
+            output.rows_changed += inserted.counts.iter().sum::<u64>();
+            if let Some(stop) = stop {
+                self.end_text(&step.statement, false);
+                break self.step_error(stop)?;
+            }
+            rest = &following[inserted.bytes..];
+        };
+        Ok(SessionStepResult::Failed(StepError { inserts_done, ..failure }))
+    }
+
+    /// Runs the INSERTs at the start of `text` that have the same shape as `done`. Does nothing if
+    /// the log entry or the query log needs the SQL of each statement. Returns the inserted rows,
+    /// and the error that stopped the run, if any.
+    fn run_similar(
+        &mut self,
+        done: &Statement,
+        text: &str,
+        limit: u64,
+        context: &mut SessionContext,
+    ) -> (InsertedRows, Option<ExecError>) {
+        let mut inserted = InsertedRows::default();
+        if self.session.summary.is_none()
+            || query_log::sender().is_some()
+            || !self.is_in_transaction()
+        {
+            return (inserted, None);
+        }
+        let run = Executor {
+            keep_compiled: !scan::must_run_alone(&done.sql),
+            before_each: &|| self.writer.meter.start(limit),
+            ..self.executor(ReturnedRows::All, false)
+        };
+        let ahead = &text.as_bytes()[..text.len().min(AHEAD_BYTES_MAX)];
+        let ran = run.with_counters(StatementClass::Insert, context, &mut |run| {
+            run.rows_like(done, ahead, &mut inserted)
+        });
+        let count = inserted.counts.len() + usize::from(ran.is_err());
+        if let Some(summary) = &mut self.session.summary {
+            summary.note_like(&done.sql, count);
+        }
+        let capacity = Asked::OUTCOMES_MAX.saturating_sub(self.session.outcomes.len());
+        self.session
+            .outcomes
+            .extend((0..count.min(capacity)).map(|at| inserted.counts.get(at).copied()));
+        (inserted, ran.err())
+    }
+}

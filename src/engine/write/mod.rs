@@ -1,0 +1,34 @@
+//! The write path. The leader runs SQL once, and every node then writes the pages that it changed.
+//!
+//! The leader runs requests (`apply`, `drafting`) in the `draft`, a copy-on-write overlay that
+//! readers cannot see. The changed pages are encoded (`changes`) and become a Raft entry. Once the
+//! entry is committed, every node applies it (`page_entries`), either to the write-back cache
+//! (`caching`) or directly to SQLite's WAL (`base`).
+
+pub mod apply;
+pub(super) mod base;
+pub(super) mod caching;
+pub(crate) mod calls;
+pub(crate) mod changes;
+pub(super) mod destination;
+pub(crate) mod draft;
+pub mod drafting;
+mod group_commit;
+pub(crate) mod idempotency;
+mod inserts;
+pub(crate) mod mirror;
+mod mirror_record;
+mod page_entries;
+mod page_writer;
+pub(crate) mod patched_file;
+pub(super) mod prepared;
+pub(crate) mod redact;
+pub(crate) mod report;
+mod resize;
+mod script;
+pub(super) mod size_limit;
+mod statements;
+pub(crate) mod summary;
+#[cfg(test)]
+mod tests;
+mod wiping;

@@ -1,0 +1,108 @@
+//! Applies the page changes of log entries directly to a database file that no connection has open.
+//! A restore uses this to replay the archived log on top of a backup.
+//!
+//! Through SQLite, each changed page would be written to the WAL and then to the file, with syncs
+//! in between. A restore needs neither, because it discards the file after any error.
+
+use std::io;
+
+use super::changes::{COUNTERS, ChainChecksum, ChangeDecoder, peek_page_bytes, without_counters};
+use super::drafting::{PagesTask, Written};
+use crate::engine::export::start::Start;
+use crate::engine::files::header::{
+    DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES,
+};
+use crate::engine::files::mark::Standing;
+use crate::replication::storage::checked_file::CheckedFile;
+
+pub(crate) struct PatchedFile {
+    file: CheckedFile,
+    /// The original header. Its counters are preserved, because entries do not cover them.
+    header: [u8; HEADER_BYTES],
+    /// A buffer for one page. Empty if the header's page count does not match the file's length.
+    page: Vec<u8>,
+    /// The length of the file.
+    bytes: u64,
+    /// The applied state after the last entry.
+    pub(crate) applied_state: Standing,
+}
+
+impl PatchedFile {
+    /// Wraps `file`, which holds the backup that `start` describes.
+    pub(crate) fn open(file: CheckedFile, start: &Start) -> io::Result<Self> {
+        let (header, bytes, applied_state) = (start.header, file.length(), start.standing.clone());
+        file.write_at(&header, 0)?;
+        let parsed = DatabaseHeader::parse(&header)
+            .ok()
+            .filter(|parsed_header| parsed_header.bytes() == Some(bytes));
+        let page = vec![0; parsed.map_or(0, |parsed_header| parsed_header.page_bytes as usize)];
+        Ok(Self { file, header, page, bytes, applied_state })
+    }
+
+    /// Applies the next entry. Returns `None`, and changes nothing, if the entry must be applied
+    /// through SQLite: for a new page size, or a header with a stale page count.
+    pub(crate) fn write(&mut self, entry: &mut PagesTask<'_>) -> io::Result<Option<Written>> {
+        let (id, stamp, pages) = (entry.id, Some(entry.stamp), entry.pages);
+        if self.applied_state.chain != Some(pages.from) {
+            self.applied_state.advance(id, stamp, false);
+            return Ok(Some(Written::Void));
+        }
+        if peek_page_bytes(entry.changes) != Some(self.page.len()) {
+            return Ok(None);
+        }
+        let mut changes = ChangeDecoder::new(&mut *entry.changes, ChainChecksum(pages.from))?;
+        let bytes = self.bytes_of(changes.pages);
+        if bytes != self.bytes {
+            self.file.set_length(bytes)?;
+            self.bytes = bytes;
+        }
+        while let Some(number) = changes.next_page()? {
+            let offset = self.bytes_of(number - 1);
+            self.file.read_at(&mut self.page, offset)?;
+            if number == 1 {
+                without_counters(number, &mut self.page);
+                // The leader's header may still have had a page count of 0.
+                changes.patch_first(&mut self.page, &[[0; 4]])?;
+            } else {
+                changes.patch(&mut self.page)?;
+            }
+            self.write_page(number)?;
+        }
+        if changes.chain().0 != pages.to {
+            let Some(first) = changes.other_first(ChainChecksum(pages.to)) else {
+                return Ok(Some(Written::Differs));
+            };
+            self.page = first;
+            self.write_page(1)?;
+        }
+        self.applied_state.chain = Some(pages.to);
+        self.applied_state.settings.foreign_keys = pages.foreign_keys;
+        self.applied_state.advance(id, stamp, pages.has_changes);
+        Ok(Some(Written::Done))
+    }
+
+    /// Switches the header to a rollback journal, so that the database needs no WAL, and returns
+    /// it.
+    pub(crate) fn finish(self) -> io::Result<CheckedFile> {
+        self.file.write_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map(|()| self.file)
+    }
+
+    /// Verifies the file's checksums, and releases the file so that SQLite can open it.
+    pub(crate) fn release(&self) -> io::Result<()> {
+        self.file.release();
+        self.file.verify()
+    }
+
+    fn bytes_of(&self, pages: u32) -> u64 {
+        u64::from(pages) * self.page.len() as u64
+    }
+
+    fn write_page(&mut self, number: u32) -> io::Result<()> {
+        if number == 1 {
+            for range in COUNTERS {
+                self.page[range.clone()].copy_from_slice(&self.header[range]);
+            }
+        }
+        self.file.write_at(&self.page, self.bytes_of(number - 1))
+    }
+}
