@@ -1,4 +1,4 @@
-//! Writes a historical state of the database to the file that `restore -o` specifies.
+//! Writes a backup or a historical state to the file that `restore -o` specifies.
 //!
 //! The database is built in a private temporary directory next to the output and then renamed, so
 //! that a partial file never appears. An existing file is never overwritten.
@@ -12,23 +12,57 @@ use crate::client::temporary::temp_files;
 use crate::common::os::fs;
 use crate::replication::storage::copies;
 
-/// Checks that `file` is a valid and unused name for `-o`, and returns its directory.
-pub(super) fn output_dir(file: &Path) -> Result<PathBuf, Failure> {
-    if file == "-"
-        || file.extension().is_some_and(|extension| extension == "gz" || extension == "zst")
-    {
-        return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
+/// A valid and unused name for `-o`.
+pub(in crate::client) struct OutputFile<'a> {
+    pub(in crate::client) name: &'a Path,
+    absolute: PathBuf,
+    /// Whether the directory supports only sequential writes, as a mounted bucket does. It then
+    /// gets a copy of a database that is built elsewhere.
+    only_streams: bool,
+}
+
+impl<'a> OutputFile<'a> {
+    pub(in crate::client) fn new(name: &'a Path) -> Result<Self, Failure> {
+        if name == "-"
+            || name.extension().is_some_and(|extension| extension == "gz" || extension == "zst")
+        {
+            return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
+        }
+        let existing = fs::symlink_metadata(name).is_ok().then(|| name.to_owned());
+        if let Some(conflict) =
+            existing.or(inspect::unmerged_journals(name).into_iter().flatten().next())
+        {
+            let text = format!("{} exists already: give a new name", conflict.display());
+            return Err(Failure::local_file(text));
+        }
+        let absolute =
+            std::path::absolute(name).map_err(|error| Failure::unwritable(name, &error))?;
+        let only_streams = copies::only_streams(dir_of(&absolute));
+        Ok(Self { name, absolute, only_streams })
     }
-    let existing = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
-    if let Some(conflict) =
-        existing.or(inspect::unmerged_journals(file).into_iter().flatten().next())
-    {
-        let text = format!("{} exists already: give a new name", conflict.display());
-        return Err(Failure::local_file(text));
+
+    /// Returns the directory in which to build the database, inside a temporary directory.
+    pub(in crate::client) fn build_dir(&self) -> PathBuf {
+        if self.only_streams { inspect::temp_file_dir() } else { dir_of(&self.absolute).to_owned() }
     }
-    let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
-    let file = std::path::absolute(file).map_err(failed)?;
-    Ok(file.parent().unwrap_or(&file).to_owned())
+
+    /// Gives the database `built`, which is below [`Self::build_dir`], its final name.
+    pub(in crate::client) fn publish(&self, built: &Path) -> Result<(), Failure> {
+        let failed = |error| Failure::unwritable(self.name, &error);
+        if !self.only_streams {
+            return copies::rename_new(built, &self.absolute).map_err(failed);
+        }
+        let (dir, _temp_dir) = temp_dir_in(dir_of(&self.absolute))?;
+        let copy = dir.join("state.db");
+        fs::File::create_new(&copy)
+            .and_then(|output| fs::File::open(built)?.copy_to(&output))
+            .map_err(failed)?;
+        copies::rename_new(&copy, &self.absolute).map_err(failed)
+    }
+}
+
+fn dir_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
 }
 
 /// Creates a private temporary directory in `dir`. Returns its path and a guard that removes it.
@@ -36,29 +70,4 @@ pub(in crate::client) fn temp_dir_in(dir: &Path) -> Result<(PathBuf, TempPath), 
     let failed = |error| Failure::local(format!("cannot write in {}", dir.display()), &error);
     let temp_dir = temp_files::dir_in(dir).map_err(failed)?;
     Ok((temp_dir.path().to_owned(), temp_dir))
-}
-
-/// Writes a database to the new file `file`. `build` must create the database in a temporary
-/// directory inside the directory passed to it, and return the database's path and that temporary
-/// directory.
-pub(in crate::client) fn write_new(
-    file: &Path,
-    build: impl FnOnce(&Path) -> Result<(PathBuf, TempPath), Failure>,
-) -> Result<(), Failure> {
-    let dir = output_dir(file)?;
-    let failed = |error| Failure::unwritable(file, &error);
-    // A directory that supports only sequential writes, such as a mounted bucket, gets a copy of a
-    // database that is built elsewhere.
-    let (built, _temp_dir) = if copies::only_streams(&dir) {
-        let (local, _temp_dir) = build(&inspect::temp_file_dir())?;
-        let (path, temp_dir) = temp_dir_in(&dir)?;
-        let sent = path.join("state.db");
-        fs::File::create_new(&sent)
-            .and_then(|output| fs::File::open(local)?.copy_to(&output))
-            .map_err(failed)?;
-        (sent, temp_dir)
-    } else {
-        build(&dir)?
-    };
-    copies::rename_new(&built, &std::path::absolute(file).map_err(failed)?).map_err(failed)
 }

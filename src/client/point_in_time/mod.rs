@@ -35,7 +35,7 @@ mod targets;
 
 pub(super) use cache::StateGuard;
 pub(super) use cluster_targets::targets_required;
-pub(super) use files::{temp_dir_in, write_new};
+pub(super) use files::{OutputFile, temp_dir_in};
 pub(super) use locate::FoundState;
 pub(super) use on_node::NodeState;
 pub(super) use options::PointInTimeOptions;

@@ -4,9 +4,9 @@
 //! This file also fetches a whole backup from the targets (the destinations of scheduled backups)
 //! for `restore --newest-copy` and `restore --pin`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use super::files::{output_dir, temp_dir_in};
+use super::files::{OutputFile, temp_dir_in};
 use super::locate::FoundState;
 use super::on_node::NodeState;
 use super::search::ArchiveOptions;
@@ -55,18 +55,18 @@ impl PointInTimeOptions {
     }
 
     /// Fetches the backup named `pin`, or else the newest valid backup of all targets, into a
-    /// temporary directory. If `output` is given, the file is then renamed to it. Returns the
-    /// temporary path, a description of the backup, and the temporary directory. An older backup
-    /// replaces a damaged one only if it `may_fall_back`.
+    /// temporary directory, from which it can become `output`. Returns the temporary path, a
+    /// description of the backup, and the temporary directory. An older backup replaces a damaged
+    /// one only if it `may_fall_back`.
     pub(in crate::client) fn full_backup(
         &self,
         pin: Option<&PinName>,
         may_fall_back: bool,
-        output: Option<&Path>,
+        output: Option<&OutputFile<'_>>,
         session: &mut Session,
     ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
         let (locations, options) = self.origin.selection(session)?;
-        let dir = output.map(output_dir).transpose()?.unwrap_or_else(inspect::temp_file_dir);
+        let dir = output.map_or_else(inspect::temp_file_dir, OutputFile::build_dir);
         let (path, temp_dir) = temp_dir_in(&dir)?;
         let file = path.join("copy.db");
         show_logged_warnings();
@@ -89,10 +89,6 @@ impl PointInTimeOptions {
         session.terminal.remark(format_args!("the {kind} backup is {place}{time}"));
         let failed = |error| Failure::local(format!("cannot write in {}", dir.display()), &error);
         copies::make_private(&file).map_err(failed)?;
-        if let Some(output) = output {
-            let output = std::path::absolute(output).map_err(failed)?;
-            copies::rename_new(&file, &output).map_err(failed)?;
-        }
         Ok((file, fetched, temp_dir))
     }
 

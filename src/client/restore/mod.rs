@@ -2,7 +2,8 @@
 //!
 //! `restore` uploads a SQLite file, which replaces the database, or SQL text for an empty database.
 //! Instead of a local file, the input can be a scheduled backup or a historical state (the database
-//! at an earlier point in time), which is first fetched into a temporary file, or written to `-o`.
+//! at an earlier point in time), which is first fetched into a temporary file. The command then
+//! acts on that file in the same way for all sources, or moves it to `-o`.
 //!
 //! Before a file is sent, it must pass the server's checks locally, and on a terminal the user must
 //! confirm. `--dry-run` only reports, and `--table` restores individual tables instead of the whole
@@ -10,6 +11,7 @@
 //!
 //! | file        | purpose                                          |
 //! |-------------|--------------------------------------------------|
+//! | source      | fetches a backup or a historical state           |
 //! | upload      | sends the file                                   |
 //! | delta       | sends only the pages that differ                 |
 //! | describe    | the report of `--dry-run`                        |
@@ -27,6 +29,7 @@ mod describe;
 mod dump;
 mod live;
 mod same_rows;
+mod source;
 pub(super) mod stored_settings;
 mod table;
 mod table_copy;
@@ -42,6 +45,7 @@ use serde_json::{Value, json};
 use self::describe::DryRunReport;
 use self::dump::{diagnose_refusal, hint};
 use self::live::LiveSummary;
+use self::source::FetchedFile;
 use self::stored_settings::{SettingsOptions, SettingsPlan};
 use self::upload::SentUpload;
 use super::connection::SideEffect;
@@ -50,14 +54,13 @@ use super::input::CheckedInput;
 use super::input::inspect::{self, VerifiedFile};
 use super::input::local::{self, LocalDatabase, OnBrokenIndex};
 use super::input::sidecar;
-use super::point_in_time::{self, FoundState, PointInTimeOptions};
+use super::point_in_time::{OutputFile, PointInTimeOptions};
 use super::sender::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::terminal::{print_error, warn};
 use crate::common::util::target_url::url_in;
 use crate::engine::check::upload::Kind;
-use crate::engine::files::lineage::Lineage;
-use crate::recovery::restore::{FetchedBackup, PinName, Point};
+use crate::recovery::restore::PinName;
 
 pub(super) use boot::BootCommand;
 pub(super) use undo::UndoCommand;
@@ -157,16 +160,6 @@ struct UploadOptions {
     json: bool,
 }
 
-/// Describes a temporary file that was fetched from a backup target or from the cluster's undo log.
-struct FetchedState {
-    /// The name used in messages.
-    name: String,
-    /// The states from which the restored database will descend.
-    ancestry: Lineage,
-    /// The entry and time of a historical state. `None` for a whole backup.
-    moment: Option<Point>,
-}
-
 /// A finished upload.
 struct FinishedUpload {
     /// The verb for the summary.
@@ -194,64 +187,24 @@ impl RestoreCommand {
             }
             return self.restore(file, None, session);
         }
-        if self.offline {
-            self.past.origin.check_offline()?;
+        let output = self.output.as_deref().map(OutputFile::new).transpose()?;
+        let fetched = self.fetch(output.as_ref(), session)?;
+        if let Some(output) = &output {
+            return self.write_output(output, fetched, session);
         }
-        let with_hint = |failure| self.past.with_listing_hint(failure);
-        if self.newest_copy
-            || self.pin.is_some()
-            || !self.reindex && self.past.means_backup(session)?
-        {
-            let (pin, output) = (self.pin.as_ref(), self.output.as_deref());
-            let backup =
-                self.past.full_backup(pin, self.newest_copy, output, session).map_err(with_hint)?;
-            let (file, FetchedBackup { location: place, ancestry, taken_at, .. }, _temp_dir) =
-                backup;
-            if let Some(output) = &self.output {
-                let report = json!({ "copy": place });
-                return self.finish_output(output, report, ancestry, taken_at, session);
-            }
-            // `true`: a whole backup always comes from a target.
-            let settings = self.plan_settings(true, &ancestry, session)?;
-            let fetched = FetchedState { name: place, ancestry, moment: None };
-            self.restore(&file, Some(fetched), session)?;
-            return settings.finish(session);
-        }
-        let state = self.past.locate(self.offline, session).map_err(with_hint)?;
-        let state = state.expect("a file is required without a moment");
-        let (Point { entry, time }, ancestry) =
-            (state.point(), self.past.lineage(&state, session)?);
-        let Some(output) = &self.output else {
-            if !self.offline
-                && let FoundState::Archive(state) = &state
-            {
-                state.require_cluster(session).map_err(with_hint)?;
-            }
-            let is_from_target = matches!(state, FoundState::Archive(_));
-            let (file, _temp_dir) = state
-                .build(&inspect::temp_file_dir(), self.on_broken_index(), session)
-                .map_err(with_hint)?;
-            let settings = self.plan_settings(is_from_target, &ancestry, session)?;
-            let name = format!("the state after entry {entry}");
-            let fetched = FetchedState { name, ancestry, moment: Some(Point { entry, time }) };
-            self.restore(&file, Some(fetched), session)?;
-            return settings.finish(session);
-        };
-        let build = |dir: &Path| state.build(dir, self.on_broken_index(), session);
-        point_in_time::write_new(output, build).map_err(with_hint)?;
-        let report = json!({ "entry": entry, "unix_ms": time });
-        self.finish_output(output, report, ancestry, Some(time), session)
+        let settings = self.plan_settings(&fetched, session)?;
+        self.restore(&fetched.path, Some(&fetched), session)?;
+        settings.finish(session)
     }
 
     /// Decides whether the users and settings stored at the target are restored too, and whether
     /// this cluster may receive the data.
     fn plan_settings(
         &self,
-        is_from_target: bool,
-        ancestry: &Lineage,
+        fetched: &FetchedFile,
         session: &mut Session,
     ) -> Result<SettingsPlan, Failure> {
-        if !is_from_target || self.offline {
+        if !fetched.is_from_target || self.offline {
             return Ok(SettingsPlan::default());
         }
         let options = SettingsOptions {
@@ -259,26 +212,26 @@ impl RestoreCommand {
             allows_anonymous: self.allow_anonymous,
             is_dry_run: self.dry_run,
         };
-        SettingsPlan::for_restore(&self.past.origin, ancestry, options, session)
+        SettingsPlan::for_restore(&self.past.origin, &fetched.ancestry, options, session)
     }
 
-    /// Writes the sidecar of the file that `-o` has written, and reports success.
-    fn finish_output(
+    /// Performs `-o`: moves the file into place, writes its sidecar, and reports success.
+    fn write_output(
         &self,
-        output: &Path,
-        mut object: Value,
-        origin: Lineage,
-        time: Option<i64>,
+        output: &OutputFile<'_>,
+        fetched: FetchedFile,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        if let Err(error) = sidecar::write_restored(output, origin, time) {
-            warn(format_args!("cannot write the sidecar {}.json: {error}", output.display()));
+        output.publish(&fetched.path)?;
+        let (name, mut report) = (output.name, fetched.json());
+        if let Err(error) = sidecar::write_restored(name, fetched.ancestry, fetched.time) {
+            warn(format_args!("cannot write the sidecar {}.json: {error}", name.display()));
         }
         if self.common.json {
-            object["file"] = json!(output.to_string_lossy());
-            writeln!(session.output, "{object}")?;
+            report["file"] = json!(name.to_string_lossy());
+            writeln!(session.output, "{report}")?;
         }
-        session.terminal.remark(format_args!("{}: written and verified", output.display()));
+        session.terminal.remark(format_args!("{}: written and verified", name.display()));
         Ok(())
     }
 
@@ -286,30 +239,38 @@ impl RestoreCommand {
         if self.reindex { OnBrokenIndex::Reindex } else { OnBrokenIndex::Refuse }
     }
 
-    /// Restores the database, or the tables of `--table`, from `file`. `fetched` describes the file
-    /// if the client has fetched it.
+    /// Performs the action that the options select, other than `-o`. `fetched` describes `file` if
+    /// the client has fetched it.
     fn restore(
         &self,
         file: &Path,
-        fetched: Option<FetchedState>,
+        fetched: Option<&FetchedFile>,
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
             let mut local = LocalDatabase::verified(file, self.on_broken_index(), session)?;
-            let moment = fetched.as_ref().and_then(|fetched| fetched.moment);
-            local.name = fetched.map_or(local.name, |fetched| fetched.name);
+            local.name = fetched.map_or(local.name, |fetched| fetched.name.clone());
             if let Some(name) = &self.new_name {
                 return self.restore_as(name, &local, session);
             }
-            return self.restore_tables(&local, moment, session);
+            return self.restore_tables(&local, fetched.and_then(|file| file.moment), session);
         }
         let mut source = CheckedInput::from_argument(file, session)?;
         if let Some(fetched) = fetched {
-            (source.name, source.origin) = (fetched.name, fetched.ancestry);
+            (source.name, source.origin) = (fetched.name.clone(), fetched.ancestry.clone());
         }
         if self.dry_run {
             return self.describe(file, &source.spooled()?, session);
         }
+        self.restore_database(source, session)
+    }
+
+    /// Verifies `source`, asks for confirmation, and uploads it.
+    fn restore_database(
+        &self,
+        mut source: CheckedInput,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         if self.reindex || self.replace {
             source = source.spooled()?;
         }

@@ -1,0 +1,113 @@
+//! Fetches the source of a `restore` that has no `FILE`: a scheduled backup, a named backup, or a
+//! historical state (the database at an earlier point in time).
+//!
+//! Each source becomes a verified database in a temporary directory, a [`FetchedFile`]. The actions
+//! of the command therefore need not know where their file came from.
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::RestoreCommand;
+use crate::client::failure::Failure;
+use crate::client::input::inspect;
+use crate::client::point_in_time::{FoundState, OutputFile};
+use crate::client::session::Session;
+use crate::client::signals::interrupt::TempPath;
+use crate::engine::files::lineage::Lineage;
+use crate::recovery::restore::Point;
+
+/// A temporary file that was fetched from a backup target or from the cluster.
+pub(super) struct FetchedFile {
+    pub(super) path: PathBuf,
+    /// The name used in messages.
+    pub(super) name: String,
+    /// The states from which the restored database will descend.
+    pub(super) ancestry: Lineage,
+    /// The entry and time of a historical state. `None` for a whole backup.
+    pub(super) moment: Option<Point>,
+    /// The time of the state or the backup, in Unix milliseconds.
+    pub(super) time: Option<i64>,
+    /// Whether this client has read it from a target, which may also store users and settings.
+    pub(super) is_from_target: bool,
+    _temp_dir: TempPath,
+}
+
+impl FetchedFile {
+    /// Identifies the source in the output of `--json`.
+    pub(super) fn json(&self) -> Value {
+        match self.moment {
+            Some(Point { entry, time }) => json!({ "entry": entry, "unix_ms": time }),
+            None => json!({ "copy": self.name }),
+        }
+    }
+}
+
+impl RestoreCommand {
+    /// Fetches the source that the options specify. Without an `output`, the file is meant for the
+    /// cluster.
+    pub(super) fn fetch(
+        &self,
+        output: Option<&OutputFile<'_>>,
+        session: &mut Session,
+    ) -> Result<FetchedFile, Failure> {
+        if self.offline {
+            self.past.origin.check_offline()?;
+        }
+        let is_backup = self.newest_copy
+            || self.pin.is_some()
+            || !self.reindex && self.past.means_backup(session)?;
+        let fetched = if is_backup {
+            self.fetch_backup(output, session)
+        } else {
+            self.fetch_state(output, session)
+        };
+        fetched.map_err(|failure| self.past.with_listing_hint(failure))
+    }
+
+    fn fetch_backup(
+        &self,
+        output: Option<&OutputFile<'_>>,
+        session: &mut Session,
+    ) -> Result<FetchedFile, Failure> {
+        let (path, backup, temp_dir) =
+            self.past.full_backup(self.pin.as_ref(), self.newest_copy, output, session)?;
+        Ok(FetchedFile {
+            path,
+            name: backup.location,
+            ancestry: backup.ancestry,
+            moment: None,
+            time: backup.taken_at,
+            is_from_target: true,
+            _temp_dir: temp_dir,
+        })
+    }
+
+    fn fetch_state(
+        &self,
+        output: Option<&OutputFile<'_>>,
+        session: &mut Session,
+    ) -> Result<FetchedFile, Failure> {
+        let state = self.past.locate(self.offline, session)?;
+        let state = state.expect("a file is required without a moment");
+        let (point, ancestry) = (state.point(), self.past.lineage(&state, session)?);
+        if let FoundState::Archive(state) = &state
+            && output.is_none()
+            && !self.offline
+        {
+            state.require_cluster(session)?;
+        }
+        let is_from_target = matches!(state, FoundState::Archive(_));
+        let dir = output.map_or_else(inspect::temp_file_dir, OutputFile::build_dir);
+        let (path, temp_dir) = state.build(&dir, self.on_broken_index(), session)?;
+        Ok(FetchedFile {
+            path,
+            name: format!("the state after entry {}", point.entry),
+            ancestry,
+            moment: Some(point),
+            time: Some(point.time),
+            is_from_target,
+            _temp_dir: temp_dir,
+        })
+    }
+}
