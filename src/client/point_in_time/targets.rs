@@ -45,7 +45,7 @@ pub(in crate::client) fn targets(
 
 /// Like [`targets`], but never waits for an outage to end. For a command that can succeed without
 /// the targets.
-pub(super) fn targets_without_waiting(
+pub(in crate::client) fn targets_without_waiting(
     from: Option<&Path>,
     session: &mut Session,
 ) -> Result<FoundTargets, Failure> {

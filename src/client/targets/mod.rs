@@ -6,3 +6,4 @@ pub(super) mod pins;
 pub(super) mod sync;
 pub(super) mod url_options;
 pub(super) mod verify;
+mod verify_all;

@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::backups::{for_each_target, print_unless_quiet};
+use super::verify_all::FleetCheck;
 use crate::client::command_line::values::read_duration;
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
@@ -27,11 +28,13 @@ use crate::client::temporary::private_dir;
 use crate::client::terminal::{Terminal, warn};
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
+use crate::common::util::stop::Stop;
 use crate::common::{duration, os};
 use crate::engine::check::upload::Kind;
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{
-    ArchiveError, BackupInventory, VerifiedBackup, local_time, verify, verify_pins, verify_together,
+    ArchiveError, BackupInventory, TargetLocation, VerifiedBackup, local_time, verify, verify_pins,
+    verify_together,
 };
 
 /// Help text below the options.
@@ -39,9 +42,16 @@ const DETAILS: &str = "\
 A FILE must match the checksum in FILE.json, if there is one. Then every page and index of a
 database is checked, or every statement of a dump is run in a temporary database.
 
+An idle cluster or protected file leaves a sign of life at its target every 15 minutes, so
+--max-age fails only for one that has stopped or cannot reach its target.
+
 Examples:
   quorlite verify app.db
-  quorlite verify -q --from backup.json --identity backup.key";
+  quorlite verify -q --from backup.json --identity backup.key
+  quorlite verify --all s3://bucket/ --quick --max-age 1h";
+
+/// How far a time may be ahead of this machine's clock. S3 tolerates the same difference.
+const CLOCK_AHEAD_MAX_MS: i64 = 15 * 60_000;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
@@ -52,8 +62,14 @@ pub(crate) struct VerifyCommand {
     /// The URL or file that specifies the targets; by default, the cluster is asked
     #[arg(long, value_name = "URL|FILE")]
     from: Option<PathBuf>,
-    /// Fail if a FILE, or the newest state at a target, is older than this, even if nothing was
-    /// written since
+    /// Verify every database below this URL, and print one line for each
+    #[arg(long, value_name = "URL|FILE", conflicts_with_all = ["files", "from"])]
+    all: Option<PathBuf>,
+    /// With --all: read only the listings of the files, and restore nothing
+    #[arg(long, requires = "all")]
+    quick: bool,
+    /// Fail if a FILE is older than this, or if a target has had no upload or sign of life for
+    /// this long
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     max_age: Option<Duration>,
     /// Print the result as a JSON object, also if a check fails
@@ -68,8 +84,15 @@ struct Passed {
     fields: Value,
 }
 
+/// When a target last had all writes of a running source, in milliseconds since 1970.
+pub(super) struct LastSeen(pub(super) Option<i64>);
+
 impl VerifyCommand {
     pub(crate) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if let Some(source) = &self.all {
+            let (is_quick, max_age, is_json) = (self.quick, self.max_age, self.json);
+            return FleetCheck { source, is_quick, max_age, is_json }.run(session);
+        }
         let mut results = Vec::new();
         let (key, outcome) = if self.files.is_empty() {
             ("targets", self.verify_targets(&mut results, session))
@@ -188,12 +211,14 @@ impl VerifyCommand {
     ) -> Result<Passed, Failure> {
         let _waiting = terminal.spinner("verifying");
         let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(dir)?;
-        let verified = verify(&spec.location, spec.has_log(), command, &temp_dir)
+        let (verified, pins) = verify_with_pins(&spec.location, spec.has_log(), command, &temp_dir)
             .map_err(|error| with_advice(error, spec).with_dir_advice(dir, os::SET_TMPDIR))?;
-        self.check_age("the newest state", verified.time, "Check the node")?;
         let VerifiedBackup { backup, time, end, verified_from } = verified;
-        let pins = verify_pins(&spec.location, &temp_dir)
-            .map_err(|error| error.with_dir_advice(dir, os::SET_TMPDIR))?;
+        if let Some(age_max) = self.max_age
+            && let Some(problem) = LastSeen::read(&spec.location, time)?.overdue(age_max)
+        {
+            return Err(Failure::not_ready(problem));
+        }
         let time = time.and_then(|time| Timestamp::from_millisecond(time).ok());
         let fields = json!({
             "backup": backup,
@@ -221,6 +246,47 @@ impl VerifyCommand {
         let allowed = duration::print_days(age_max);
         Err(Failure::not_ready(format!("{subject} {text}, and --max-age is {allowed}. {advice}")))
     }
+}
+
+impl LastSeen {
+    /// Takes the latest of these times. One in the future is from a wrong clock, and would keep a
+    /// dead machine alive.
+    pub(super) fn new(times: impl IntoIterator<Item = Option<i64>>) -> Self {
+        let limit = os::unix_milliseconds().saturating_add(CLOCK_AHEAD_MAX_MS);
+        Self(times.into_iter().flatten().filter(|time| *time <= limit).max())
+    }
+
+    /// Takes the later of the target's sign of life and the time of its `newest` state.
+    pub(super) fn read(
+        location: &TargetLocation,
+        newest: Option<i64>,
+    ) -> Result<Self, ArchiveError> {
+        Ok(Self::new([location.store(&Stop::default())?.sign_of_life()?, newest]))
+    }
+
+    /// Returns a message if the time is unknown, or more than `age_max` ago.
+    pub(super) fn overdue(&self, age_max: Duration) -> Option<String> {
+        let age = |time| u64::try_from(os::unix_milliseconds().saturating_sub(time)).unwrap_or(0);
+        let when = match self.0.map(|time| Duration::from_millis(age(time))) {
+            Some(age) if age <= age_max => return None,
+            Some(age) => format!("{} ago", duration::in_words(age)),
+            None => "at an unknown or future time".to_owned(),
+        };
+        Some(format!(
+            "its source was last seen {when}, and --max-age is {}. Check that machine and its clock",
+            duration::print_days(age_max)
+        ))
+    }
+}
+
+/// Verifies the newest state and the pinned backups of a target, and also returns their number.
+pub(super) fn verify_with_pins(
+    location: &TargetLocation,
+    has_log: bool,
+    command: &str,
+    temp_dir: &Path,
+) -> Result<(VerifiedBackup, usize), ArchiveError> {
+    Ok((verify(location, has_log, command, temp_dir)?, verify_pins(location, temp_dir)?))
 }
 
 /// Fails if a restore from the cluster's targets would return the data of another cluster, such as

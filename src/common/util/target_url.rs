@@ -46,7 +46,7 @@ const RESTORE_PARAMS: [&str; 6] =
 const READER_PARAMS: [&str; 2] = ["name", "identity_file"];
 
 /// The parameters that control how backups are taken and stored.
-const WRITER_PARAMS: [&str; 11] = [
+const WRITER_PARAMS: [&str; 12] = [
     "keep",
     "recipient",
     "encrypt",
@@ -58,6 +58,7 @@ const WRITER_PARAMS: [&str; 11] = [
     "interval",
     "schedule",
     "same_disk",
+    "alive",
 ];
 
 const PARAMETERS: [&[&str]; 5] =
@@ -222,7 +223,6 @@ impl<'a> TargetUrl<'a> {
 
     /// Returns the backend's JSON object (`sub`) with the location, and the name of the backups.
     fn sub_and_name(&self) -> (Value, &str) {
-        let is_backup_name = |last: &str| ENDINGS.iter().any(|ending| last.ends_with(ending));
         let (dir, name) = match (self.value("name"), self.segments.split_last()) {
             (None, Some((last, dir))) if is_backup_name(last) => (dir, last.as_str()),
             (name, _) => (&self.segments[..], name.unwrap_or(NAME_DEFAULT)),
@@ -235,6 +235,23 @@ impl<'a> TargetUrl<'a> {
         (json!({ "bucket": self.bucket, field: key.trim_start_matches('/') }), name)
     }
 
+    /// Whether the URL specifies the name of the backups, and not only their directory.
+    pub(crate) fn names_backups(&self) -> bool {
+        self.value("name").is_some() || self.segments.last().is_some_and(|it| is_backup_name(it))
+    }
+
+    /// Returns the URL for reading the backups called `name` in the subdirectory `dir`.
+    pub(crate) fn below(&self, dir: &str, name: &str) -> Option<String> {
+        let (start, dir) = (self.location.trim_end_matches('/'), utf8_percent_encode(dir, ENCODED));
+        let location = format!("{start}/{dir}");
+        let mut url = TargetUrl::parse(location.trim_end_matches('/')).ok()?;
+        url.parameters.clone_from(&self.parameters);
+        if name != NAME_DEFAULT || url.names_backups() {
+            url.add("name", name.to_owned()).ok()?;
+        }
+        Some(reader_part(url.to_text().as_ref()))
+    }
+
     pub(crate) fn to_text(&self) -> String {
         let mut text = self.location.to_owned();
         for (position, (name, value)) in self.parameters.iter().enumerate() {
@@ -243,6 +260,10 @@ impl<'a> TargetUrl<'a> {
         }
         text
     }
+}
+
+fn is_backup_name(segment: &str) -> bool {
+    ENDINGS.iter().any(|ending| segment.ends_with(ending))
 }
 
 /// Returns the number in a retention such as `6m`, which means minutes although the user may have

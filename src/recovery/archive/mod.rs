@@ -21,6 +21,7 @@
 //! | `receipts`, `log_check` | recording what was stored; detecting lost files |
 //! | `drain` | completing the archive before the node stops |
 //! | `report` | the progress that the leader reports to its followers |
+//! | `sign_of_life` | showing the target that an idle database still runs |
 //! | `error` | the reasons why archiving can fail |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
 
@@ -31,6 +32,7 @@ mod expiry;
 mod log_check;
 mod receipts;
 mod report;
+mod sign_of_life;
 mod status;
 mod thread;
 mod timeline_lookup;
@@ -42,6 +44,7 @@ pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::{prune, prune_ended};
 pub(crate) use log_check::LogCheck;
 pub(crate) use report::{ArchiveReport, ArchiveReportRequest, DrainState};
+pub(crate) use sign_of_life::SignOfLife;
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use thread::start;
 pub(crate) use timeline_lookup::Acceptance;

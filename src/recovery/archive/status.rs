@@ -444,6 +444,8 @@ fn earliest_usable_entry(index: &ArchiveIndex) -> u64 {
 pub(crate) struct ArchiveSettings {
     /// The interval at which entries are uploaded.
     pub(crate) every: Duration,
+    /// The interval between signs of life, unless they are turned off.
+    pub(crate) alive_every: Option<Duration>,
     /// Whether each new backup is verified against the previous backup plus the log.
     pub(crate) verifies: bool,
     /// Whether the log is removed together with its backups.

@@ -27,6 +27,7 @@ use super::error::ArchiveWriteError;
 use super::log_check::repair_index;
 use super::receipts::LogReceipts;
 use super::report::{ArchiveReport, ArchiveReportRequest};
+use super::sign_of_life::SignOfLife;
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
@@ -94,6 +95,7 @@ struct Archiver {
     /// persists.
     garbled: Option<String>,
     progress: ArchiveProgress,
+    sign_of_life: SignOfLife,
 }
 
 /// Starts the thread, or returns `None` if the target has no archive. The thread first waits for
@@ -138,6 +140,7 @@ impl Archiver {
             store,
             target,
             lookup,
+            sign_of_life: SignOfLife::new(settings.alive_every),
             settings,
             node: node.clone(),
             peers,
@@ -320,9 +323,13 @@ impl Archiver {
         // Update the index before uploading, because that can free space at a full target.
         let updated = self.update_index();
         let archived = self.writer.as_ref().map_or(0, |writer| writer.archived);
-        if os::now() >= self.due || self.node.has_load_after(archived) {
+        let must_send = os::now() >= self.due || self.node.has_load_after(archived);
+        if must_send {
             self.due = os::now() + self.settings.every;
             self.send()?;
+        }
+        if self.sign_of_life.is_due() && (must_send || archived >= self.node.progress().1) {
+            self.send_sign_of_life();
         }
         updated?;
         self.start_verification().map_err(ArchiveWriteError::NoThread)
@@ -384,6 +391,20 @@ impl Archiver {
         }
         self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
         Ok(())
+    }
+
+    /// Stores a sign of life, if the uploaded entries can be restored. The checks of the target
+    /// keep it off the mount point of a missing disk, and off a disk that has been exchanged.
+    fn send_sign_of_life(&mut self) {
+        let Some(writer) = &self.writer else { return };
+        if !self.status.with(|status| status.can_restore(0)) || self.node.damage().is_some() {
+            return;
+        }
+        if self.target.check().is_ok() && self.store.has_index(&writer.saved) == Ok(true) {
+            self.sign_of_life.send_if_due(&self.store);
+        } else {
+            self.sign_of_life.postpone();
+        }
     }
 
     /// Records new backups and a finished verification in the index, and deletes the expired log.
@@ -509,6 +530,7 @@ mod tests {
         let sub = Fields::new("in sub", json!({ "dir": target.path(), "name": "b" })).unwrap();
         let settings = ArchiveSettings {
             every: Duration::ZERO,
+            alive_every: None,
             verifies: false,
             expires: true,
             min_free: os::FreeMargin::new(0, None),

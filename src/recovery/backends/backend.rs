@@ -108,6 +108,12 @@ pub trait StorageBackend: Send + Sync {
         Ok(None)
     }
 
+    /// Like [`Self::list`] for the directory `dir`, which is empty or ends with a slash. The result
+    /// also has its subdirectories, whose names end with a slash.
+    fn list_with_dirs(&self, dir: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        self.list(dir)
+    }
+
     /// Like [`Self::list`], but only for the names that sort after `after`.
     fn list_after(
         &self,
@@ -230,6 +236,13 @@ pub struct ListedFile {
     pub(crate) checksum: Option<String>,
     /// The file's storage class suggests cold storage. Only [`FileMetadata::is_cold`] is certain.
     pub(crate) may_be_cold: bool,
+}
+
+impl ListedFile {
+    /// A file or a directory of which only the name is known.
+    pub(super) fn named(name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..Self::default() }
+    }
 }
 
 /// One file to store.

@@ -130,6 +130,22 @@ impl BackendConfig {
         Self { link, ..self.clone() }
     }
 
+    /// Returns the settings for the backups called `name` in `dir`, a subdirectory of this
+    /// backend's directory. `dir` is empty or ends with a slash.
+    pub(crate) fn below(&self, dir: &str, name: &str) -> Self {
+        let mut sub = self.sub.clone();
+        if let Some(parent) = self.directory() {
+            sub.take("path");
+            sub.set("dir", parent.join(dir).to_string_lossy().into());
+        }
+        let field = if self.kind == "s3" { "path" } else { "name" };
+        let old = sub.text(field).ok().flatten().unwrap_or_default();
+        let parent = &old[..old.rfind('/').map_or(0, |at| at + 1)];
+        let dir = if self.is_bucket() { dir } else { "" };
+        sub.set(field, format!("{parent}{dir}{name}").into());
+        Self { sub, ..self.clone() }
+    }
+
     /// The directory that holds the backups; `None` for other kinds of backend.
     pub(crate) fn directory(&self) -> Option<PathBuf> {
         let file = (self.kind == "file").then(|| folder::path(self.sub.clone()).ok())??;

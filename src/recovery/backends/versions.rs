@@ -1,15 +1,16 @@
 //! Emulates mutable files at an append-only backup target, where no file may be replaced.
 //!
 //! A few files at a target change over time: the catalogue of backups, and the archive's list of
-//! timelines, indexes and settings. This module calls them *lists*. `VersionedBackend` wraps every
-//! backend. At an append-only target, it stores each change of a list as a new numbered file, and
-//! reads return the version with the highest number:
+//! timelines, indexes, settings and sign of life. This module calls them *lists*.
+//! `VersionedBackend` wraps every backend. At an append-only target, it stores each change of a
+//! list as a new numbered file, and reads return the version with the highest number:
 //!
 //! ```text
 //! NAME.catalogue.json        NAME.lists/catalogue.0000000001
 //! NAME.log/timelines         NAME.lists/timelines.0000000001
 //! NAME.log/TIMELINE.index    NAME.lists/TIMELINE.index.0000000001
 //! NAME.log/CLUSTER.settings  NAME.lists/CLUSTER.settings.0000000001
+//! NAME.log/alive             NAME.lists/alive.0000000001
 //! ```
 //!
 //! Reads always look for versions before the *plain* file (left column), so a reader need not know
@@ -145,13 +146,17 @@ impl VersionedBackend {
 
 /// The short name of a file, if it is one of the lists that change over time.
 pub(crate) fn list_name<'n>(backend: &dyn StorageBackend, name: &'n str) -> Option<&'n str> {
-    let is_list = |name: &&str| {
-        *name == "timelines" || name.ends_with(".index") || name.ends_with(".settings")
-    };
     match name.strip_prefix(backend.name())? {
         CATALOGUE => Some("catalogue"),
-        rest => rest.strip_prefix(LOG)?.strip_prefix('/').filter(is_list),
+        rest => rest.strip_prefix(LOG)?.strip_prefix('/').filter(|name| is_list(name)),
     }
+}
+
+/// Whether a file with this name in the archive's directory is a list.
+pub(crate) fn is_list(name: &str) -> bool {
+    ["timelines", "alive"].contains(&name)
+        || name.ends_with(".index")
+        || name.ends_with(".settings")
 }
 
 /// The directory that holds the versions of all lists, with a trailing slash.
@@ -274,6 +279,10 @@ impl StorageBackend for VersionedBackend {
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
         self.backend.list(prefix)
+    }
+
+    fn list_with_dirs(&self, dir: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        self.backend.list_with_dirs(dir)
     }
 
     fn list_first(

@@ -4,9 +4,9 @@
 //! The format extends that of rqlite's `-auto-backup` file. rqlite's fields are `version`, `type`,
 //! `interval`, `no_compress`, `timestamp`, `vacuum` and `sub`. Quorlite adds `schedule`, `keep`,
 //! `verify`, `min_free`, `max_rate`, `compress`, `log`, `prove`, `encrypt`, `append_only`,
-//! `heartbeat`, `label`, and the type `exec`. `log` enables the archive (the Raft log stored
-//! between backups), and `prove` its verification after each backup. The file may also hold a list
-//! of such objects.
+//! `heartbeat`, `alive`, `label`, and the type `exec`. `log` enables the archive (the Raft log
+//! stored between backups), and `prove` its verification after each backup. The file may also hold
+//! a list of such objects.
 //!
 //! Unknown fields are rejected, so that a typo cannot silently disable a backup.
 
@@ -39,6 +39,9 @@ const MIN_FREE_DEFAULT: u64 = 64 << 20;
 /// A shorter `log` interval is most likely a number without a unit, which is read as nanoseconds.
 const LOG_EVERY_MIN: Duration = Duration::from_millis(10);
 
+/// With this interval between signs of life, `verify --max-age 1h` tolerates a few that are lost.
+const ALIVE_EVERY_DEFAULT: Duration = Duration::from_mins(15);
+
 /// The compression format of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BackupCompression {
@@ -67,6 +70,8 @@ pub(super) struct BackupPlan {
     /// Whether this node never replaces or removes a file at the target.
     pub(super) is_append_only: bool,
     pub(super) heartbeat: Option<MonitorHeartbeat>,
+    /// The interval between signs of life at the target, unless they are turned off.
+    pub(super) alive_every: Option<Duration>,
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
     /// The settings of the target's backend.
@@ -240,6 +245,7 @@ pub(super) fn plan(
         keys: keys(&mut fields)?,
         is_append_only: stated.append_only == Some(true),
         heartbeat: fields.text("heartbeat")?.map(|url| MonitorHeartbeat::new(&url)).transpose()?,
+        alive_every: alive_every(&mut fields, address.kind == "exec" && !has_log)?,
         label,
         address,
         stated,
@@ -260,6 +266,20 @@ pub(super) fn plan(
     let rule = "keep needs a way to remove backups: give sub a \"remove\" command";
     forbid(plan.keep.is_some() && !plan.is_append_only && !target.backend.can_remove(), rule)?;
     Ok((plan, target))
+}
+
+/// A command without an archive may ignore the file name, so it must be given only backups.
+fn alive_every(fields: &mut Fields, only_backups: bool) -> Result<Option<Duration>, ConfigError> {
+    if fields.peek("alive").is_some_and(|value| value == "off") {
+        fields.take("alive");
+        return Ok(None);
+    }
+    let every = fields.duration("alive")?;
+    let rule = "alive is too short: give a duration with its unit, such as \"15m\", or \"off\"";
+    forbid(every.is_some_and(|every| every < LOG_EVERY_MIN), rule)?;
+    let rule = "alive needs an archived log if the target is a command: add \"log\": \"10s\"";
+    forbid(only_backups && every.is_some(), rule)?;
+    Ok((!only_backups).then(|| every.unwrap_or(ALIVE_EVERY_DEFAULT)))
 }
 
 fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
@@ -329,6 +349,7 @@ fn log(
     address.open(BackendPurpose::Archive, &context.stop)?;
     Ok(Some(archive::ArchiveSettings {
         every,
+        alive_every: plan.alive_every,
         verifies: verifies.unwrap_or(true),
         expires: plan.keep.is_some() || plan.is_append_only,
         min_free: plan.min_free.clone(),

@@ -27,9 +27,10 @@ use crate::common::findings::{FindingKind, Probe};
 use crate::common::os::{self, GateKey, Sleeper, Worker};
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
-use crate::recovery::archive::ArchiverHandle;
+use crate::recovery::archive::{ArchiverHandle, SignOfLife};
 use crate::recovery::backends::BackendKind;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
+use crate::recovery::restore::ArchiveStore;
 use crate::recovery::restore::catalogue::Catalogue;
 
 /// The maximum drift in milliseconds between the wall clock and the monotonic clock per check. More
@@ -146,6 +147,8 @@ pub(super) struct BackupScheduler {
     pub(super) runner: BackupRunner,
     status: TargetStatus,
     heartbeat: Option<Worker>,
+    /// Used only without an archive, whose thread sends the signs otherwise.
+    sign_of_life: SignOfLife,
     timetable: Timetable,
     began: Instant,
     is_leading: bool,
@@ -182,6 +185,7 @@ impl BackupScheduler {
             restore_watch: RestoreWatch::default(),
             next_expiry: Duration::ZERO,
             heartbeat: None,
+            sign_of_life: SignOfLife::new(runner.plan.alive_every),
             runner,
             timetable,
             began,
@@ -402,6 +406,18 @@ impl BackupScheduler {
         }
     }
 
+    /// Shows the target that its newest backup is still current, if the target has that backup.
+    fn send_sign_of_life(&mut self) {
+        let BackupRunner { plan, target, stop, .. } = &self.runner;
+        let is_stored = self.status.newest().is_some() && self.status.lost().is_none();
+        if is_stored
+            && target.backend.check().is_ok()
+            && let Ok(store) = ArchiveStore::new(&plan.writing_address(), plan.keys.clone(), stop)
+        {
+            self.sign_of_life.send_if_due(&store);
+        }
+    }
+
     fn pin(&mut self, PinRequest { name, id, reply }: PinRequest) {
         let before = self.status.with(|state| (state.failures, state.last_error.clone()));
         let outcome = self.runner.as_listed_work(|runner| runner.pin(&name, id));
@@ -458,6 +474,8 @@ impl BackupScheduler {
             Ok(outcome @ (BackupOutcome::Taken | BackupOutcome::Unchanged)) => {
                 if *outcome == BackupOutcome::Taken {
                     self.taken = Some(now.monotonic);
+                } else if self.runner.plan.log.is_none() && self.sign_of_life.is_due() {
+                    self.send_sign_of_life();
                 }
                 if is_scheduled {
                     self.timetable.succeeded(self.now());

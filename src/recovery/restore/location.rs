@@ -70,6 +70,16 @@ impl TargetLocation {
         }
     }
 
+    /// Makes this target keep its downloads in `cache`, which it shares with no other target.
+    pub(crate) fn caching(self, cache: Downloads) -> Self {
+        Self { downloads: cache, ..self }
+    }
+
+    /// Whether the target is a command, whose listings have no times.
+    pub(crate) fn is_command(&self) -> bool {
+        self.address.kind == "exec"
+    }
+
     /// Makes readers fold a long catalogue, as a node must; see `catalogue::folding`. They then see
     /// only the first and the newest backups of each timeline.
     pub(crate) fn folding(mut self) -> Self {

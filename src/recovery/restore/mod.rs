@@ -10,6 +10,7 @@
 //! NAME.log/timelines         the timelines at this target, one per line
 //! NAME.log/TIMELINE.index    the index: a timeline's backups, runs and breaks
 //! NAME.log/CLUSTER.settings  the users and settings, if the target is encrypted
+//! NAME.log/alive             when the source last showed that it runs
 //! NAME.log/RUN-00000000      a small log file: the entries of one upload interval
 //! NAME.log/RUN-m-00000000    a merged log file, which replaces up to 64 small ones
 //! NAME.log/TIMELINE.12345    the detached body (large content) of entry 12345
@@ -64,6 +65,7 @@
 //! | `history`, `verify` | the commands of these names |
 //! | `history_answers` | the responses of the routes that list writes |
 //! | `inventory` | the list that `quorlite backups` prints |
+//! | `fleet` | finding all databases below a prefix, from listings alone |
 //! | `presence` | what a target holds, and whether it was read |
 //! | `error` | the errors of choosing and fetching a state |
 
@@ -84,6 +86,7 @@ mod downloads;
 mod error;
 mod fetch;
 pub(crate) mod file_fingerprint;
+mod fleet;
 mod history;
 mod history_answers;
 pub(crate) mod index;
@@ -128,6 +131,7 @@ pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
 pub use fetch::BackupCandidates;
 pub(crate) use fetch::FetchedBackup;
+pub(crate) use fleet::{FoundDatabase, find_databases};
 pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,

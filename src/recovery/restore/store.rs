@@ -14,13 +14,14 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::catalogue::Catalogue;
+use super::catalogue::{Catalogue, rfc3339};
 use super::downloads::Downloads;
 use super::file_fingerprint::{FileFingerprint, FingerprintingReader};
 use super::index::{ArchiveIndex, ReplayCheck, SMALL_FILES_MAX, is_name};
 use super::log_file::{self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary};
 use crate::common::encrypt::{DecryptionError, EncryptionKeys};
 use crate::common::fields::ConfigError;
+use crate::common::os;
 use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
@@ -32,6 +33,9 @@ use crate::replication::storage::Entry;
 
 /// The file that lists the timelines. It is plain text, so that an operator can repair it.
 pub(crate) const TIMELINES: &str = "timelines";
+
+/// The file with the time of the last sign of life; see `archive::sign_of_life`.
+pub(super) const ALIVE: &str = "alive";
 
 /// A run (one leader's series of log files) ends where this many consecutive files are missing, so
 /// that a single lost file is not mistaken for the end.
@@ -182,6 +186,19 @@ impl ArchiveStore {
         let bytes = self.read(TIMELINES)?.unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         Ok(text.lines().filter(|line| is_name(line)).map(str::to_owned).collect())
+    }
+
+    /// Records that the source runs, and that the target has all of its writes.
+    pub(crate) fn put_sign_of_life(&self) -> Result<(), ArchiveError> {
+        let line = rfc3339(os::unix_milliseconds()) + "\n";
+        self.upload(&self.path(ALIVE), &mut line.as_bytes())
+    }
+
+    /// The time of the last sign of life by its writer's clock, in milliseconds since 1970.
+    pub(crate) fn sign_of_life(&self) -> Result<Option<i64>, ArchiveError> {
+        let bytes = self.read(ALIVE)?.unwrap_or_default();
+        let time = String::from_utf8_lossy(&bytes).trim().parse();
+        Ok(time.ok().map(jiff::Timestamp::as_millisecond))
     }
 
     /// Reads an index as it is stored.

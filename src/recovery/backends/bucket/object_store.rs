@@ -173,7 +173,7 @@ pub(in crate::recovery::backends) fn storage_class(
 
 /// One response to a request for a listing.
 pub(in crate::recovery::backends) struct ListingPage {
-    /// The `name` of each entry is the object's full key.
+    /// The `name` of each entry is the object's full key, or that of a subdirectory with its slash.
     pub(in crate::recovery::backends) objects: Vec<ListedFile>,
     /// The continuation token for the next page; `None` on the last page.
     pub(in crate::recovery::backends) next: Option<String>,
@@ -248,41 +248,14 @@ impl<S: ObjectStore> StorageBackend for S {
         after: &str,
         count: usize,
     ) -> Result<Option<Vec<ListedFile>>, BackendError> {
-        let (start, context) = self.keys().key_and_context("list", prefix);
-        let last_known = (after > prefix).then(|| self.keys().key(after));
-        let (mut files, mut tokens, mut token) = (Vec::new(), BTreeSet::new(), None);
-        while tokens.len() < PAGES_MAX {
-            let query = ListingQuery {
-                prefix: &start,
-                after: last_known.as_deref(),
-                count: (token.is_none() && count < KEYS_MAX).then_some(count),
-                token: token.as_deref(),
-            };
-            let page = self.page(&query, &context)?;
-            files.extend(page.objects.into_iter().filter_map(|object| {
-                let name = format!("{prefix}{}", object.name.strip_prefix(&start)?);
-                // Some tools store an empty object to represent a directory.
-                let is_file = !object.name.ends_with('/') && !name[prefix.len()..].contains('/');
-                (is_file && *name > *after).then_some(ListedFile { name, ..object })
-            }));
-            // Stop early only if the listing is sorted. Otherwise any page may hold the first
-            // names.
-            if files.len() >= count && files.is_sorted_by(|a, b| a.name <= b.name) {
-                return Ok(Some(files));
-            }
-            let Some(next) = page.next.filter(|next| !next.is_empty()) else {
-                return Ok(Some(files));
-            };
-            if !tokens.insert(next.clone()) {
-                break;
-            }
-            token = Some(next);
-        }
-        Err(BucketError::permanent(
-            &context,
-            "the service does not end the list; check the endpoint",
-        )
-        .into())
+        let as_file = |rest: &str| (!rest.contains('/')).then_some(rest.len());
+        Ok(Some(list_entries(self, (prefix, after), count, &as_file)?))
+    }
+
+    fn list_with_dirs(&self, dir: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        // A service that ignores the delimiter returns the keys inside the subdirectories.
+        let as_entry = |rest: &str| Some(rest.find('/').map_or(rest.len(), |at| at + 1));
+        Ok(Some(list_entries(self, (dir, ""), usize::MAX, &as_entry)?))
     }
 
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
@@ -324,4 +297,44 @@ impl<S: ObjectStore> StorageBackend for S {
         let (key, context) = self.keys().key_and_context("remove", name);
         optional(self.delete(&key, &context).map_err(BackendError::from)).map(drop)
     }
+}
+
+/// Lists the names that begin with `prefix` and sort after `after`, and may stop after `count`.
+/// `select` gets the rest of a key after `prefix`, and returns how much of it belongs to the name,
+/// or `None` to leave the key out.
+fn list_entries(
+    store: &impl ObjectStore,
+    (prefix, after): (&str, &str),
+    count: usize,
+    select: &dyn Fn(&str) -> Option<usize>,
+) -> Result<Vec<ListedFile>, BucketError> {
+    let (start, context) = store.keys().key_and_context("list", prefix);
+    let last_known = (after > prefix).then(|| store.keys().key(after));
+    let (mut files, mut tokens, mut token) = (Vec::new(), BTreeSet::new(), None);
+    while tokens.len() < PAGES_MAX {
+        let query = ListingQuery {
+            prefix: &start,
+            after: last_known.as_deref(),
+            count: (token.is_none() && count < KEYS_MAX).then_some(count),
+            token: token.as_deref(),
+        };
+        let page = store.page(&query, &context)?;
+        files.extend(page.objects.into_iter().filter_map(|object| {
+            let rest = object.name.strip_prefix(&start)?;
+            let name = format!("{prefix}{}", &rest[..select(rest)?]);
+            // Some tools store an empty object to represent a directory.
+            let is_own_marker = rest.is_empty() && object.name.ends_with('/');
+            (!is_own_marker && *name > *after).then_some(ListedFile { name, ..object })
+        }));
+        // Stop early only if the listing is sorted. Otherwise any page may hold the first names.
+        if files.len() >= count && files.is_sorted_by(|a, b| a.name <= b.name) {
+            return Ok(files);
+        }
+        let Some(next) = page.next.filter(|next| !next.is_empty()) else { return Ok(files) };
+        if !tokens.insert(next.clone()) {
+            break;
+        }
+        token = Some(next);
+    }
+    Err(BucketError::permanent(&context, "the service does not end the list; check the endpoint"))
 }

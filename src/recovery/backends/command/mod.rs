@@ -123,6 +123,23 @@ impl CommandBackend {
         ("QUORLITE_BACKUP_NAME", flat.map_or(name.to_owned(), |rest| self.name.clone() + &rest))
     }
 
+    /// Returns the output of the command `list`, if there is one.
+    fn run_list(&self) -> Result<Option<String>, BackendError> {
+        // A restore without `fetch` can read only one file.
+        if self.restore_command().is_some() {
+            return Ok(None);
+        }
+        let Some(list) = &self.list else { return Ok(None) };
+        let mut output = Vec::new();
+        let read = list.output(&[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
+        read.map_err(|error| BackendError::Temporary(format!("cannot list the files: {error}")))?;
+        if output.len() as u64 == LIST_BYTES_MAX {
+            let text = format!("{} prints too much: let it list only one directory", list.name());
+            return Err(BackendError::Permanent(text));
+        }
+        Ok(Some(String::from_utf8_lossy(&output).into_owned()))
+    }
+
     /// Converts a line of `list` output to a file name, reversing the flattening of
     /// `name_variable`.
     fn parse_listed_name(&self, line: &str) -> Option<String> {
@@ -196,28 +213,24 @@ impl StorageBackend for CommandBackend {
     }
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
-        // A restore without `fetch` can read only one file.
-        if self.restore_command().is_some() {
-            return Ok(None);
-        }
-        let Some(list) = &self.list else { return Ok(None) };
-        let mut output = Vec::new();
-        let read = list.output(&[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
-        read.map_err(|error| BackendError::Temporary(format!("cannot list the files: {error}")))?;
-        if output.len() as u64 == LIST_BYTES_MAX {
-            let text = format!("{} prints too much: let it list only one directory", list.name());
-            return Err(BackendError::Permanent(text));
-        }
-        let output = String::from_utf8_lossy(&output);
+        let Some(output) = self.run_list()? else { return Ok(None) };
         let names: BTreeSet<_> =
             output.lines().filter_map(|line| self.parse_listed_name(line)).collect();
         let is_wanted =
             |name: &String| name.strip_prefix(prefix).is_some_and(|rest| !rest.contains('/'));
-        let files = names
-            .into_iter()
-            .filter(is_wanted)
-            .map(|name| ListedFile { name, ..ListedFile::default() });
-        Ok(Some(files.collect()))
+        Ok(Some(names.into_iter().filter(is_wanted).map(ListedFile::named).collect()))
+    }
+
+    /// The list is flat, so its subdirectories are those that the names of its files imply, for
+    /// any name of backups.
+    fn list_with_dirs(&self, _dir: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        let Some(output) = self.run_list()? else { return Ok(None) };
+        let mut names = BTreeSet::new();
+        for name in output.lines().filter_map(|line| line.rsplit('/').next()) {
+            let subdir = |dir| Some(format!("{}{dir}/", name.rsplit_once(&format!("{dir}."))?.0));
+            names.extend(SUBDIRS.into_iter().filter_map(subdir).chain([name.to_owned()]));
+        }
+        Ok(Some(names.into_iter().map(ListedFile::named).collect()))
     }
 
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {

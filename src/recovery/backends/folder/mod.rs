@@ -364,6 +364,21 @@ impl StorageBackend for DirectoryBackend {
         Ok(Some(optional(files)?.unwrap_or_default()))
     }
 
+    /// Follows symbolic links to directories, except those that lead back up.
+    fn list_with_dirs(&self, dir: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
+        let mut all = self.list(dir)?.unwrap_or_default();
+        let failed = |error| self.read_error(dir, &error);
+        let here = fs::canonicalize(self.path(dir)).map_err(failed)?;
+        for entry in fs::read_dir(&here).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            let is_below = |path| fs::canonicalize(path).is_ok_and(|real| !here.starts_with(real));
+            if fs::is_dir(&entry.path()) && is_below(entry.path()) {
+                all.push(ListedFile::named(format!("{dir}{}/", entry.file_name().display())));
+            }
+        }
+        Ok(Some(all))
+    }
+
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         let name = put.name;
         match put.content {

@@ -132,6 +132,8 @@ impl ObjectStore for GcsClient {
                 may_be_cold: false,
             })
         });
+        let dirs = page["prefixes"].as_array().into_iter().flatten().filter_map(text);
+        let objects = objects.chain(dirs.map(ListedFile::named));
         Ok(ListingPage { objects: objects.collect(), next: text(&page["nextPageToken"]) })
     }
 

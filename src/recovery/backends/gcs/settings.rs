@@ -76,7 +76,7 @@ impl GcsSettings {
     /// The URL of one page of a listing. It requests few fields, so that a page of long keys fits
     /// within the size limit of a response.
     pub(super) fn list_url(&self, query: &ListingQuery<'_>) -> String {
-        let fields = encode("items(name,timeCreated,size,crc32c),nextPageToken");
+        let fields = encode("items(name,timeCreated,size,crc32c),prefixes,nextPageToken");
         let (prefix, mut page) = (encode(query.prefix), String::new());
         page.extend(query.after.map(|key| format!("&startOffset={}", encode(key))));
         // Request one more, because the listing includes the key `startOffset` itself.

@@ -138,6 +138,8 @@ impl ObjectStore for S3Client {
                 may_be_cold: object.value("StorageClass").is_some_and(is_cold_class),
             })
         });
+        let dirs = root.all("CommonPrefixes").filter_map(|dir| dir.raw_value("Prefix"));
+        let objects = objects.chain(dirs.map(ListedFile::named));
         Ok(ListingPage { objects: objects.collect(), next: next.map(str::to_owned) })
     }
 

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
 
 /// The fields of `-auto-backup` that only control how backups are made. A restore ignores them.
-const BACKUP_ONLY_FIELDS: [&str; 14] = [
+const BACKUP_ONLY_FIELDS: [&str; 15] = [
     "interval",
     "schedule",
     "log",
@@ -41,6 +41,7 @@ const BACKUP_ONLY_FIELDS: [&str; 14] = [
     "max_rate",
     "append_only",
     "heartbeat",
+    "alive",
 ];
 
 const SEVERAL_MOMENTS: &str = "the targets specify different points in time: keep one";
