@@ -4,7 +4,7 @@
 //! DELETE /remove id="3" by user "admin" at 192.168.1.20: status 200
 //! ```
 //!
-//! `dispatch` writes the line for every route with `Route::is_administrative`, so a handler cannot
+//! `dispatch` writes the line for every route with `Audit::Logged`, so a handler cannot
 //! skip it. Query strings and bodies may contain secrets. The line therefore shows only the path
 //! from the routing table, and a fixed list of fields that identify an object.
 //!

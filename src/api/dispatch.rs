@@ -16,17 +16,18 @@ use super::encode::reply;
 use super::guards::browsers;
 use super::guards::memory::{FILE_BYTES, refusal};
 use super::params::{Params, QueryFlag, RequestOrigin};
-use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
+use super::routes::{self, Audit, Route, RouteMatch, RouteMemory, RouteWork};
 use super::sql::keys;
 use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::common::auth::{Credentials, Denial, Needed, Permission, Users, Verdict};
 use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::memory;
 use crate::common::os::UndoTrimming;
-use crate::common::stats::latency::RequestTimer;
+use crate::common::stats::latency::{RequestClass, RequestTimer};
 use crate::common::stats::{self, Stat};
 use crate::common::util::error_code::{UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
 use crate::engine::run::query_log;
+use crate::engine::running::WorkKind;
 use crate::node::undo_policy;
 
 /// The authentication challenge, with rqlite's realm.
@@ -121,11 +122,9 @@ impl Api {
         let (mut reply, content_type) = match found {
             RouteMatch::Route(route) => {
                 let reply = self.answer_timed(route, request, origin);
-                let is_hrana = route.permission == BY_STATEMENT;
-                (
-                    if is_hrana { hrana::routes::with_json_error(reply) } else { reply },
-                    route.content_type,
-                )
+                let reply =
+                    if route.is_hrana() { hrana::routes::with_json_error(reply) } else { reply };
+                (reply, route.content_type)
             }
             RouteMatch::WrongMethod(other) => {
                 let refusal = self.authorize(request, other.permission).err();
@@ -166,7 +165,9 @@ impl Api {
         if origin == RequestOrigin::Node {
             return self.answer_route(route, request, origin);
         }
-        let timer = RequestTimer::start(route.request_class());
+        let class =
+            if let RouteWork::Sql(class) = route.work { class } else { RequestClass::Other };
+        let timer = RequestTimer::start(class);
         reply::holding(self.answer_route(route, request, origin), timer)
     }
 
@@ -178,12 +179,12 @@ impl Api {
         request: &mut Request<'_>,
         origin: RequestOrigin,
     ) -> Reply {
-        let admitted = if self.node.awaits_settings() && !route.is_monitoring() {
+        let admitted = if self.node.awaits_settings() && route.work != RouteWork::Monitoring {
             Err(reply::text(503, AWAITS_SETTINGS))
         } else {
             self.authorize(request, route.permission)
         };
-        let audit = route.is_administrative().then(|| {
+        let audit = (route.audit == Audit::Logged).then(|| {
             let is_verified = admitted.as_ref().err().is_none_or(only_lacks_permission);
             let user = self.verified_user(request).filter(|_| is_verified);
             AuditRecord::new(user, request, origin)
@@ -221,7 +222,7 @@ impl Api {
         let mut params = parsed.map_err(|bad| reply::text(400, &bad.to_string()))?;
         params.origin = origin;
         audit.inspect(|audit| audit.record_params(&params));
-        if params.has_moment() && route.uses_database() && !route.accepts_moment() {
+        if params.has_moment() && route.uses_database() && !route.accepts_moment {
             return Err(reply::text(400, MOMENT_UNSUPPORTED));
         }
         let downloads = &std::sync::OnceLock::new();
@@ -234,12 +235,13 @@ impl Api {
             admission: None,
             audit,
         };
-        keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
-        if !route.uses_database() {
-            return Ok(call.run(route.handler));
-        }
-        let Some(kind) = route.work_kind(params.has_moment()) else {
-            return run_with_undo_warnings(call, route);
+        keys::check(call, route.refuses_keys)?;
+        let kind = match route.work {
+            RouteWork::Monitoring | RouteWork::Management => return Ok(call.run(route.handler)),
+            RouteWork::Listed(kind, _) => kind,
+            // Opening the historical state can take long, and happens before any statement runs.
+            RouteWork::Sql(_) if params.has_moment() => WorkKind::Query,
+            RouteWork::Sql(_) | RouteWork::Unlisted => return run_with_undo_warnings(call, route),
         };
         Ok(call.run_listed(kind, &|call| {
             run_with_undo_warnings(call, route).unwrap_or_else(|refusal| refusal)
@@ -298,8 +300,7 @@ impl Api {
 /// Calls a database route, and warns the client if its write could not be recorded in the undo log.
 /// The warning is a header, because some rqlite clients reject an unknown JSON field.
 fn run_with_undo_warnings(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
-    let keeps_undo_log =
-        call.has(QueryFlag::KeepUndoLog) || call.request.path.starts_with("/db/archive");
+    let keeps_undo_log = call.has(QueryFlag::KeepUndoLog) || route.keeps_undo_log;
     let undo_use = if keeps_undo_log { UndoTrimming::Keep } else { UndoTrimming::MayShorten };
     let (mut reply, has_loss) = undo_policy::run(undo_use, || run_within_limits(call, route));
     if undo_policy::take_shrunk() {
@@ -315,16 +316,20 @@ fn run_with_undo_warnings(call: &mut RouteCall<'_, '_>, route: &Route) -> Dispat
 fn run_within_limits(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let client = (call.params.origin == RequestOrigin::Client).then(|| call.request.peer.ip());
     let slot = call.api.database_requests.admit(client).map_err(|_| reply::busy(TOO_MANY))?;
-    let reply =
-        if route.works_on_files() { run_file_route(call, route)? } else { call.run(route.handler) };
+    let reply = match route.work {
+        RouteWork::Listed(_, RouteMemory::Files) => run_file_route(call, route, 0)?,
+        RouteWork::Listed(_, RouteMemory::Upload) => {
+            run_file_route(call, route, memory::shares().borrowed_by_load())?
+        }
+        _ => call.run(route.handler),
+    };
     Ok(reply::holding(reply, slot))
 }
 
-/// Calls a route that works on whole files, within a memory job. If the route fails after running
-/// out of memory, reports that instead, because the route's own message may not show why SQLite
-/// failed.
-fn run_file_route(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
-    let bytes = if route.is_load() { memory::shares().borrowed_by_load() } else { 0 };
+/// Calls a route that works on whole files, within a memory job that borrows `bytes` from the pool
+/// for requests. If the route fails after running out of memory, reports that instead, because the
+/// route's own message may not show why SQLite failed.
+fn run_file_route(call: &mut RouteCall<'_, '_>, route: &Route, bytes: u64) -> DispatchResult {
     let mut borrowed = call.api.requests.hold();
     borrowed.grow_to(bytes, &call.memory_timeout()).map_err(refusal)?;
     let mut job = call.job(FILE_BYTES)?;

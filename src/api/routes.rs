@@ -1,11 +1,14 @@
 //! The routing table of the HTTP API.
 //!
-//! `ROUTES` is the only definition of each endpoint's path, method, permission, handler, counter
-//! and content type. `dispatch` looks a request up here, and uses the methods of `Route` to decide
-//! which common checks apply.
+//! `ROUTES` is the only definition of each endpoint. Besides its path, method, permission and
+//! handler, a row declares everything by which `dispatch` chooses the common checks: the kind of
+//! work, its memory, whether it is audited, and whether another node may forward it.
 
+use Audit::{Logged, Quiet};
 use Method::{Delete, Get, Head, Post};
 use PathPattern::{Exact, Prefix};
+use RouteMemory::{ByHandler, Files, Upload};
+use RouteWork::{Listed, Management, Monitoring, Sql, Unlisted};
 
 use super::archive::{diff, history, keys, revert, states};
 use super::backups::{backup, delta, inspect, load, scheduled, undo};
@@ -27,13 +30,13 @@ use crate::common::auth::Permission::{
 use crate::common::auth::{DEMOTE, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::stats::Stat;
-use crate::common::stats::latency::RequestClass;
-use crate::engine::running::WorkKind;
+use crate::common::stats::latency::RequestClass as Class;
+use crate::engine::running::WorkKind as Kind;
 use crate::node::RecoveryCommand;
 
 /// The permission of the Hrana routes, which check for each statement whether it needs `query` or
 /// `execute`.
-pub(super) const BY_STATEMENT: Needed<'static> = Needed::OneOf(&[Query, Execute]);
+const BY_STATEMENT: Needed<'static> = Needed::OneOf(&[Query, Execute]);
 
 /// A path pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,12 +64,57 @@ impl PathPattern {
 
 type RouteHandler = fn(&mut RouteCall<'_, '_>) -> RouteResult;
 
+/// The kind of work that a route does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RouteWork {
+    /// Reports on the node, even before the node has received the cluster's users and settings.
+    Monitoring,
+    /// Shows or changes the cluster's members, settings or backup targets.
+    Management,
+    /// Runs statements, whose latency is recorded under this class. The handler reserves their
+    /// memory and adds them to the list of running work (`/ps`).
+    Sql(Class),
+    /// Uses the database, and is in the list of running work until its response has been sent.
+    Listed(Kind, RouteMemory),
+    /// Uses the database, but is not in the list of running work.
+    Unlisted,
+}
+
+/// The memory that `dispatch` reserves for a route.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RouteMemory {
+    /// None, because the handler reserves what it needs.
+    ByHandler,
+    /// A memory job, for work on whole files.
+    Files,
+    /// Like `Files`, plus the share for loading or checking a database file or an SQL script.
+    Upload,
+}
+
+/// Whether a route's requests are written to the audit log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audit {
+    Logged,
+    /// Only for a route that runs SQL or changes nothing.
+    Quiet,
+}
+
 /// One endpoint and method.
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: PathPattern,
     /// Shown in `/status`, and enforced if the node has users.
     pub(super) permission: Needed<'static>,
+    pub(super) work: RouteWork,
+    pub(super) audit: Audit,
+    /// Whether the route may need the leader, so that another node may forward it.
+    is_forwarded: bool,
+    /// Whether the route supports the parameters `at` and `before`.
+    pub(super) accepts_moment: bool,
+    /// Whether the undo log must not be trimmed to make space for the route's writes.
+    pub(super) keeps_undo_log: bool,
+    /// Whether an `Idempotency-Key` is refused, because the route writes and cannot honour one.
+    pub(super) refuses_keys: bool,
     /// The request counter; `None` if there is none or the handler does the counting.
     pub(super) stat: Option<Stat>,
     /// Default for responses that set no content type.
@@ -89,232 +137,170 @@ impl Route {
         }
     }
 
-    /// Whether the route reads or writes the database. The other routes are for monitoring and
-    /// administration.
     pub(super) fn uses_database(&self) -> bool {
-        self.path.text().starts_with("/db/")
-            || matches!(self.path, Exact("/boot" | "/dump"))
-            || self.permission == BY_STATEMENT
+        matches!(self.work, Sql(_) | Listed(..) | Unlisted)
     }
 
-    /// Whether the route only reports on the node's status.
-    pub(super) fn is_monitoring(&self) -> bool {
-        matches!(self.permission, All([] | [Ready | Status])) && !self.uses_database()
+    pub(super) fn is_hrana(&self) -> bool {
+        self.work == Sql(Class::Hrana)
     }
 
-    /// Whether the route's requests are written to the audit log. That holds for every route unless
-    /// it is known to run only SQL or to change nothing, so a new route is logged by default.
-    pub(super) fn is_administrative(&self) -> bool {
-        let only_runs_sql = self.permission == BY_STATEMENT
-            || matches!(self.permission, All([Query | Execute] | [Query, Execute]));
-        let only_reads = matches!(self.method, Get | Head)
-            || self.uses_database() && matches!(self.permission, All([Backup] | [Backup, Query]))
-            || matches!(self.path, Exact("/db/inspect" | "/backups/sync"));
-        !only_runs_sql && !only_reads
+    const fn forwarded(mut self) -> Self {
+        self.is_forwarded = true;
+        self
     }
 
-    /// Whether the route loads or checks a database file or an SQL script.
-    pub(super) fn is_load(&self) -> bool {
-        matches!(self.permission, All(needed) if needed.contains(&Load))
+    const fn with_moment(mut self) -> Self {
+        self.accepts_moment = true;
+        self
     }
 
-    /// Whether the route works on uploaded or archived files.
-    pub(super) fn works_on_files(&self) -> bool {
-        self.is_load()
-            || self.method == Post && matches!(self.path, Exact("/db/delta" | "/db/mirror"))
-            || matches!(self.path, Exact("/db/archive" | "/db/archive/state"))
-            || self.path == Exact("/db/archive/preview")
+    const fn keeping_undo_log(mut self) -> Self {
+        self.keeps_undo_log = true;
+        self
     }
 
-    /// Returns the kind under which a whole database request appears in the list of running work
-    /// (`/ps`), or `None` if it is not listed as a whole. The SQL routes list their statements
-    /// themselves.
-    pub(super) fn work_kind(&self, has_moment: bool) -> Option<WorkKind> {
-        let reads_all = matches!(self.permission, All([Backup, ..]));
-        if !reads_all && !self.is_load() {
-            return has_moment.then_some(WorkKind::Query);
-        }
-        match self.path.text() {
-            // This request only waits for a change.
-            "/db/mirror" if self.method == Get => None,
-            "/db/archive/preview" | "/db/archive/revert" => Some(WorkKind::Revert),
-            _ if self.is_load() => Some(WorkKind::Restore),
-            path if path.starts_with("/db/archive") || path == "/db/history" => {
-                Some(WorkKind::Query)
-            }
-            _ => Some(WorkKind::Backup),
-        }
-    }
-
-    pub(super) fn request_class(&self) -> RequestClass {
-        match self.path.text() {
-            "/db/execute" | "/db/once/execute" => RequestClass::Execute,
-            "/db/query" => RequestClass::Query,
-            "/db/request" | "/db/once/request" => RequestClass::Request,
-            _ if self.permission == BY_STATEMENT => RequestClass::Hrana,
-            _ => RequestClass::Other,
-        }
-    }
-
-    /// Whether the route supports the parameters `at` and `before`.
-    pub(super) fn accepts_moment(&self) -> bool {
-        matches!(
-            self.path,
-            Prefix("/db/query" | "/db/backup")
-                | Exact("/db/archive/state" | "/db/archive/query" | "/db/archive/restore")
-        )
+    const fn refusing_keys(mut self) -> Self {
+        self.refuses_keys = true;
+        self
     }
 }
 
+#[expect(clippy::too_many_arguments, reason = "they are the columns of the table")]
 const fn route(
     method: Method,
     path: PathPattern,
     permission: Needed<'static>,
+    work: RouteWork,
+    audit: Audit,
     handler: RouteHandler,
     stat: Option<Stat>,
     content_type: Option<&'static str>,
 ) -> Route {
-    Route { method, path, permission, stat, content_type, handler }
+    Route {
+        method,
+        path,
+        permission,
+        work,
+        audit,
+        is_forwarded: false,
+        accepts_moment: false,
+        keeps_undo_log: false,
+        refuses_keys: false,
+        stat,
+        content_type,
+        handler,
+    }
 }
 
 /// All routes, busiest first. As in rqlite, `/db/load` returns JSON labelled as plain text.
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
-    route(Post, Prefix("/db/execute"), All(&[Execute]), statements::execute, None, Some(JSON)),
-    route(Get, Prefix("/db/query"), All(&[Query]), watch::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/query"), All(&[Query]), watch::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
-    route(Post, Exact("/db/once/execute"), All(&[Execute]), statements::execute, None, Some(JSON)),
-    route(Post, Exact("/db/once/request"), All(&[Query, Execute]), statements::request, Some(Stat::Requests), Some(JSON)),
-    route(Post, Exact("/v2/pipeline"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None),
-    route(Post, Exact("/v3/pipeline"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None),
-    route(Post, Exact("/v3/cursor"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Cursor), None, None),
-    route(Post, Exact("/v1/execute"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Execute), None, None),
-    route(Post, Exact("/v1/batch"), BY_STATEMENT, |call| hrana::serve(call, HranaEndpoint::Batch), None, None),
-    route(Get, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
-    route(Post, Prefix("/db/sql"), All(&[Query]), analyze::sql, Some(Stat::Analyses), Some(JSON)),
-    route(Get, Prefix("/db/backup"), All(&[Backup]), backup::backup, Some(Stat::Backups), None),
-    route(Head, Prefix("/db/backup"), All(&[Backup]), backup::backup, None, None),
-    route(Post, Exact("/db/delta"), All(&[Backup]), delta::delta, Some(Stat::Backups), None),
-    route(Get, Exact("/db/checksums"), All(&[Backup]), delta::checksums, None, None),
-    route(Get, Exact("/db/mirror"), All(&[Backup]), delta::follow, None, None),
-    route(Post, Exact("/db/mirror"), All(&[Backup]), delta::compare, None, None),
-    route(Post, Exact("/db/patch"), All(&[Load]), delta::patch, Some(Stat::Loads), Some(JSON)),
-    route(Get, Prefix("/db/digest"), All(&[Backup]), scrub::digest, Some(Stat::Digests), Some(JSON)),
-    route(Post, Prefix("/db/load"), All(&[Load]), load::load, Some(Stat::Loads), Some(PLAIN)),
-    route(Get, Exact("/db/undo"), All(&[Load]), undo::undo, None, Some(JSON)),
-    route(Post, Exact("/db/undo"), All(&[Load]), undo::undo, None, Some(JSON)),
-    route(Post, Exact("/boot"), All(&[Load]), load::boot, Some(Stat::Boots), None),
-    route(Post, Exact("/snapshot"), All(&[Snapshot]), members::snapshot, Some(Stat::UserSnapshots), None),
-    route(Post, Exact("/scrub"), All(&[Snapshot]), scrub::scrub, None, Some(JSON)),
-    route(Post, Exact("/repair"), All(&[Snapshot]), scrub::repair, None, Some(JSON)),
-    route(Post, Exact("/repair/page"), All(&[Snapshot]), scrub::offer_page, None, Some(JSON)),
-    route(Get, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
-    route(Post, Exact("/backups"), All(&[Backup]), scheduled::backups, None, Some(JSON)),
-    route(Post, Exact("/backups/claim"), All(&[Backup, Load]), scheduled::claim, None, Some(JSON)),
-    route(Post, Exact("/backups/pins"), All(&[Backup]), scheduled::pins, None, Some(JSON)),
-    route(Delete, Exact("/backups/pins"), SETTINGS, scheduled::pins, None, Some(JSON)),
-    route(Get, Exact("/backups/sync"), SETTINGS_OR_BACKUP, scheduled::transfers, None, Some(JSON)),
-    route(Post, Exact("/backups/sync"), SETTINGS_OR_BACKUP, scheduled::sync, None, Some(JSON)),
-    route(Get, Exact("/backups/targets"), Needed::OneOf(&[Backup, Status]), targets::list, None, Some(JSON)),
-    route(Post, Exact("/backups/targets"), SETTINGS, targets::add, None, Some(JSON)),
-    route(Delete, Exact("/backups/targets"), SETTINGS, targets::remove, None, Some(JSON)),
-    route(Get, Exact("/settings"), All(&[Status]), values::list, None, Some(JSON)),
-    route(Post, Exact("/settings"), SETTINGS, values::set, None, Some(JSON)),
-    route(Delete, Exact("/settings"), SETTINGS, values::unset, None, Some(JSON)),
-    route(Post, Exact("/settings/import"), SETTINGS, import::import, None, Some(JSON)),
-    route(Post, Exact("/settings/restore"), SETTINGS, restore::restore, None, Some(JSON)),
-    route(Get, Exact("/users"), SETTINGS, users::list, None, Some(JSON)),
-    route(Post, Exact("/users"), SETTINGS, |call| users::change(call, UserRoute::Add), None, Some(JSON)),
-    route(Delete, Exact("/users"), SETTINGS, |call| users::change(call, UserRoute::Remove), None, Some(JSON)),
-    route(Post, Exact("/users/password"), SETTINGS, |call| users::change(call, UserRoute::Password), None, Some(JSON)),
-    route(Post, Exact("/users/perms"), SETTINGS, |call| users::change(call, UserRoute::Perms), None, Some(JSON)),
-    route(Post, Exact("/users/token"), SETTINGS, |call| users::change(call, UserRoute::Token), None, Some(JSON)),
-    route(Delete, Exact("/users/token"), SETTINGS, |call| users::change(call, UserRoute::Revoke), None, Some(JSON)),
-    route(Get, Exact("/db/history"), All(&[Backup]), history::history, None, Some(JSON)),
-    route(Get, Exact("/db/archive"), All(&[Backup]), history::changes, None, Some(JSON)),
-    route(Post, Exact("/db/archive/state"), All(&[Backup]), states::state, None, Some(JSON)),
-    route(Post, Exact("/db/archive/query"), All(&[Backup, Query]), states::query, None, Some(JSON)),
-    route(Post, Exact("/db/archive/restore"), All(&[Backup, Load]), states::restore, Some(Stat::Loads), Some(JSON)),
-    route(Post, Exact("/db/archive/preview"), All(&[Backup]), revert::preview, None, Some(JSON)),
-    route(Post, Exact("/db/archive/revert"), All(&[Backup, Load]), revert::revert, Some(Stat::Loads), Some(JSON)),
-    route(Post, Exact("/db/archive/diff"), All(&[Backup]), diff::diff, None, Some(JSON)),
-    route(Post, Exact("/db/archive/keys"), All(&[Backup]), keys::same_rows, None, Some(JSON)),
-    route(Post, Exact("/db/archive/forget"), SETTINGS, forget::forget, None, Some(JSON)),
-    route(Post, Exact("/db/inspect"), All(&[Load]), inspect::inspect, None, Some(JSON)),
-    route(Post, Exact("/reap"), All(&[Snapshot]), members::reap, Some(Stat::UserReaps), Some(JSON)),
-    route(Delete, Prefix("/remove"), All(&[Remove]), members::remove, None, None),
-    route(Post, Exact("/promote"), PROMOTE, |call| members::assign(call, true), None, None),
-    route(Post, Exact("/demote"), DEMOTE, |call| members::assign(call, false), None, None),
-    route(Get, Exact("/takeover"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Takeover), None, Some(JSON)),
-    route(Post, Exact("/takeover"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Takeover), None, Some(JSON)),
-    route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Rejoin), None, Some(JSON)),
-    route(Post, Exact("/rejoin"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Rejoin), None, Some(JSON)),
-    route(Get, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
-    route(Head, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
-    route(Get, Prefix("/status"), All(&[Status]), status::status, Some(Stat::StatusRequests), Some(JSON)),
-    route(Get, Prefix("/nodes"), All(&[Status]), members::nodes, None, Some(JSON)),
-    route(Get, Exact("/leader"), All(&[LeaderOps]), members::leader, None, Some(JSON)),
-    route(Post, Exact("/leader"), All(&[LeaderOps]), members::step_down, None, Some(JSON)),
-    route(Post, Exact("/clock"), All(&[LeaderOps]), members::clock, None, None),
-    route(Get, Exact("/overview"), All(&[Status]), overview::overview, None, Some(JSON)),
-    route(Get, Exact("/doctor"), All(&[Status]), overview::doctor, None, Some(JSON)),
-    route(Get, Exact("/ps"), OWN_WORK, running::list, None, Some(JSON)),
-    route(Post, Exact("/kill"), OWN_WORK, running::kill, None, Some(JSON)),
-    route(Post, Exact("/accepted"), SETTINGS, accepted::accept, None, Some(JSON)),
-    route(Delete, Exact("/accepted"), SETTINGS, accepted::withdraw, None, Some(JSON)),
-    route(Get, Exact("/licenses"), All(&[Status]), metrics::licenses, None, Some(PLAIN)),
-    route(Get, Exact("/debug/vars"), All(&[Status]), metrics::vars, None, Some(JSON)),
-    route(Get, Exact("/metrics"), All(&[Status]), metrics::metrics, None, Some(metrics::PROMETHEUS)),
-    route(Get, Prefix("/debug/pprof"), All(&[Status]), no_profiles, None, None),
-    route(Get, Prefix("/console"), All(&[Ui]), console::console, Some(Stat::Ui), Some(JSON)),
-    route(Head, Prefix("/console"), All(&[Ui]), console::console, Some(Stat::Ui), Some(JSON)),
-    route(Get, Exact("/dump"), All(&[Backup]), hrana::dump, Some(Stat::Backups), None),
-    route(Get, Exact("/health"), All(&[Ready]), hrana::health, None, None),
-    route(Get, Exact("/version"), All(&[Status]), hrana::version, None, None),
-    route(Get, Exact("/v2"), All(&[]), hrana::probe, None, None),
-    route(Get, Exact("/v3"), All(&[]), hrana::probe, None, None),
-    route(Get, Exact("/"), All(&[]), to_console, None, Some("text/html; charset=utf-8")),
-];
-
-/// Endpoints that need a leader, and so are forwarded.
-const FORWARDED: &[PathPattern] = &[
-    Exact("/db/history"),
-    Prefix("/db/execute"),
-    Prefix("/db/query"),
-    Prefix("/db/request"),
-    Prefix("/db/once/"),
-    Exact("/v2/pipeline"),
-    Exact("/v3/pipeline"),
-    Exact("/v3/cursor"),
-    Exact("/v1/execute"),
-    Exact("/v1/batch"),
-    Prefix("/db/backup"),
-    Exact("/db/delta"),
-    Exact("/db/checksums"),
-    Exact("/db/patch"),
-    Exact("/db/mirror"),
-    Prefix("/db/load"),
-    Exact("/db/undo"),
-    Prefix("/db/archive"),
-    Exact("/backups"),
-    Exact("/backups/claim"),
-    Exact("/backups/pins"),
-    Exact("/backups/sync"),
-    Exact("/backups/targets"),
-    Prefix("/settings"),
-    Prefix("/users"),
-    Exact("/accepted"),
-    Prefix("/remove"),
-    Exact("/promote"),
-    Exact("/demote"),
-    Exact("/leader"),
-    Exact("/clock"),
+    route(Post, Prefix("/db/execute"), All(&[Execute]), Sql(Class::Execute), Quiet, statements::execute, None, Some(JSON)).forwarded(),
+    route(Get, Prefix("/db/query"), All(&[Query]), Sql(Class::Query), Quiet, watch::query, Some(Stat::Queries), Some(JSON)).forwarded().with_moment(),
+    route(Post, Prefix("/db/query"), All(&[Query]), Sql(Class::Query), Quiet, watch::query, Some(Stat::Queries), Some(JSON)).forwarded().with_moment(),
+    route(Post, Prefix("/db/request"), All(&[Query, Execute]), Sql(Class::Request), Quiet, statements::request, Some(Stat::Requests), Some(JSON)).forwarded(),
+    route(Post, Exact("/db/once/execute"), All(&[Execute]), Sql(Class::Execute), Quiet, statements::execute, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/db/once/request"), All(&[Query, Execute]), Sql(Class::Request), Quiet, statements::request, Some(Stat::Requests), Some(JSON)).forwarded(),
+    route(Post, Exact("/v2/pipeline"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None).forwarded().refusing_keys(),
+    route(Post, Exact("/v3/pipeline"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None).forwarded().refusing_keys(),
+    route(Post, Exact("/v3/cursor"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Cursor), None, None).forwarded().refusing_keys(),
+    route(Post, Exact("/v1/execute"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Execute), None, None).forwarded().refusing_keys(),
+    route(Post, Exact("/v1/batch"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Batch), None, None).forwarded().refusing_keys(),
+    route(Get, Prefix("/db/sql"), All(&[Query]), Sql(Class::Other), Quiet, analyze::sql, Some(Stat::Analyses), Some(JSON)),
+    route(Post, Prefix("/db/sql"), All(&[Query]), Sql(Class::Other), Quiet, analyze::sql, Some(Stat::Analyses), Some(JSON)),
+    route(Get, Prefix("/db/backup"), All(&[Backup]), Listed(Kind::Backup, ByHandler), Quiet, backup::backup, Some(Stat::Backups), None).forwarded().with_moment(),
+    route(Head, Prefix("/db/backup"), All(&[Backup]), Listed(Kind::Backup, ByHandler), Quiet, backup::backup, None, None).forwarded().with_moment(),
+    route(Post, Exact("/db/delta"), All(&[Backup]), Listed(Kind::Backup, Files), Quiet, delta::delta, Some(Stat::Backups), None).forwarded(),
+    route(Get, Exact("/db/checksums"), All(&[Backup]), Listed(Kind::Backup, ByHandler), Quiet, delta::checksums, None, None).forwarded(),
+    route(Get, Exact("/db/mirror"), All(&[Backup]), Unlisted, Quiet, delta::follow, None, None).forwarded(),
+    route(Post, Exact("/db/mirror"), All(&[Backup]), Listed(Kind::Backup, Files), Quiet, delta::compare, None, None).forwarded(),
+    route(Post, Exact("/db/patch"), All(&[Load]), Listed(Kind::Restore, Upload), Logged, delta::patch, Some(Stat::Loads), Some(JSON)).forwarded().refusing_keys(),
+    route(Get, Prefix("/db/digest"), All(&[Backup]), Listed(Kind::Backup, ByHandler), Quiet, scrub::digest, Some(Stat::Digests), Some(JSON)),
+    route(Post, Prefix("/db/load"), All(&[Load]), Listed(Kind::Restore, Upload), Logged, load::load, Some(Stat::Loads), Some(PLAIN)).forwarded().refusing_keys(),
+    route(Get, Exact("/db/undo"), All(&[Load]), Listed(Kind::Restore, Upload), Quiet, undo::undo, None, Some(JSON)).forwarded().refusing_keys(),
+    route(Post, Exact("/db/undo"), All(&[Load]), Listed(Kind::Restore, Upload), Logged, undo::undo, None, Some(JSON)).forwarded().refusing_keys(),
+    route(Post, Exact("/boot"), All(&[Load]), Listed(Kind::Restore, Upload), Logged, load::boot, Some(Stat::Boots), None).refusing_keys(),
+    route(Post, Exact("/snapshot"), All(&[Snapshot]), Management, Logged, members::snapshot, Some(Stat::UserSnapshots), None),
+    route(Post, Exact("/scrub"), All(&[Snapshot]), Management, Logged, scrub::scrub, None, Some(JSON)),
+    route(Post, Exact("/repair"), All(&[Snapshot]), Management, Logged, scrub::repair, None, Some(JSON)),
+    route(Post, Exact("/repair/page"), All(&[Snapshot]), Management, Logged, scrub::offer_page, None, Some(JSON)),
+    route(Get, Exact("/backups"), All(&[Backup]), Management, Quiet, scheduled::backups, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/backups"), All(&[Backup]), Management, Logged, scheduled::backups, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/backups/claim"), All(&[Backup, Load]), Management, Logged, scheduled::claim, None, Some(JSON)).forwarded().refusing_keys(),
+    route(Post, Exact("/backups/pins"), All(&[Backup]), Management, Logged, scheduled::pins, None, Some(JSON)).forwarded(),
+    route(Delete, Exact("/backups/pins"), SETTINGS, Management, Logged, scheduled::pins, None, Some(JSON)).forwarded(),
+    route(Get, Exact("/backups/sync"), SETTINGS_OR_BACKUP, Management, Quiet, scheduled::transfers, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/backups/sync"), SETTINGS_OR_BACKUP, Management, Quiet, scheduled::sync, None, Some(JSON)).forwarded(),
+    route(Get, Exact("/backups/targets"), Needed::OneOf(&[Backup, Status]), Management, Quiet, targets::list, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/backups/targets"), SETTINGS, Management, Logged, targets::add, None, Some(JSON)).forwarded(),
+    route(Delete, Exact("/backups/targets"), SETTINGS, Management, Logged, targets::remove, None, Some(JSON)).forwarded(),
+    route(Get, Exact("/settings"), All(&[Status]), Monitoring, Quiet, values::list, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/settings"), SETTINGS, Management, Logged, values::set, None, Some(JSON)).forwarded(),
+    route(Delete, Exact("/settings"), SETTINGS, Management, Logged, values::unset, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/settings/import"), SETTINGS, Management, Logged, import::import, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/settings/restore"), SETTINGS, Management, Logged, restore::restore, None, Some(JSON)).forwarded(),
+    route(Get, Exact("/users"), SETTINGS, Management, Quiet, users::list, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/users"), SETTINGS, Management, Logged, |call| users::change(call, UserRoute::Add), None, Some(JSON)).forwarded(),
+    route(Delete, Exact("/users"), SETTINGS, Management, Logged, |call| users::change(call, UserRoute::Remove), None, Some(JSON)).forwarded(),
+    route(Post, Exact("/users/password"), SETTINGS, Management, Logged, |call| users::change(call, UserRoute::Password), None, Some(JSON)).forwarded(),
+    route(Post, Exact("/users/perms"), SETTINGS, Management, Logged, |call| users::change(call, UserRoute::Perms), None, Some(JSON)).forwarded(),
+    route(Post, Exact("/users/token"), SETTINGS, Management, Logged, |call| users::change(call, UserRoute::Token), None, Some(JSON)).forwarded(),
+    route(Delete, Exact("/users/token"), SETTINGS, Management, Logged, |call| users::change(call, UserRoute::Revoke), None, Some(JSON)).forwarded(),
+    route(Get, Exact("/db/history"), All(&[Backup]), Listed(Kind::Query, ByHandler), Quiet, history::history, None, Some(JSON)).forwarded(),
+    route(Get, Exact("/db/archive"), All(&[Backup]), Listed(Kind::Query, Files), Quiet, history::changes, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/db/archive/state"), All(&[Backup]), Listed(Kind::Query, Files), Quiet, states::state, None, Some(JSON)).forwarded().with_moment(),
+    route(Post, Exact("/db/archive/query"), All(&[Backup, Query]), Listed(Kind::Query, ByHandler), Quiet, states::query, None, Some(JSON)).forwarded().with_moment(),
+    route(Post, Exact("/db/archive/restore"), All(&[Backup, Load]), Listed(Kind::Restore, Upload), Logged, states::restore, Some(Stat::Loads), Some(JSON)).forwarded().with_moment().keeping_undo_log().refusing_keys(),
+    route(Post, Exact("/db/archive/preview"), All(&[Backup]), Listed(Kind::Revert, Files), Quiet, revert::preview, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/db/archive/revert"), All(&[Backup, Load]), Listed(Kind::Revert, Upload), Logged, revert::revert, Some(Stat::Loads), Some(JSON)).forwarded().keeping_undo_log().refusing_keys(),
+    route(Post, Exact("/db/archive/diff"), All(&[Backup]), Listed(Kind::Query, ByHandler), Quiet, diff::diff, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/db/archive/keys"), All(&[Backup]), Listed(Kind::Query, ByHandler), Quiet, keys::same_rows, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/db/archive/forget"), SETTINGS, Unlisted, Logged, forget::forget, None, Some(JSON)).forwarded().keeping_undo_log(),
+    route(Post, Exact("/db/inspect"), All(&[Load]), Listed(Kind::Restore, Upload), Quiet, inspect::inspect, None, Some(JSON)).refusing_keys(),
+    route(Post, Exact("/reap"), All(&[Snapshot]), Management, Logged, members::reap, Some(Stat::UserReaps), Some(JSON)),
+    route(Delete, Prefix("/remove"), All(&[Remove]), Management, Logged, members::remove, None, None).forwarded(),
+    route(Post, Exact("/promote"), PROMOTE, Management, Logged, |call| members::assign(call, true), None, None).forwarded(),
+    route(Post, Exact("/demote"), DEMOTE, Management, Logged, |call| members::assign(call, false), None, None).forwarded(),
+    route(Get, Exact("/takeover"), All(&[Remove]), Management, Quiet, |call| members::recover(call, RecoveryCommand::Takeover), None, Some(JSON)),
+    route(Post, Exact("/takeover"), All(&[Remove]), Management, Logged, |call| members::recover(call, RecoveryCommand::Takeover), None, Some(JSON)),
+    route(Get, Exact("/rejoin"), All(&[Remove]), Management, Quiet, |call| members::recover(call, RecoveryCommand::Rejoin), None, Some(JSON)),
+    route(Post, Exact("/rejoin"), All(&[Remove]), Management, Logged, |call| members::recover(call, RecoveryCommand::Rejoin), None, Some(JSON)),
+    route(Get, Prefix("/readyz"), All(&[Ready]), Monitoring, Quiet, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Head, Prefix("/readyz"), All(&[Ready]), Monitoring, Quiet, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Get, Prefix("/status"), All(&[Status]), Monitoring, Quiet, status::status, Some(Stat::StatusRequests), Some(JSON)),
+    route(Get, Prefix("/nodes"), All(&[Status]), Monitoring, Quiet, members::nodes, None, Some(JSON)),
+    route(Get, Exact("/leader"), All(&[LeaderOps]), Management, Quiet, members::leader, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/leader"), All(&[LeaderOps]), Management, Logged, members::step_down, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/clock"), All(&[LeaderOps]), Management, Logged, members::clock, None, None).forwarded(),
+    route(Get, Exact("/overview"), All(&[Status]), Monitoring, Quiet, overview::overview, None, Some(JSON)),
+    route(Get, Exact("/doctor"), All(&[Status]), Monitoring, Quiet, overview::doctor, None, Some(JSON)),
+    route(Get, Exact("/ps"), OWN_WORK, Management, Quiet, running::list, None, Some(JSON)),
+    route(Post, Exact("/kill"), OWN_WORK, Management, Logged, running::kill, None, Some(JSON)),
+    route(Post, Exact("/accepted"), SETTINGS, Management, Logged, accepted::accept, None, Some(JSON)).forwarded(),
+    route(Delete, Exact("/accepted"), SETTINGS, Management, Logged, accepted::withdraw, None, Some(JSON)).forwarded(),
+    route(Get, Exact("/licenses"), All(&[Status]), Monitoring, Quiet, metrics::licenses, None, Some(PLAIN)),
+    route(Get, Exact("/debug/vars"), All(&[Status]), Monitoring, Quiet, metrics::vars, None, Some(JSON)),
+    route(Get, Exact("/metrics"), All(&[Status]), Monitoring, Quiet, metrics::metrics, None, Some(metrics::PROMETHEUS)),
+    route(Get, Prefix("/debug/pprof"), All(&[Status]), Monitoring, Quiet, no_profiles, None, None),
+    route(Get, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),
+    route(Head, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),
+    route(Get, Exact("/dump"), All(&[Backup]), Listed(Kind::Backup, ByHandler), Quiet, hrana::dump, Some(Stat::Backups), None),
+    route(Get, Exact("/health"), All(&[Ready]), Monitoring, Quiet, hrana::health, None, None),
+    route(Get, Exact("/version"), All(&[Status]), Monitoring, Quiet, hrana::version, None, None),
+    route(Get, Exact("/v2"), All(&[]), Monitoring, Quiet, hrana::probe, None, None),
+    route(Get, Exact("/v3"), All(&[]), Monitoring, Quiet, hrana::probe, None, None),
+    route(Get, Exact("/"), All(&[]), Monitoring, Quiet, to_console, None, Some("text/html; charset=utf-8")),
 ];
 
 /// Whether another node may forward this request.
 pub(super) fn needs_leader(method: &Method, path: &str) -> bool {
-    *method != Method::Options && FORWARDED.iter().any(|forwarded| forwarded.matches(path))
+    match find(method, path) {
+        RouteMatch::Route(route) | RouteMatch::WrongMethod(route) => {
+            route.is_forwarded && *method != Method::Options
+        }
+        RouteMatch::Unknown => false,
+    }
 }
 
 /// The result of a route lookup.
@@ -427,7 +413,7 @@ mod tests {
 
     #[test]
     fn only_sql_and_reads_are_not_logged() {
-        let unlogged = ROUTES.iter().filter(|route| !route.is_administrative());
+        let unlogged = ROUTES.iter().filter(|route| route.audit == Quiet);
         let unlogged = unlogged.filter(|route| !matches!(route.method, Get | Head));
         assert_eq!(
             unlogged.map(|route| route.path.text()).collect::<Vec<_>>().join(" "),
