@@ -62,11 +62,13 @@ pub(super) struct Failure {
     pub(super) status: Status,
     /// The message for stderr. Empty if none is needed or it was already printed.
     pub(super) text: String,
+    /// The cause that the server has reported, if any.
+    pub(super) code: Option<ErrorCode>,
 }
 
 impl Failure {
     pub(super) fn new(status: Status, text: impl Into<String>) -> Failure {
-        Failure { status, text: text.into() }
+        Failure { status, text: text.into(), code: None }
     }
 
     /// The server refused the request, or the SQL failed.
@@ -116,15 +118,9 @@ impl Failure {
         Failure::new(Status::LocalFile, format!("{context}: {error}{hint}"))
     }
 
-    /// Returns the error code that the server has `sent`. Older servers send none, so the code is
-    /// then derived from the message.
-    pub(super) fn code(&self, sent: Option<ErrorCode>) -> Option<ErrorCode> {
-        sent.or_else(|| ErrorCode::from_message(&self.text))
-    }
-
     /// Whether the request was killed, in which case it must not be sent again.
     pub(super) fn is_killed(&self) -> bool {
-        self.code(None) == Some(ErrorCode::Killed)
+        self.code == Some(ErrorCode::Killed)
     }
 
     /// Whether another attempt may succeed, on this node or on another.

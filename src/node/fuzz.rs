@@ -55,8 +55,8 @@ pub(crate) fn members(data: &[u8]) {
     let text = format!("{line}\n{}", identity_file::checksum_line(line));
     if let Ok(parsed) = identity_file::parse(path, text.as_bytes()) {
         assert_eq!(
-            identity_file::parse(path, parsed.text().as_bytes()),
-            Ok(parsed),
+            identity_file::parse(path, parsed.text().as_bytes()).ok(),
+            Some(parsed),
             "as it is written"
         );
     }

@@ -13,7 +13,7 @@ use super::loads::Replaces;
 use super::proposals::{PreparedEntry, Proposal, WriteJob, WriterRequest};
 use super::requests::{Allowance, ProposeError};
 use super::shared::SharedState;
-use crate::common::util::error_code::NOT_UPGRADED;
+use crate::common::util::error_code::{ErrorCode, NOT_UPGRADED};
 use crate::engine::files::mark::Standing;
 use crate::engine::run::fault::Fault;
 use crate::engine::state_machine::StateMachine;
@@ -82,7 +82,7 @@ pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<
                 "nothing was written: a write cannot have a key until all nodes of the cluster are \
                  {NOT_UPGRADED}"
             );
-            drop(reply.send(Err(ProposeError::Refused(reason))));
+            drop(reply.send(Err(ProposeError::RefusedBecause(ErrorCode::NotUpgraded, reason))));
             return None;
         }
         WriteJob::Batch(batch) => (Work::Batch(Arc::unwrap_or_clone(batch)), None),
@@ -90,7 +90,7 @@ pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<
         WriteJob::State(_) => {
             let reason =
                 format!("settings cannot change until all nodes of the cluster are {NOT_UPGRADED}");
-            drop(reply.send(Err(ProposeError::Refused(reason))));
+            drop(reply.send(Err(ProposeError::RefusedBecause(ErrorCode::NotUpgraded, reason))));
             return None;
         }
         WriteJob::Call(_) => {
@@ -98,7 +98,7 @@ pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<
                 "a session cannot write until all nodes of the cluster are {NOT_UPGRADED}; \
                  /db/execute works meanwhile"
             );
-            drop(reply.send(Err(ProposeError::Refused(reason))));
+            drop(reply.send(Err(ProposeError::RefusedBecause(ErrorCode::NotUpgraded, reason))));
             return None;
         }
     };

@@ -14,6 +14,7 @@ use super::bodies::BodyRefs;
 use super::requests::{Accept, LoadError, ProposeError};
 use crate::common::os;
 use crate::common::os::fs::File;
+use crate::common::util::error_code::ErrorCode;
 use crate::common::util::streams;
 use crate::engine::check::load::{self, LoadError as FileError};
 use crate::engine::check::upload::{Kind, Room, Upload};
@@ -174,7 +175,9 @@ impl UploadStore {
                 log::warn!("the loaded database is intact, but: {warning}");
             }
             if let Some(large) = load::large_schema(&staged.body.path).map_err(upload_error)? {
-                return Err(LoadError::Propose(ProposeError::Refused(large.to_string())));
+                let refusal =
+                    ProposeError::RefusedBecause(ErrorCode::MemoryLimit, large.to_string());
+                return Err(LoadError::Propose(refusal));
             }
         }
         Ok(Some(staged))

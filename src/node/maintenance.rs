@@ -93,11 +93,7 @@ fn perform(handle: &Handle, job: &MaintenanceJob) {
         Err(ProposeError::NotLeader | ProposeError::NotReady(_) | ProposeError::Stopped) => {
             return;
         }
-        Err(
-            ProposeError::OutcomeUnknown(text)
-            | ProposeError::Refused(text)
-            | ProposeError::NoRoom(text),
-        ) => Some(text),
+        Err(error) => Some(error.to_string()),
     };
     match failure {
         None => {

@@ -168,9 +168,6 @@ pub(crate) struct UndoBasis {
     pub(super) changed: Option<Index>,
 }
 
-/// The refusal of a proposal that no longer directly follows its entry.
-pub(super) const LOG_HAS_GROWN: &str = "the log has grown meanwhile";
-
 /// The SQL of a request that changes the cluster's setting `fk`.
 pub(super) fn foreign_keys_pragma(is_on: bool) -> &'static str {
     if is_on { "PRAGMA foreign_keys=ON" } else { "PRAGMA foreign_keys=OFF" }
@@ -303,7 +300,7 @@ impl WriterRequest {
 
     pub(super) fn refuse_killed(self, shared: &SharedState) {
         let reason = self.work.as_ref().and_then(|work| work.refusal());
-        self.refuse(shared, ProposeError::Refused(reason.unwrap_or_default()));
+        self.refuse(shared, ProposeError::killed(reason.unwrap_or_default()));
     }
 
     /// Responds to a request that has committed nothing.

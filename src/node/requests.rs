@@ -3,17 +3,18 @@
 //! They are kept apart from the code of the threads, so that this file alone describes the
 //! interface.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::time::Duration;
 
+use crate::common::memory::MemoryShortage;
+use crate::common::os;
 use crate::common::util::error_code::ErrorCode;
 use crate::engine::export::snapshot::Snapshot;
 use crate::engine::query::readers;
+use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::outcome::Outcome;
 use crate::replication::command::Statement;
 use crate::replication::raft::{EntryId, Index};
-
-pub(super) const TRANSFERRING_LEADERSHIP: &str = "leadership is being transferred; try again";
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,26 +85,49 @@ pub struct Answer {
 }
 
 /// Why a proposal failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Not proposed: this node is not the leader. Safe to forward.
+    #[error("the leader has changed")]
     NotLeader,
     /// Proposed, and may or may not be applied. The text gives the reason.
+    #[error("{0}")]
     OutcomeUnknown(String),
     /// Not proposed, for a local reason (database unusable, too many bytes in flight).
+    #[error("{0}")]
     Refused(String),
+    /// Like `Refused`, for a cause that callers distinguish, such as a kill or a lack of memory.
+    #[error("{1}")]
+    RefusedBecause(ErrorCode, String),
+    /// Not proposed during a leadership transfer. Safe to retry after it.
+    #[error("leadership is being transferred; try again")]
+    Transferring,
+    /// Not proposed: the entry that it must directly follow is no longer the last one.
+    #[error("the log has grown meanwhile")]
+    LogHasGrown,
     /// Not proposed: disk space is low. Safe to retry.
+    #[error("{0}")]
     NoRoom(String),
     /// Not proposed: the node is not ready for writes yet. Safe to retry.
+    #[error("{0}")]
     NotReady(String),
     /// Not proposed: the node is stopping.
+    #[error("the node is stopping")]
     Stopped,
 }
 
 impl ProposeError {
-    /// The cause of a refusal, if it has a code.
-    pub(crate) fn code(&self) -> Option<ErrorCode> {
-        if let Self::Refused(message) = self { ErrorCode::from_message(message) } else { None }
+    pub(crate) fn killed(message: String) -> Self {
+        Self::RefusedBecause(ErrorCode::Killed, message)
+    }
+
+    /// Returns the refusal of a write that `fault` has prevented.
+    pub(super) fn from_fault(fault: &Fault, message: String) -> Self {
+        match (fault.kind, fault.code) {
+            (FaultKind::DiskFull, _) => Self::NoRoom(message),
+            (_, Some(code)) => Self::RefusedBecause(code, message),
+            (_, None) => Self::Refused(message),
+        }
     }
 }
 
@@ -122,15 +146,10 @@ pub enum ReadError {
     Busy(String),
     /// The database cannot be read now.
     Unavailable(String),
+    /// Like `Unavailable`, for a cause that callers distinguish.
+    UnavailableBecause(ErrorCode, String),
     /// The node is stopping.
     Stopped,
-}
-
-impl ReadError {
-    /// Why the database cannot be read, if that has a code.
-    pub(crate) fn code(&self) -> Option<ErrorCode> {
-        if let Self::Unavailable(message) = self { ErrorCode::from_message(message) } else { None }
-    }
 }
 
 impl From<readers::ReadError> for ReadError {
@@ -140,6 +159,9 @@ impl From<readers::ReadError> for ReadError {
             E::Gone => Self::ClientGone,
             E::Stopped => Self::Stopped,
             E::Busy => Self::Busy(error.to_string()),
+            E::Fault(Fault { code: Some(code), .. }) => {
+                Self::UnavailableBecause(code, error.to_string())
+            }
             E::Expelled | E::Fault(_) => Self::Unavailable(error.to_string()),
         }
     }
@@ -203,15 +225,22 @@ pub enum BackupError {
     /// The local database is damaged, and a backup of it could be mistaken for a good one.
     #[error("{0}")]
     Damaged(String),
+    /// The memory budget has refused a dump.
+    #[error("{1}")]
+    NoMemory(ErrorCode, String),
     /// Any other failure.
     #[error("{0}")]
     Failed(String),
 }
 
-impl BackupError {
-    /// The cause of a failure, if it has a code.
-    pub(crate) fn code(&self) -> Option<ErrorCode> {
-        if let Self::Failed(message) = self { ErrorCode::from_message(message) } else { None }
+impl From<io::Error> for BackupError {
+    fn from(error: io::Error) -> Self {
+        let text = error.to_string();
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<MemoryShortage>()) {
+            Some(shortage) => Self::NoMemory(shortage.code(), text),
+            None if os::is_no_room(&error) => Self::NoSpace(text),
+            None => Self::Failed(text),
+        }
     }
 }
 
@@ -250,23 +279,12 @@ pub enum MemberError {
     /// The request was refused for the given reason.
     #[error("{0}")]
     Refused(String),
+    /// The successor did not begin its election within an election timeout.
+    #[error("leadership was not taken over in time; this node remains the leader")]
+    TransferTimedOut,
     /// The change may or may not take effect. The text gives the reason.
     #[error("{0}")]
     Unknown(String),
-}
-
-impl MemberError {
-    /// Returns the error for a leadership transfer whose successor did not begin its election
-    /// within an election timeout.
-    pub(super) fn transfer_timeout() -> Self {
-        Self::Refused(
-            "leadership was not taken over in time; this node remains the leader".to_owned(),
-        )
-    }
-
-    pub(crate) fn is_transfer_timeout(&self) -> bool {
-        *self == Self::transfer_timeout()
-    }
 }
 
 /// Why computing the digest (a checksum of the database's content) failed.

@@ -28,6 +28,7 @@ use super::joining::neighbours::Neighbours;
 use super::loads::UploadStore;
 use super::messages::{ConsensusEvent, NodeChannels, ScrubTask};
 use super::peer_requests::{PeerInbox, SnapshotProvider};
+use super::requests::MemberError;
 use super::settings::{Capture, ClusterSettings, HostSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
@@ -188,7 +189,11 @@ impl Node {
         }
         // A busy successor may need more than one election timeout.
         let result = self.handle.step_down(None).or_else(|error| {
-            if error.is_transfer_timeout() { self.handle.step_down(None) } else { Err(error) }
+            if error == MemberError::TransferTimedOut {
+                self.handle.step_down(None)
+            } else {
+                Err(error)
+            }
         });
         match result {
             Ok(()) => log::info!("leadership was transferred before stopping"),

@@ -213,7 +213,11 @@ impl Clients {
                 }
                 // These errors occur before the entry is written to any log.
                 Ok(Err(
-                    ProposeError::NotLeader | ProposeError::Refused(_) | ProposeError::NoRoom(_),
+                    ProposeError::NotLeader
+                    | ProposeError::Refused(_)
+                    | ProposeError::RefusedBecause(..)
+                    | ProposeError::Transferring
+                    | ProposeError::NoRoom(_),
                 )) => {}
                 Ok(Err(_)) | Err(TryRecvError::Disconnected) => {
                     self.forget_rows_up_to(last);

@@ -135,10 +135,8 @@ pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     match result {
         Ok(()) => Ok(reply::empty(200)),
-        Err(MemberError::Refused(reason) | MemberError::Unknown(reason)) => {
-            Ok(reply::text(500, &format!("stepdown: {reason}")))
-        }
         Err(error @ MemberError::NotLeader) => Err(error.into()),
+        Err(error) => Ok(reply::text(500, &format!("stepdown: {error}"))),
     }
 }
 
@@ -194,7 +192,7 @@ fn transfer_leadership(
                 return Ok(());
             }
             Ok(()) => MemberError::Refused("no other node leads yet".to_owned()),
-            Err(late) if late.is_transfer_timeout() && is_successor_up() => late,
+            Err(late @ MemberError::TransferTimedOut) if is_successor_up() => late,
             Err(error) => return Err(error),
         };
         if attempts == TRANSFER_ATTEMPTS_MAX || began.elapsed() >= timeout {

@@ -57,12 +57,11 @@ impl ApiError {
         }
     }
 
-    /// Builds the error for a request that was not executed, with its error code if it has one.
-    fn not_done(code: Option<ErrorCode>, message: String) -> Self {
+    /// Builds the error for a request that was not executed because of `code`.
+    fn not_done(code: ErrorCode, message: String) -> Self {
         match code {
-            Some(ErrorCode::MemoryLimit) => Self::MemoryLimit(message),
-            Some(code) => Self::NotDoneBecause(code, message),
-            None => Self::NotDone(message),
+            ErrorCode::MemoryLimit => Self::MemoryLimit(message),
+            _ => Self::NotDoneBecause(code, message),
         }
     }
 }
@@ -79,7 +78,7 @@ impl From<SessionError> for ApiError {
 
 impl From<MemoryShortage> for ApiError {
     fn from(shortage: MemoryShortage) -> Self {
-        Self::not_done(Some(shortage.code()), shortage.to_string())
+        Self::not_done(shortage.code(), shortage.to_string())
     }
 }
 
@@ -87,8 +86,9 @@ impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         // A kill interrupts any kind of wait with that wait's own error, so report the kill
         // instead.
-        let error = running::refusal().map_or(error, ReadError::Unavailable);
-        let code = error.code();
+        if let Some(message) = running::refusal() {
+            return Self::NotDoneBecause(ErrorCode::Killed, message);
+        }
         match error {
             ReadError::NotLeader => Self::NotLeader,
             ReadError::Stale => Self::InResults("stale read".to_owned()),
@@ -99,7 +99,8 @@ impl From<ReadError> for ApiError {
             ),
             ReadError::ClientGone => Self::InResults("client has gone".to_owned()),
             ReadError::Busy(message) => Self::Busy(message),
-            ReadError::Unavailable(message) => Self::not_done(code, message),
+            ReadError::Unavailable(message) => Self::NotDone(message),
+            ReadError::UnavailableBecause(code, message) => Self::not_done(code, message),
             ReadError::Stopped => Self::Text(503, STOPPING.to_owned()),
         }
     }
@@ -107,13 +108,17 @@ impl From<ReadError> for ApiError {
 
 impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
-        let code = error.code();
         match error {
             ProposeError::NotLeader => Self::NotLeader,
             ProposeError::OutcomeUnknown(message) => Self::Unknown(message),
-            ProposeError::Refused(message) => Self::not_done(code, message),
+            ProposeError::Refused(_) | ProposeError::Transferring => {
+                Self::NotDone(error.to_string())
+            }
+            ProposeError::RefusedBecause(code, message) => Self::not_done(code, message),
             ProposeError::NoRoom(message) => Self::NoSpace(message),
-            ProposeError::NotReady(message) => Self::Text(503, message),
+            ProposeError::NotReady(_) | ProposeError::LogHasGrown => {
+                Self::Text(503, error.to_string())
+            }
             ProposeError::Stopped => Self::Text(503, STOPPING.to_owned()),
         }
     }
@@ -121,15 +126,10 @@ impl From<ProposeError> for ApiError {
 
 impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
-        let code = error.code();
         match error {
             BackupError::Busy(message) => Self::Busy(message),
             BackupError::NoSpace(message) => Self::Text(507, message),
-            BackupError::Failed(message)
-                if matches!(code, Some(ErrorCode::MemoryLimit | ErrorCode::MemoryBusy)) =>
-            {
-                Self::not_done(code, message)
-            }
+            BackupError::NoMemory(code, message) => Self::not_done(code, message),
             BackupError::Damaged(message) | BackupError::Failed(message) => {
                 Self::Text(500, message)
             }
@@ -158,9 +158,7 @@ impl From<MemberError> for ApiError {
     fn from(error: MemberError) -> Self {
         match error {
             MemberError::NotLeader => Self::NotLeader,
-            MemberError::Refused(message) | MemberError::Unknown(message) => {
-                Self::Text(500, message)
-            }
+            _ => Self::Text(500, error.to_string()),
         }
     }
 }
@@ -182,12 +180,15 @@ mod tests {
     }
 
     #[test]
-    fn memory_shortage_keeps_its_code_through_public_error_types() {
+    fn memory_shortage_keeps_its_code_through_the_errors_of_the_node() {
         for shortage in [MemoryShortage::ExceedsLimit, MemoryShortage::Busy] {
+            let (code, text) = (shortage.code(), || shortage.to_string());
             let expected = ApiError::from(shortage);
-            assert_eq!(ApiError::from(ProposeError::Refused(shortage.to_string())), expected);
-            assert_eq!(ApiError::from(ReadError::Unavailable(shortage.to_string())), expected);
-            assert_eq!(ApiError::from(BackupError::Failed(shortage.to_string())), expected);
+            assert_eq!(ApiError::from(ProposeError::RefusedBecause(code, text())), expected);
+            assert_eq!(ApiError::from(ReadError::UnavailableBecause(code, text())), expected);
+            let dump = BackupError::from(std::io::Error::other(shortage));
+            assert_eq!(ApiError::from(dump), expected);
+            assert_eq!(ApiError::from(ProposeError::Refused(text())), ApiError::NotDone(text()));
         }
         assert_eq!(ApiError::from(MemoryShortage::ExceedsLimit).into_read_failure(false).0, 413);
         assert_eq!(ApiError::from(MemoryShortage::Busy).into_read_failure(false).0, NOT_DONE);
@@ -196,6 +197,7 @@ mod tests {
     #[test]
     fn refused_requests_are_reported_as_not_done() {
         let message = || "leadership is being transferred; try again".to_owned();
+        assert_eq!(ApiError::from(ProposeError::Transferring), ApiError::NotDone(message()));
         assert_eq!(ApiError::from(ProposeError::Refused(message())), ApiError::NotDone(message()));
         assert_eq!(ApiError::from(ReadError::Unavailable(message())), ApiError::NotDone(message()));
         let load = LoadError::Propose(ProposeError::Refused(message()));

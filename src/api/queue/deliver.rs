@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::api::encode::reply::status_for;
 use crate::api::encode::results::SqlEndpoint;
 use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::api::guards::limits::instructions;
@@ -23,7 +22,7 @@ use crate::common::settings::Setting;
 use crate::common::stats::{self, Stat};
 use crate::common::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER};
 use crate::engine::run::outcome::StatementResult;
-use crate::engine::running::{QUEUED, WorkClient, WorkKind};
+use crate::engine::running::{QUEUED, WorkClient, WorkKind, killed_position};
 use crate::engine::write::report::RequestReport;
 use crate::node::undo_policy;
 use crate::node::{Allowance, ProposeError, WriteOptions};
@@ -60,6 +59,8 @@ pub(super) enum BatchWriteError {
     Unknown(String),
     /// Rejected permanently, or the node has stopped. Holds the HTTP status and the reason.
     Lost(u16, String),
+    /// A user has killed it at the statement with this index.
+    Killed(usize, String),
 }
 
 /// The failed statements of a batch that was written.
@@ -117,8 +118,7 @@ impl BatchSender {
         let answer = stats::timed_write(|| {
             node.execute_by(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
         });
-        work.finish()
-            .map_err(|reason| BatchWriteError::Lost(status_for(ErrorCode::Killed), reason))?;
+        work.finish().map_err(|reason| BatchWriteError::Killed(work.killed_at(), reason))?;
         let answer = answer.map_err(|error| match error {
             ProposeError::OutcomeUnknown(reason) => {
                 stats::add(Stat::QueuedLeadershipLost, u64::from(!node.is_leader()));
@@ -126,12 +126,10 @@ impl BatchSender {
             }
             ProposeError::Stopped => BatchWriteError::Lost(503, "node has stopped".to_owned()),
             ProposeError::NotLeader => no_leader(Stat::QueuedNotLeader),
-            ProposeError::Refused(reason) if error.code() == Some(ErrorCode::MemoryLimit) => {
+            ProposeError::RefusedBecause(ErrorCode::MemoryLimit, reason) => {
                 BatchWriteError::Lost(413, reason)
             }
-            ProposeError::Refused(reason)
-            | ProposeError::NoRoom(reason)
-            | ProposeError::NotReady(reason) => BatchWriteError::Refused(reason),
+            error => BatchWriteError::Refused(error.to_string()),
         })?;
         Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
             StatementResult::Failed(error) => Some(error),
@@ -212,6 +210,9 @@ fn classify(reply: Reply) -> BatchWriteResult {
         // The leader is throttling password guesses from this address. The batch may be fine.
         429 => Err(BatchWriteError::Refused(text())),
         401 => Err(BatchWriteError::Lost(401, "remote Execute not authorized".to_owned())),
+        409 if ErrorCode::from_wire_message(&text()) == Some(ErrorCode::Killed) => {
+            Err(BatchWriteError::Killed(killed_position(&text()), text()))
+        }
         status @ 400..=499 => Err(BatchWriteError::Lost(status, text())),
         _ => Err(BatchWriteError::Refused(text())),
     }
@@ -265,6 +266,8 @@ mod tests {
         assert!(matches!(classify(reply(401, "")), Err(BatchWriteError::Lost(401, _))));
         assert!(matches!(classify(reply(429, "guesses")), Err(BatchWriteError::Refused(_))));
         assert!(matches!(classify(reply(413, "too large")), Err(BatchWriteError::Lost(413, _))));
+        let killed = "the write 0000000a-1 was killed on request at statement 3";
+        assert!(matches!(classify(reply(409, killed)), Err(BatchWriteError::Killed(2, _))));
         assert!(matches!(classify(reply(503, "stopping")), Err(BatchWriteError::Refused(_))));
     }
 

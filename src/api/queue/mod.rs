@@ -37,9 +37,7 @@ use super::forward::LeaderClient;
 use crate::common::auth::Users;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::common::util::error_code::ErrorCode;
 use crate::engine::run::query_log;
-use crate::engine::running::killed_position;
 use crate::node::queue_losses::QueueLosses;
 use crate::node::undo_policy;
 use crate::replication::command::{Statement, parse_statements};
@@ -314,11 +312,8 @@ impl QueueWriter {
             Err(QueuedWriteError::Lost(413, _)) if pending.requests.len() > 1 => {
                 return pending.one_by_one(|single| self.flush(single));
             }
-            Err(killed @ QueuedWriteError::Lost(_, reason))
-                if pending.requests.len() > 1
-                    && ErrorCode::from_message(reason) == Some(ErrorCode::Killed) =>
-            {
-                return self.flush_without_killed(pending, killed);
+            Err(killed @ QueuedWriteError::Killed(position, _)) if pending.requests.len() > 1 => {
+                return self.flush_without_killed(pending, *position, killed);
             }
             Ok(_) => {
                 stats::add(Stat::QueuedOk, 1);
@@ -338,9 +333,14 @@ impl QueueWriter {
         pending.notify_waiters(&result, self.settings.transaction);
     }
 
-    /// Abandons the request that contains the killed statement, and writes the others.
-    fn flush_without_killed(&self, pending: QueuedBatch, killed: &QueuedWriteError) {
-        let (position, mut end) = (killed_position(killed.reason()), 0);
+    /// Abandons the request that contains the killed statement at `position`, and writes the others.
+    fn flush_without_killed(
+        &self,
+        pending: QueuedBatch,
+        position: usize,
+        killed: &QueuedWriteError,
+    ) {
+        let mut end = 0;
         pending.one_by_one(|single| {
             let start = end;
             end += single.statements.len();
@@ -419,6 +419,9 @@ impl QueueWriter {
                 }
                 Err(BatchWriteError::Lost(status, reason)) => {
                     return Err(QueuedWriteError::Lost(status, format!("lost: {reason}")));
+                }
+                Err(BatchWriteError::Killed(position, reason)) => {
+                    return Err(QueuedWriteError::Killed(position, format!("lost: {reason}")));
                 }
                 Err(BatchWriteError::Refused(reason)) => reason,
             };

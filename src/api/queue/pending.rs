@@ -7,8 +7,10 @@ use crossbeam_channel::Sender;
 use super::deliver::FailedStatement;
 use crate::api::Limits;
 use crate::api::body::Submission;
+use crate::api::encode::reply::status_for;
 use crate::common::http::Reply;
 use crate::common::memory::Reservation;
+use crate::common::util::error_code::ErrorCode;
 use crate::engine::history::REQUEST_SEPARATOR;
 use crate::engine::run::query_log::SqlSender;
 use crate::engine::sql::lexer::{Kind, Tokens};
@@ -61,6 +63,8 @@ pub(super) enum QueuedWriteError {
     Unknown(String),
     /// It will never be written. Holds the HTTP status and the reason.
     Lost(u16, String),
+    /// Like `Lost`, because a user has killed the batch at the statement with this index.
+    Killed(usize, String),
     /// A statement failed, and this is its error.
     Failed(String),
 }
@@ -68,7 +72,10 @@ pub(super) enum QueuedWriteError {
 impl QueuedWriteError {
     pub(super) fn reason(&self) -> &str {
         match self {
-            Self::Unknown(reason) | Self::Lost(_, reason) | Self::Failed(reason) => reason,
+            Self::Unknown(reason)
+            | Self::Lost(_, reason)
+            | Self::Killed(_, reason)
+            | Self::Failed(reason) => reason,
         }
     }
 
@@ -77,6 +84,7 @@ impl QueuedWriteError {
         match self {
             Self::Unknown(_) => reply.of_unknown_outcome(),
             Self::Lost(status, _) => Reply { status: *status, ..reply },
+            Self::Killed(..) => Reply { status: status_for(ErrorCode::Killed), ..reply },
             // As for unqueued writes, an SQL error appears only in the body.
             Self::Failed(_) => reply,
         }

@@ -202,7 +202,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         let work = call.begin_write();
         let answer = call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
         let caution = if terms.key.is_some() { OTHER_ATTEMPTS } else { "" };
-        work.finish().map_err(|reason| ProposeError::Refused(reason + caution)).and(answer)
+        work.finish().map_err(|reason| ProposeError::killed(reason + caution)).and(answer)
     };
     let answered = |answer| results(call, answer, Some(report.take_codes()), held, mode);
     Ok(
@@ -216,7 +216,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
             }
             (Ok(_), Some(skip_reason))
             | (
-                Err(ProposeError::Refused(_)),
+                Err(ProposeError::Refused(_) | ProposeError::RefusedBecause(..)),
                 Some(skip_reason @ (SkipReason::AnswerTooLarge | SkipReason::BadTable(_))),
             ) => keys::refused(&skip_reason),
             (Err(ProposeError::NotLeader), _) => {

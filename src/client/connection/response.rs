@@ -184,7 +184,7 @@ impl ServerResponse {
         if is_done && !is_unknown {
             return Ok(self);
         }
-        let (code, line) = (self.status, self.status_line());
+        let (code, line, sent_code) = (self.status, self.status_line(), self.error_code());
         let mut text = Vec::new();
         // A partial error body is good enough.
         self.body.into_reader().take(ERROR_BYTES_MAX).read_to_end(&mut text).ok();
@@ -207,7 +207,8 @@ impl ServerResponse {
             500 if error_code::means_not_ready(&text) => Status::NotReady,
             _ => Status::Refused,
         };
-        Err(Failure::new(status, message(&line, &text)))
+        let code = sent_code.or_else(|| ErrorCode::from_wire_message(&text));
+        Err(Failure { status, text: message(&line, &text), code })
     }
 
     /// The status with its reason, such as `503 Service Unavailable`.

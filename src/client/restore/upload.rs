@@ -109,15 +109,14 @@ pub(super) fn explain(failure: Failure, source: &CheckedInput) -> Failure {
 /// Converts an error status into a failure, distinguishing a bad file from other refusals.
 fn check_status(response: ServerResponse) -> Result<ServerResponse, Failure> {
     let code = response.status;
-    let error_code = response.error_code();
-    if error_code == Some(ErrorCode::ScriptFailed) {
+    if response.error_code() == Some(ErrorCode::ScriptFailed) {
         return Ok(response);
     }
     let is_from_node = response.header("x-rqlite-version").is_some();
     response.successful().map_err(|failure| {
         match (code, failure.text.as_str()) {
             // The file is valid, and a node with more memory would accept it.
-            (413, _) if failure.code(error_code) == Some(ErrorCode::MemoryLimit) => failure,
+            (413, _) if failure.code == Some(ErrorCode::MemoryLimit) => failure,
             (413, text) if !is_from_node => Failure::refused(format!(
                 "a proxy in front of the node refuses an upload of this size ({text}); nothing was \
                  changed. Raise its limit (in nginx: client_max_body_size), or connect to the node \

@@ -269,7 +269,7 @@ impl<F: Frontend> Runner<'_, F> {
 
     /// Returns `error`, which ends the input, or prints it if the input may continue.
     pub(in crate::client) fn stop_or_report(&mut self, mut error: RunError) -> RunResult {
-        let Failure { status, text } = error.failure();
+        let Failure { status, text, .. } = error.failure();
         let status = *status;
         if !self.keeps_going || text.is_empty() || !(F::IS_RESUMABLE || status == Status::Refused) {
             self.has_stopped = true;

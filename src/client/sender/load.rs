@@ -129,7 +129,9 @@ impl StatementSender {
             Some(StatementClass::Rollback) => {}
             Some(StatementClass::Commit) => match copy.load(session) {
                 Ok(()) => {}
-                Err(Failure { status: Status::Refused, text }) => return self.fail_lost(end, text),
+                Err(Failure { status: Status::Refused, text, .. }) => {
+                    return self.fail_lost(end, text);
+                }
                 Err(failure) => {
                     return SentRequest { count, replies: Err(SendError::SessionFailed(failure)) };
                 }

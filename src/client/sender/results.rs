@@ -115,7 +115,8 @@ impl ResponseBody {
                     _ if means_not_ready(&text) => Status::NotReady,
                     _ => Status::Refused,
                 };
-                self.position.explain(Failure::new(status, text))
+                let code = ErrorCode::from_wire_message(&text);
+                self.position.explain(Failure { status, text, code })
             },
         )
     }

@@ -248,7 +248,7 @@ impl HranaStream {
         if response.lacks_route() {
             return Err(SendError::SessionFailed(Failure::refused(NO_SESSIONS)));
         }
-        let (status, error_code) = (response.status, response.error_code());
+        let status = response.status;
         let checked = match self.format_error {
             Some(format) => response.successful_with(format),
             None => response.successful(),
@@ -257,7 +257,7 @@ impl HranaStream {
             Ok(response) => return response.bytes().map_err(SendError::SessionFailed),
             Err(failure) => failure,
         };
-        self.last_error = failure.code(error_code);
+        self.last_error = failure.code;
         Err(if status == 413 {
             SendError::TooLarge(failure)
         } else {

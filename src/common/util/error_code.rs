@@ -1,12 +1,13 @@
 //! Codes for errors that fail a whole request, from which a caller chooses an HTTP status or
 //! decides whether to retry. This module also defines several of Quorlite's own HTTP headers.
 //!
-//! A server sends the code in the header [`HEADER`], which older programs ignore.
+//! Inside a program, an error carries its code as a value. A server sends it in the header
+//! [`HEADER`].
 //!
-//! Some errors have only a message: those from rqlite or an older server, and released Rust types
-//! such as `Fault` and `ProposeError`, to which no field can be added. [`ErrorCode::from_message`]
-//! finds their codes by searching for the phrases below, from which those messages are built. A
-//! phrase must never change, because released programs both send it and search for it.
+//! Some errors arrive with only a message: those from rqlite, and those that occur after the status
+//! line has been sent or in the write queue. The code that reads such a response calls
+//! [`ErrorCode::from_wire_message`], which searches for the phrases below, and nothing else may. A
+//! phrase must never change, because programs of the previous release send it and search for it.
 //!
 //! The error of an SQL statement may contain user-supplied text, and must never be classified here.
 //! Use `util::sql_cause` instead.
@@ -78,7 +79,7 @@ const CODES: [(ErrorCode, &str, &[&str]); 8] = [
 
 /// The cause of an error whose type or HTTP status is not specific enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ErrorCode {
+pub enum ErrorCode {
     /// The work can never fit into the memory budget, so a retry is useless.
     MemoryLimit,
     /// Other requests hold the memory, so a retry may succeed.
@@ -109,8 +110,8 @@ impl ErrorCode {
         CODES.iter().find(|(_, name, _)| *name == value).map(|(code, ..)| *code)
     }
 
-    /// Finds the code of an error that has only a message.
-    pub(crate) fn from_message(message: &str) -> Option<Self> {
+    /// Finds the code of an error that another program has sent without one.
+    pub(crate) fn from_wire_message(message: &str) -> Option<Self> {
         for (code, _, phrases) in CODES {
             if phrases.iter().any(|phrase| message.contains(phrase)) {
                 return Some(code);
@@ -140,16 +141,16 @@ mod tests {
             assert_eq!(code.name(), name);
             assert_eq!(ErrorCode::parse(name), Some(code));
             for phrase in phrases {
-                assert_eq!(ErrorCode::from_message(&format!("error: {phrase}.")), Some(code));
+                assert_eq!(ErrorCode::from_wire_message(&format!("error: {phrase}.")), Some(code));
             }
         }
         assert_eq!(ErrorCode::parse("of-a-later-release"), None);
-        assert_eq!(ErrorCode::from_message("no such table: t"), None);
+        assert_eq!(ErrorCode::from_wire_message("no such table: t"), None);
     }
 
     #[test]
     fn lost_temporary_tables_differ_from_a_lost_session() {
         let old = "the temporary tables are lost, because this leader does not have the session";
-        assert_eq!(ErrorCode::from_message(old), Some(ErrorCode::TemporaryTablesLost));
+        assert_eq!(ErrorCode::from_wire_message(old), Some(ErrorCode::TemporaryTablesLost));
     }
 }

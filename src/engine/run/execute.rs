@@ -26,6 +26,7 @@ use super::rows::{RowBuffer, RowSink};
 use super::statement_cache::CachingConnection;
 use super::uncommitted::UncommittedWrites;
 use super::{alter_column, compile, schema};
+use crate::common::memory::{self, MemoryShortage};
 use crate::engine::capture::ChangeRecorder;
 use crate::engine::running;
 use crate::engine::sql::class::StatementClass;
@@ -72,7 +73,10 @@ impl ExecError {
             Self::Fault(fault) => fault,
             Self::Interrupted => Fault::stopped("interrupted"),
             Self::TransactionLost(_) => unreachable!("only a transaction of ours can be lost"),
-            Self::Failed(message) => Fault::new(FaultKind::Unavailable, message),
+            Self::Failed(message) => Fault {
+                code: memory::shortage().map(MemoryShortage::code),
+                ..Fault::new(FaultKind::Unavailable, message)
+            },
         }
     }
 }

@@ -17,6 +17,7 @@ use rusqlite::{Error, ffi};
 use super::codes::{self, ErrorScope};
 use crate::common::memory::MemoryShortage;
 use crate::common::os;
+use crate::common::util::error_code::ErrorCode;
 use crate::replication::storage::checked_file::TemporaryDamage;
 
 /// The message for `SQLITE_IOERR_SHMMAP`, which SQLite describes only as "disk I/O error".
@@ -35,6 +36,8 @@ pub struct Fault {
     /// Whether only a restart can recover, by replaying the log from the last checkpoint. For
     /// example, the kernel may have dropped dirty pages after a failed sync.
     pub needs_restart: bool,
+    /// Set if the memory budget has refused the work.
+    pub(crate) code: Option<ErrorCode>,
 }
 
 /// The kind of a [`Fault`], which determines the remedy.
@@ -114,7 +117,7 @@ impl UnreadableState {
 
 impl Fault {
     pub(in crate::engine) fn new(kind: FaultKind, message: String) -> Self {
-        Self { kind, message, needs_restart: false }
+        Self { kind, message, needs_restart: false, code: None }
     }
 
     /// Creates a fault that needs a restart, because the state on disk is unknown.
@@ -150,7 +153,7 @@ impl Fault {
 
     /// Creates a fault for work that the memory budget has refused.
     pub(in crate::engine) fn short_of(short: MemoryShortage) -> Self {
-        Self::new(FaultKind::OutOfMemory, short.to_string())
+        Self { code: Some(short.code()), ..Self::new(FaultKind::OutOfMemory, short.to_string()) }
     }
 
     /// Creates a fault for a corrupt database.

@@ -11,8 +11,10 @@ use std::collections::BTreeSet;
 
 use rusqlite::{Connection, Result};
 
+use super::fault::Fault;
 use super::raw;
 use crate::common::memory;
+use crate::common::memory::MemoryShortage;
 use crate::common::util::error_code::MEMORY_LIMIT;
 use crate::engine::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::engine::keys;
@@ -121,6 +123,12 @@ fn is_named_as_shadow(connection: &Connection, table: &str) -> Result<bool> {
 pub(crate) struct LargeSchema {
     bytes: u64,
     bytes_max: u64,
+}
+
+impl From<LargeSchema> for Fault {
+    fn from(large: LargeSchema) -> Self {
+        Self { message: large.to_string(), ..Self::short_of(MemoryShortage::ExceedsLimit) }
+    }
 }
 
 /// The size of a schema.

@@ -243,6 +243,11 @@ impl RunningWork {
         Some(format!("{outcome}the {kind} {} {KILLED}{suffix}", self.id))
     }
 
+    /// The zero-based position of the statement at which the operation was killed.
+    pub(crate) fn killed_at(&self) -> usize {
+        self.facts().killed_at.unwrap_or(0)
+    }
+
     pub(crate) fn state(&self) -> &'static str {
         match self.facts().phase {
             _ if self.is_killed() => "ending",
@@ -296,7 +301,7 @@ impl fmt::Debug for RunningWork {
     }
 }
 
-/// Extracts the zero-based statement position from a [`RunningWork::refusal`], or 0 if it has none.
+/// Extracts [`RunningWork::killed_at`] from a [`RunningWork::refusal`] that the leader has sent.
 pub(crate) fn killed_position(refusal: &str) -> usize {
     let rest = refusal.split_once(AT_STATEMENT).unwrap_or_default().1;
     let digits = rest.split(|letter: char| !letter.is_ascii_digit()).next().unwrap_or_default();
@@ -367,6 +372,6 @@ mod tests {
         work.note_statement(&all[1]);
         assert_eq!(work.sql(), "SELECT '?'");
         work.kill();
-        assert_eq!(killed_position(&work.refusal().unwrap()), 1);
+        assert_eq!((work.killed_at(), killed_position(&work.refusal().unwrap())), (1, 1));
     }
 }

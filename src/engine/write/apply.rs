@@ -27,7 +27,7 @@ use crate::engine::run::connection::{WriteConnection, WriterSettings};
 use crate::engine::run::counters::CounterOrigins;
 use crate::engine::run::effects::RequestEffects;
 use crate::engine::run::execute::{ExecError, Executor, ReturnedRows, RowCounts};
-use crate::engine::run::fault::{Fault, FaultKind};
+use crate::engine::run::fault::Fault;
 use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::engine::run::query_log::StatementTimer;
@@ -423,8 +423,7 @@ impl Applier {
         }
         if has_new_schema && let Some(before) = self.schema_size {
             let size = self.measure_schema()?;
-            size.admit(before, schema_bytes_max)
-                .map_err(|large| Fault::new(FaultKind::OutOfMemory, large.to_string()))?;
+            size.admit(before, schema_bytes_max)?;
             self.schema_size = Some(size);
         }
         Ok(())

@@ -45,9 +45,6 @@ pub(in crate::node) const COPY: &str = "identity.copy";
 /// Version of the file format.
 const VERSION: u64 = 1;
 
-/// The reason that `IdentityError::Damaged` holds if the format version is not `VERSION`.
-const OTHER_VERSION: &str = "another version has written it";
-
 /// File size limit. A membership of a thousand nodes needs a tenth of it.
 const BYTES_MAX: u64 = 4 << 20;
 
@@ -83,6 +80,12 @@ pub(in crate::node) enum IdentityError {
         "{0} is damaged: {1}; {remedy}", remedy = recovery::remedy(&.0.with_file_name("db"))
     )]
     Damaged(PathBuf, &'static str),
+    /// The format version is not `VERSION`.
+    #[error(
+        "{0} is damaged: another version has written it; {remedy}",
+        remedy = recovery::remedy(&.0.with_file_name("db"))
+    )]
+    OtherVersion(PathBuf),
     /// The directory belongs to another cluster.
     #[error(
         "this node belongs to cluster {own}, and cannot join cluster {other}: `quorlited forget \
@@ -97,8 +100,8 @@ impl IdentityError {
     pub(in crate::node) fn is_damage(&self) -> bool {
         match self {
             Self::Files(error) => durable::is_bad_block(error),
-            Self::Damaged(_, reason) => *reason != OTHER_VERSION,
-            Self::OtherCluster { .. } => false,
+            Self::Damaged(..) => true,
+            Self::OtherVersion(_) | Self::OtherCluster { .. } => false,
         }
     }
 }
@@ -119,7 +122,7 @@ impl IdentityFile {
             Ok(Some(identity)) if copy.as_ref() == Some(&identity) => return Ok(Some(identity)),
             Ok(Some(identity)) => (identity, directory.join(COPY)),
             Ok(None) if !has_log => return Ok(None),
-            Err(error @ IdentityError::Damaged(_, OTHER_VERSION)) => return Err(error),
+            Err(error @ IdentityError::OtherVersion(_)) => return Err(error),
             unusable @ (Ok(None) | Err(_)) => {
                 let Some(copy) = copy else { return unusable };
                 let file = path.display();
@@ -145,7 +148,7 @@ impl IdentityFile {
         let Some(bytes) = durable::read(&path).map_err(IdentityError::Files)? else {
             return Ok(None);
         };
-        parse(&path, &bytes).map(Some).map_err(|error| IdentityError::Damaged(path, error))
+        parse(&path, &bytes).map(Some)
     }
 
     /// Creates the file. The incarnation is random unless an older release's entries dictate one.
@@ -274,20 +277,22 @@ impl IdentityFile {
     }
 }
 
-/// Parses the content of an identity file. The error is the reason why it is unusable.
-pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, &'static str> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not text")?;
-    let (line, checksum) = text.split_once('\n').ok_or("it is cut short")?;
+/// Parses the content of an identity file.
+pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, IdentityError> {
+    let damaged = |reason| IdentityError::Damaged(path.to_owned(), reason);
+    let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is not text"))?;
+    let (line, checksum) = text.split_once('\n').ok_or_else(|| damaged("it is cut short"))?;
     if checksum != checksum_line(line) {
-        return Err("its checksum is wrong");
+        return Err(damaged("its checksum is wrong"));
     }
-    let value: Value = serde_json::from_str(line).map_err(|_| "it is not JSON")?;
+    let value: Value = serde_json::from_str(line).map_err(|_| damaged("it is not JSON"))?;
     if value["version"].as_u64() != Some(VERSION) {
-        return Err(OTHER_VERSION);
+        return Err(IdentityError::OtherVersion(path.to_owned()));
     }
-    let identity = IdentityFile::deserialize(value).map_err(|_| "a field cannot be read")?;
+    let identity =
+        IdentityFile::deserialize(value).map_err(|_| damaged("a field cannot be read"))?;
     if identity.id.is_empty() {
-        return Err("it names no node");
+        return Err(damaged("it names no node"));
     }
     Ok(IdentityFile { path: path.to_owned(), ..identity })
 }
@@ -336,9 +341,12 @@ mod tests {
             refused(&flipped, &format!("byte {at} flipped"));
             refused(&text[..at], &format!("cut at {at}"));
         }
-        for line in ["{", "{\"version\":2}", r#"{"version":1,"id":"","incarnation":"x"}"#] {
+        for line in ["{", r#"{"version":1,"id":"","incarnation":"x"}"#] {
             refused(format!("{line}\n{}", checksum_line(line)).as_bytes(), line);
         }
+        let line = r#"{"version":2}"#;
+        let other = parse(&path, format!("{line}\n{}", checksum_line(line)).as_bytes());
+        assert!(matches!(other, Err(IdentityError::OtherVersion(_))), "{other:?}");
     }
 
     #[test]

@@ -390,7 +390,7 @@ impl Consensus {
             if is_leader {
                 self.transfer.ranking.set_stepping_down(false);
             }
-            let result = Err(MemberError::transfer_timeout());
+            let result = Err(MemberError::TransferTimedOut);
             answer(Some(reply), if is_leader { result } else { Ok(()) });
         }
     }

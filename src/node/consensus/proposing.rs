@@ -17,12 +17,10 @@ use super::Consensus;
 use crate::node::cluster::membership::Member;
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::{
-    LOG_HAS_GROWN, NewEntry, PendingReply, Proposal, ReplyTo, WriteOptions, WriterRequest,
-    foreign_keys_pragma, internal_statement,
+    NewEntry, PendingReply, Proposal, ReplyTo, WriteOptions, WriterRequest, foreign_keys_pragma,
+    internal_statement,
 };
-use crate::node::requests::{
-    Allowance, AnswerReceiver, MemberError, ProposeError, TRANSFERRING_LEADERSHIP,
-};
+use crate::node::requests::{Allowance, AnswerReceiver, MemberError, ProposeError};
 use crate::replication::command::{Command, Stamp, Work, clock_step, restamp};
 use crate::replication::raft::{EntryId, EntryKind, Index, NO_ID, Refusal, noop_body};
 use crate::replication::storage::Entry;
@@ -74,7 +72,7 @@ impl Consensus {
             return proposal.refuse(ProposeError::NotLeader);
         }
         if proposal.follows().is_some_and(|last| last != self.core.last()) {
-            return proposal.refuse(ProposeError::NotReady(LOG_HAS_GROWN.to_owned()));
+            return proposal.refuse(ProposeError::LogHasGrown);
         }
         if Command::is_state_change(&proposal.body)
             && let Err(error) = self.admit_state_change()
@@ -255,7 +253,7 @@ impl Consensus {
 
 fn to_propose_error(refusal: Refusal) -> ProposeError {
     match refusal {
-        Refusal::Transferring => ProposeError::Refused(TRANSFERRING_LEADERSHIP.to_owned()),
+        Refusal::Transferring => ProposeError::Transferring,
         _ => ProposeError::NotLeader,
     }
 }

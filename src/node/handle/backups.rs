@@ -161,7 +161,7 @@ impl Handle {
             return Ok(None);
         }
         let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
-        let source = Pages::uniform(snapshot, journal, offset).map_err(to_backup_error)?;
+        let source = Pages::uniform(snapshot, journal, offset)?;
         Ok(Some(Backup { id, tag, length, source: Box::new(ReaderWithPermit(source, slot)) }))
     }
 
@@ -214,12 +214,9 @@ pub(super) fn start(
     let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
     let BackupSource { snapshot, tag } = source(node, earlier, format, compress)?;
     let (id, chain) = (snapshot.at(), snapshot.standing().chain);
-    let (length, source) = stream(node, snapshot, format).map_err(to_backup_error)?;
-    let (length, source): (_, Box<dyn io::Read + Send>) = if compress {
-        (None, Box::new(compress::compress(source).map_err(to_backup_error)?))
-    } else {
-        (length, source)
-    };
+    let (length, source) = stream(node, snapshot, format)?;
+    let (length, source): (_, Box<dyn io::Read + Send>) =
+        if compress { (None, Box::new(compress::compress(source)?)) } else { (length, source) };
     let source = Box::new(ReaderWithPermit(source, slot));
     Ok((Backup { id, tag, length, source }, chain))
 }
@@ -233,8 +230,7 @@ fn source(
     compress: bool,
 ) -> Result<BackupSource, BackupError> {
     if let Some(state) = earlier {
-        let snapshot = snapshot::Snapshot::open_immutable(&state.path, state.entry)
-            .map_err(to_backup_error)?;
+        let snapshot = snapshot::Snapshot::open_immutable(&state.path, state.entry)?;
         return Ok(BackupSource { snapshot, tag: tag(&state.tag, format, compress) });
     }
     refuse_damaged(node)?;
@@ -346,10 +342,4 @@ pub(in crate::node) fn pin_by<T>(
         _ => PinError::Fault(fault),
     })?;
     Ok(ask(writer, |reply| message(connection, reply)).ok_or(PinError::Stopping)??)
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn to_backup_error(error: io::Error) -> BackupError {
-    let text = error.to_string();
-    if os::is_no_room(&error) { BackupError::NoSpace(text) } else { BackupError::Failed(text) }
 }

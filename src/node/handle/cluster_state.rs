@@ -15,7 +15,7 @@ use crate::common::settings::{
 };
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::{WriteOptions, WriterRequest};
-use crate::node::requests::{ProposeError, TRANSFERRING_LEADERSHIP};
+use crate::node::requests::ProposeError;
 use crate::node::settings::ClusterSettings;
 
 /// How long a caller waits for a majority's confirmation, or for a writer that a fault has stalled.
@@ -84,8 +84,8 @@ impl Handle {
                 let proposed = self.propose_change(before.change_to(&after), options);
                 log_change(author, &proposed, &before.describe_change_to(&after));
                 match proposed {
-                    Err(StateError::Propose(ProposeError::Refused(reason)))
-                        if reason == TRANSFERRING_LEADERSHIP && os::since(began) < WAIT_MAX =>
+                    Err(StateError::Propose(ProposeError::Transferring))
+                        if os::since(began) < WAIT_MAX =>
                     {
                         std::thread::sleep(TRANSFER_POLL_EVERY);
                         false

@@ -16,7 +16,7 @@ use crate::common::util::hex;
 use crate::engine::export::dump::{self, Selection};
 use crate::engine::export::snapshot::Snapshot;
 use crate::node::messages::{PinAt, WriterMessage};
-use crate::node::requests::{BackupError, DigestError};
+use crate::node::requests::DigestError;
 use crate::node::shared::NotApplied;
 use crate::replication::raft::{EntryId, Index};
 
@@ -68,7 +68,7 @@ impl Digest {
         // The permit reserves 0 bytes, because a dump reserves its own memory.
         let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
         let pinned = pin().map_err(|error| DigestError::Backup(error.into()))?;
-        let failed = |error: io::Error| DigestError::Backup(BackupError::Failed(error.to_string()));
+        let failed = |error: io::Error| DigestError::Backup(error.into());
         let (id, changed) = (pinned.at(), pinned.standing().changed);
         let mut source = dump::dump(pinned, Selection::All).map_err(failed)?;
         let mut hash = Sha256::new();

@@ -8,7 +8,7 @@ use crate::engine::run::outcome::StatementResult;
 use crate::node::messages::{WriterMessage, ask};
 use crate::node::obstacles::{self, Obstacle};
 use crate::node::proposals::WriteOptions;
-use crate::node::requests::{Allowance, ProposeError};
+use crate::node::requests::Allowance;
 use crate::replication::command::{Batch, Statement, Value};
 use crate::replication::raft::Index;
 
@@ -33,15 +33,7 @@ impl Handle {
             let options = WriteOptions { wipes, ..WriteOptions::default() };
             let answer = self
                 .execute_by(batch, payload.as_bytes(), wait_max, Allowance::Reserve, &options)
-                .map_err(|error| match error {
-                    ProposeError::NotLeader | ProposeError::Stopped => {
-                        "the leader has changed".to_owned()
-                    }
-                    ProposeError::NotReady(text)
-                    | ProposeError::OutcomeUnknown(text)
-                    | ProposeError::Refused(text)
-                    | ProposeError::NoRoom(text) => text,
-                })?;
+                .map_err(|error| error.to_string())?;
             match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
                 Some(StatementResult::Failed(reason)) => Err(format!("{sql}: {reason}")),
                 _ => Ok(()),

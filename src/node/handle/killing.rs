@@ -56,7 +56,7 @@ impl Handle {
 /// writer thread does not create.
 pub(super) fn begin_commit() -> Result<(), ProposeError> {
     running::with_current(RunningWork::begin_commit);
-    running::refusal().map_or(Ok(()), |reason| Err(ProposeError::Refused(reason)))
+    running::refusal().map_or(Ok(()), |reason| Err(ProposeError::killed(reason)))
 }
 
 /// Fails if this thread's work was killed, which ends its wait. Work that still occupies the writer
@@ -66,7 +66,7 @@ pub(super) fn check_waiting() -> Result<(), ProposeError> {
         Some(reason)
             if running::with_current(|work| work.facts().phase) != Some(WorkPhase::Writing) =>
         {
-            Err(ProposeError::Refused(reason))
+            Err(ProposeError::killed(reason))
         }
         _ => Ok(()),
     }

@@ -117,10 +117,9 @@ impl Handle {
         answer.map(|answer| answer.index).map_err(|error| match error {
             ProposeError::NotLeader => ReadError::NotLeader,
             ProposeError::OutcomeUnknown(_) => ReadError::TimedOut,
-            ProposeError::Refused(text)
-            | ProposeError::NoRoom(text)
-            | ProposeError::NotReady(text) => ReadError::Unavailable(text),
             ProposeError::Stopped => ReadError::Stopped,
+            ProposeError::RefusedBecause(code, text) => ReadError::UnavailableBecause(code, text),
+            error => ReadError::Unavailable(error.to_string()),
         })
     }
 
@@ -452,6 +451,14 @@ pub struct Reading {
     pub(super) options: QueryOptions,
 }
 
+/// Converts the error of a read of a copy, which has its own pool of connections.
+fn copy_failed(error: readers::ReadError) -> ReadError {
+    match error {
+        readers::ReadError::Fault(_) => error.into(),
+        _ => ReadError::Unavailable(error.to_string()),
+    }
+}
+
 impl Reading {
     /// Begins to read a database that is not the node's own.
     pub fn of_copy(
@@ -459,8 +466,7 @@ impl Reading {
         options: QueryOptions,
         gone: &Gone,
     ) -> Result<Self, ReadError> {
-        let reading =
-            copy.begin(gone).map_err(|error| ReadError::Unavailable(error.to_string()))?;
+        let reading = copy.begin(gone).map_err(copy_failed)?;
         Ok(Self { index: 0, shared: None, reading, options })
     }
 
@@ -473,7 +479,7 @@ impl Reading {
         let result = self.reading.run(statements, &self.options, receiver);
         result.map_err(|error| match &self.shared {
             Some(shared) => shared.read_failed(error),
-            None => ReadError::Unavailable(error.to_string()),
+            None => copy_failed(error),
         })
     }
 }

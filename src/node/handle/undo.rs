@@ -14,7 +14,7 @@ use crate::engine::files::mark::Restores;
 use crate::engine::history::later_writes::LaterWrites;
 use crate::engine::history::{HistoryPage, LoggedStatement};
 use crate::node::loads::StagedBody;
-use crate::node::proposals::{LOG_HAS_GROWN, UndoBasis};
+use crate::node::proposals::UndoBasis;
 use crate::node::requests::{Allowance, Answer, LoadError, ProposeError};
 use crate::replication::raft::Index;
 
@@ -117,9 +117,7 @@ impl Handle {
                 staged.follows = basis.changed.and(Some(disk.applied));
             }
             match propose(&staged) {
-                Err(ProposeError::NotReady(reason))
-                    if reason == LOG_HAS_GROWN && os::since(began) < wait_max =>
-                {
+                Err(ProposeError::LogHasGrown) if os::since(began) < wait_max => {
                     std::thread::sleep(RETRY_AFTER);
                 }
                 answer => return answer.map_err(LoadError::Propose),

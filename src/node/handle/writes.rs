@@ -34,9 +34,7 @@ use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
 use crate::node::proposals::{
     Proposal, WriteOptions, WriterRequest, foreign_keys_pragma, internal_statement,
 };
-use crate::node::requests::{
-    Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError, TRANSFERRING_LEADERSHIP,
-};
+use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
 use crate::node::shared::SharedState;
 use crate::node::undo_policy;
 use crate::replication::command::{Batch, Command, Statement, Value, Work, parse_statements};
@@ -140,12 +138,15 @@ impl Handle {
         // reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
-        let await_remedy = |refusal: &str| {
-            if refusal == TRANSFERRING_LEADERSHIP {
+        let await_remedy = |error: &ProposeError| match error {
+            ProposeError::Transferring => {
                 self.await_leader_transfer();
-                return true;
+                true
             }
-            staged.is_none() && self.await_rebuild(wait_max)
+            ProposeError::Refused(_)
+            | ProposeError::RefusedBecause(..)
+            | ProposeError::NotReady(_) => staged.is_none() && self.await_rebuild(wait_max),
+            _ => false,
         };
         with_retry(work, payload, &await_remedy, |work| {
             let ((reply, answer), staged) = (oneshot::channel(), staged.map(Arc::clone));
@@ -267,11 +268,7 @@ impl Handle {
         let Some(fault) = self.inner.shared.writer.fault.get().filter(prevents) else {
             return Ok(());
         };
-        let text = format!("this node cannot write now: {fault}");
-        Err(match fault.kind {
-            FaultKind::DiskFull => ProposeError::NoRoom(text),
-            _ => ProposeError::Refused(text),
-        })
+        Err(ProposeError::from_fault(&fault, format!("this node cannot write now: {fault}")))
     }
 
     /// Loads a backup, which descends from `origin`, if this node leads and the database is empty.
@@ -378,7 +375,7 @@ impl HandleInner {
 fn with_retry(
     work: Work,
     payload: &[u8],
-    await_remedy: &dyn Fn(&str) -> bool,
+    await_remedy: &dyn Fn(&ProposeError) -> bool,
     submit: impl Fn(Work) -> Result<Answer, ProposeError>,
 ) -> Result<Answer, ProposeError> {
     let mut retry = match &work {
@@ -386,12 +383,8 @@ fn with_retry(
         other => other.clone(),
     };
     let first = submit(work);
-    let is_remedied = || match &first {
-        Err(ProposeError::Refused(reason) | ProposeError::NotReady(reason)) => await_remedy(reason),
-        _ => false,
-    };
     let lacks_memory = is_memory_busy(&first);
-    if !(lacks_memory || is_remedied()) {
+    if !(lacks_memory || first.as_ref().is_err_and(await_remedy)) {
         return first;
     }
     if let Work::Batch(batch) = &mut retry {
@@ -407,7 +400,7 @@ fn with_retry(
 
 /// Whether the write failed for lack of memory that other requests held.
 pub(super) fn is_memory_busy(answer: &Result<Answer, ProposeError>) -> bool {
-    matches!(answer, Err(error) if error.code() == Some(ErrorCode::MemoryBusy))
+    matches!(answer, Err(ProposeError::RefusedBecause(ErrorCode::MemoryBusy, _)))
 }
 
 /// The result of a restore.

@@ -80,7 +80,9 @@ impl LeaveMarker {
         let failure = match host.change(ChangeRequest::Remove { id, is_forced: false }) {
             Ok(()) => return Ok(()),
             Err(error @ MemberError::Unknown(_)) => return Err(LeaveError::Change(error)),
-            Err(error @ MemberError::Refused(_)) => LeaveError::Change(error),
+            Err(error @ (MemberError::Refused(_) | MemberError::TransferTimedOut)) => {
+                LeaveError::Change(error)
+            }
             Err(MemberError::NotLeader) => {
                 let question = json!(join_state.introduction());
                 let answer = caller.call(&leader.raft_address, "leave", &question)?;

@@ -325,7 +325,9 @@ impl Joiner<'_> {
             ChangeRequest::Join { member, cluster, may_replace: false, is_upgraded: true };
         match self.host.change(request) {
             Ok(()) => watch.was_member = true,
-            Err(MemberError::Refused(reason)) => watch.warn(&own.raft_address, &reason),
+            Err(error @ (MemberError::Refused(_) | MemberError::TransferTimedOut)) => {
+                watch.warn(&own.raft_address, &error.to_string());
+            }
             Err(MemberError::NotLeader | MemberError::Unknown(_)) => {
                 // Only an explicit `-join` or a return after leaving may undo a removal. Neither
                 // discovery nor a remembered list of members may.

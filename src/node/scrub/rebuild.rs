@@ -65,13 +65,12 @@ enum RebuildError {
 
 impl From<LoadError> for RebuildError {
     fn from(error: LoadError) -> Self {
-        use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
+        use ProposeError::{LogHasGrown, NotLeader, NotReady, Stopped};
         match error {
-            LoadError::Propose(NotLeader | NotReady(_) | Stopped) | LoadError::Overtaken => {
-                Self::Overtaken
-            }
-            LoadError::Propose(OutcomeUnknown(message) | Refused(message) | NoRoom(message))
-            | LoadError::Upload(message)
+            LoadError::Propose(NotLeader | NotReady(_) | LogHasGrown | Stopped)
+            | LoadError::Overtaken => Self::Overtaken,
+            LoadError::Propose(error) => Self::NotLoaded(error.to_string()),
+            LoadError::Upload(message)
             | LoadError::BadFile(message)
             | LoadError::NoSpace(message)
             | LoadError::Failed(message) => Self::NotLoaded(message),

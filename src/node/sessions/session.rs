@@ -403,13 +403,7 @@ impl Session {
             }
             Err(error @ ProposeError::OutcomeUnknown(_)) => return Err(SessionError::Write(error)),
             Err(error) if self.is_autocommit() => return Err(SessionError::Write(error)),
-            Err(ProposeError::NotLeader) => "the leader has changed".to_owned(),
-            Err(ProposeError::Stopped) => "the node is stopping".to_owned(),
-            Err(
-                ProposeError::Refused(reason)
-                | ProposeError::NoRoom(reason)
-                | ProposeError::NotReady(reason),
-            ) => reason,
+            Err(error) => error.to_string(),
         };
         let reason = reason.trim_start_matches("nothing was written: ");
         self.lose(session_request.token.loss.get().cloned().unwrap_or_else(|| lost(LOST, reason)));

@@ -513,9 +513,8 @@ impl Writer {
         let advice = lacks_advice.then(|| os::undo_log_advice(&self.space.dir));
         let text = format!("nothing was written: {fault}{}", advice.unwrap_or_default());
         let error = match fault.kind {
-            FaultKind::DiskFull => ProposeError::NoRoom(text),
             FaultKind::Stopped => ProposeError::Stopped,
-            _ => ProposeError::Refused(text),
+            _ => ProposeError::from_fault(fault, text),
         };
         request.refuse(&self.shared, error);
     }

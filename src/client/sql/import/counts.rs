@@ -73,6 +73,5 @@ pub(super) fn with_effect(failure: Failure, effect: &str) -> Failure {
 }
 
 pub(super) fn with_note(failure: Failure, note: &str) -> Failure {
-    let Failure { status, text } = failure;
-    Failure { status, text: format!("{text} ({note})") }
+    Failure { text: format!("{failure} ({note})"), ..failure }
 }

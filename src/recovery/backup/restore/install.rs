@@ -126,7 +126,7 @@ fn run(
 }
 
 fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
-    use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
+    use ProposeError::{NotLeader, OutcomeUnknown, RefusedBecause, Stopped};
     let is_leader = node.is_leader();
     if is_leader && node.wait_applied(WAIT_MAX).is_err() {
         return InstallAttempt::TooEarly;
@@ -143,10 +143,8 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
     match restore.apply_settings(node, users) {
         Ok(true) => {}
         Ok(false) => return InstallAttempt::NoBackup(NEEDS_LOGIN.to_owned()),
-        Err(Refused(reason) | NoRoom(reason) | NotReady(reason)) => {
-            return InstallAttempt::Failed(reason);
-        }
         Err(NotLeader | OutcomeUnknown(_) | Stopped) => return InstallAttempt::TooEarly,
+        Err(error) => return InstallAttempt::Failed(error.to_string()),
     }
     let path = restore.backup_path();
     let mut file = match File::open(&path) {
@@ -162,10 +160,8 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
             // Leave it to the current leader. If our entry is applied after all, the next attempt
             // finds data.
             NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
-            Refused(reason) if error.code() == Some(ErrorCode::MemoryLimit) => {
-                InstallAttempt::NoBackup(reason)
-            }
-            Refused(reason) | NoRoom(reason) | NotReady(reason) => InstallAttempt::Failed(reason),
+            RefusedBecause(ErrorCode::MemoryLimit, reason) => InstallAttempt::NoBackup(reason),
+            error => InstallAttempt::Failed(error.to_string()),
         },
         Err(
             LoadError::Failed(reason)
