@@ -40,6 +40,7 @@ const NO_SPACE: u16 = 507;
 /// `remote`.
 pub(super) struct RouteCall<'a, 'c> {
     pub(super) api: &'a Api,
+    /// The node, with this request's context. Writes must use this handle, and not `api.node`.
     pub(super) node: &'a Handle,
     pub(super) request: &'a mut Request<'c>,
     pub(super) params: &'a Params,

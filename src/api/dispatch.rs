@@ -22,13 +22,10 @@ use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
 use crate::common::auth::{Credentials, Denial, Needed, Permission, Users, Verdict};
 use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::memory;
-use crate::common::os::UndoTrimming;
 use crate::common::stats::latency::{RequestClass, RequestTimer};
 use crate::common::stats::{self, Stat};
 use crate::common::util::error_code::{UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
-use crate::engine::run::query_log;
 use crate::engine::running::WorkKind;
-use crate::node::undo_policy;
 
 /// The authentication challenge, with rqlite's realm.
 const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
@@ -206,10 +203,6 @@ impl Api {
         origin: RequestOrigin,
         audit: Option<&AuditRecord>,
     ) -> DispatchResult {
-        query_log::set_sender(|| {
-            let user = || self.verified_user(request).unwrap_or_default().into();
-            route.uses_database().then(user)
-        });
         // Forwarded requests need no check for repeats, because a forwarding node retries only
         // requests that were not executed.
         if origin == RequestOrigin::Client {
@@ -228,7 +221,7 @@ impl Api {
         let downloads = &std::sync::OnceLock::new();
         let call = &mut RouteCall {
             api: self,
-            node: &self.node,
+            node: &self.node.for_request(),
             request,
             params: &params,
             downloads,
@@ -300,15 +293,15 @@ impl Api {
 /// Calls a database route, and warns the client if its write could not be recorded in the undo log.
 /// The warning is a header, because some rqlite clients reject an unknown JSON field.
 fn run_with_undo_warnings(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
-    let keeps_undo_log = call.has(QueryFlag::KeepUndoLog) || route.keeps_undo_log;
-    let undo_use = if keeps_undo_log { UndoTrimming::Keep } else { UndoTrimming::MayShorten };
-    let (mut reply, has_loss) = undo_policy::run(undo_use, || run_within_limits(call, route));
-    if undo_policy::take_shrunk() {
-        let bytes = call.node.undo_log().bytes();
-        reply = reply.map(|reply| reply.with(UNDO_BYTES_HEADER, bytes.to_string()));
+    let context = call.node.request();
+    if call.has(QueryFlag::KeepUndoLog) || route.keeps_undo_log {
+        context.keep_undo_log();
     }
-    reply
-        .map(|reply| if has_loss { reply.with(UNDO_LOST_HEADER, UNDO_LOST_WARNING) } else { reply })
+    let mut reply = run_within_limits(call, route)?;
+    if context.has_shrunk() {
+        reply = reply.with(UNDO_BYTES_HEADER, call.node.undo_log().bytes().to_string());
+    }
+    Ok(if context.has_loss() { reply.with(UNDO_LOST_HEADER, UNDO_LOST_WARNING) } else { reply })
 }
 
 /// Calls a database route within the limit on concurrent requests. Routes that work on whole files

@@ -10,8 +10,6 @@ use super::handle::Handle;
 use super::proposals::internal_statement;
 use super::requests::ProposeError;
 use super::settings::Settings;
-use super::undo_policy;
-use crate::common::os::UndoTrimming;
 use crate::common::os::Worker;
 use crate::common::settings::Setting;
 use crate::common::stats::{self, Stat};
@@ -82,8 +80,9 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
 fn perform(handle: &Handle, job: &MaintenanceJob) {
     let (batch, payload) = internal_statement(job.sql);
     let began = Instant::now();
-    let (result, _) =
-        undo_policy::run(UndoTrimming::Keep, || handle.execute(batch, &payload, WAIT_MAX));
+    let handle = handle.for_request();
+    handle.request().keep_undo_log();
+    let result = handle.execute(batch, &payload, WAIT_MAX);
     let failure = match result {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
             StatementResult::Failed(text) => Some(text),

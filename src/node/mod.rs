@@ -56,7 +56,7 @@
 //! | `salvage` | applying entries to a database that has lost pages |
 //! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
-//! | `undo_policy` | whether a request may trim the undo log, and whether the undo log kept its write |
+//! | `request_context` | whether a request may trim the undo log, and whether the undo log kept its write |
 //! | `queue_losses` | remembering that queued writes may have been dropped |
 //! | `obstacles` | what keeps `history --forget` from erasing deleted data |
 //! | `page_source` | fetching an intact copy of a damaged page from the peers |
@@ -108,6 +108,7 @@ mod proposals;
 pub(crate) mod queue_losses;
 mod refill;
 mod replay;
+mod request_context;
 mod requests;
 mod rescue;
 mod salvage;
@@ -120,7 +121,6 @@ mod snapshot_transfers;
 mod start;
 mod status;
 mod unarchived;
-pub(crate) mod undo_policy;
 mod writer;
 
 #[cfg(test)]

@@ -19,7 +19,6 @@ use super::loads::StagedBody;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::request::SessionRequest;
 use super::shared::SharedState;
-use super::undo_policy;
 use crate::common::memory::{self, Reservation};
 use crate::common::os::{self, UndoTrimming};
 use crate::common::settings::StateChange;
@@ -215,27 +214,21 @@ impl WriterRequest {
             reply,
             bytes,
             allowance,
-            undo_use: undo_policy::undo_use(),
+            undo_use: UndoTrimming::MayShorten,
             options,
             work,
         }
     }
 
-    pub(super) fn for_session(session_request: Arc<SessionRequest>, reply: AnswerSender) -> Self {
+    pub(super) fn for_session(
+        session_request: Arc<SessionRequest>,
+        reply: AnswerSender,
+        undo_use: UndoTrimming,
+    ) -> Self {
         let (job, stamp, allowance) =
             (WriteJob::Call(session_request), Stamp::default(), Allowance::Usual);
         let (payload, options, work) = (Vec::new(), WriteOptions::default(), waiting_work(&job));
-        Self {
-            stamp,
-            job,
-            payload,
-            reply,
-            bytes: 0,
-            allowance,
-            undo_use: undo_policy::undo_use(),
-            options,
-            work,
-        }
+        Self { stamp, job, payload, reply, bytes: 0, allowance, undo_use, options, work }
     }
 
     pub(super) fn for_state_change(

@@ -403,7 +403,7 @@ pub(super) fn assemble<T>(
         transport: local,
         tick: settings.tick(),
     };
-    let handle = Handle { inner: Arc::new(inner) };
+    let handle = Handle { inner: Arc::new(inner), request: Arc::default() };
     let parts = NodeParts { consensus, writer, handle, scrub_tasks, interrupter, lock };
     Ok((parts, inbound))
 }

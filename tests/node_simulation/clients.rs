@@ -12,6 +12,7 @@ use serde_json::json;
 use super::node::Node;
 use super::random::Random;
 use super::serializability::TABLES;
+use crate::common::os::UndoTrimming;
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::node::loads::{Replaces, StagedBody};
 use crate::node::messages::ConsensusEvent;
@@ -120,11 +121,7 @@ impl Clients {
             self.waiting.push(PendingRequest::Table(reply));
         } else if random.chance(loads) {
             let upload = &mut self.file.as_slice();
-            let staged = inner.loads.stage(
-                upload,
-                Accept::File,
-                crate::common::os::UndoTrimming::MayShorten,
-            );
+            let staged = inner.loads.stage(upload, Accept::File, UndoTrimming::MayShorten);
             // The same file may be staged already.
             let Ok(Some(staged)) = staged else { return };
             let (reply, held) = bounded(1);
@@ -248,7 +245,7 @@ pub(super) fn propose(inner: &super::super::handle::HandleInner, payload: &str) 
     let reply = proposals::ReplyTo::One(reply);
     let proposal = Proposal { command, body, reply, staged: None, allowance };
     // The caller detects a rejection by the closed channel.
-    drop(inner.submit(proposal, crate::node::WriteOptions::default()));
+    drop(inner.submit(proposal, crate::node::WriteOptions::default(), UndoTrimming::MayShorten));
     answer
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crossbeam_channel::{Receiver, bounded};
 
 use crate::common::memory::MemoryTimeout;
+use crate::common::os::UndoTrimming;
 use crate::engine::run::session_step::ResultBudget;
 use crate::engine::session::SessionStep;
 use crate::node::handle::HandleInner;
@@ -87,7 +88,7 @@ impl PolledRequest {
                     self.wait = Some(Wait::ReadIndex(index));
                 }
                 BatchWait::Writer(session_request) => {
-                    match inner.send_session_request(&session_request) {
+                    match inner.send_session_request(&session_request, UndoTrimming::MayShorten) {
                         Ok(answer) => self.wait = Some(Wait::Writer(session_request, answer)),
                         Err(error) => self.accept_answer(&session_request, Err(error))?,
                     }

@@ -19,11 +19,10 @@ use crate::api::encode::errors::ApiError;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
 use crate::common::http::Method;
-use crate::common::os::UndoTrimming;
 use crate::common::util::stop::Stop;
 use crate::engine::export::previous::Previous;
 use crate::engine::history::later_writes::LaterWrites;
-use crate::node::{Accept, Answer, LoadError, RestoreLog, WriteOptions, undo_policy};
+use crate::node::{Accept, Answer, LoadError, RestoreLog, WriteOptions};
 use crate::recovery::restore::Moment;
 
 const NO_RESTORE: &str = "there is nothing to undo: no restore is recorded. To revert a statement, \
@@ -162,14 +161,9 @@ fn load_state_before(
     options: &WriteOptions,
 ) -> Result<Answer, ApiError> {
     // The state is read from the undo log, so that log must not be trimmed to make space for it.
-    let (answer, has_loss) = undo_policy::run(UndoTrimming::Keep, || {
-        let state = source::open(call, Moment::Before(entry));
-        states::load_state(call, state.map_err(|error| out_of_reach(entry, error))?, options)
-    });
-    if has_loss {
-        undo_policy::record_loss();
-    }
-    answer
+    call.node.request().keep_undo_log();
+    let state = source::open(call, Moment::Before(entry));
+    states::load_state(call, state.map_err(|error| out_of_reach(entry, error))?, options)
 }
 
 /// Returns the entry of a load that has succeeded, or else the reason why it has not.

@@ -277,6 +277,7 @@ fn build_caller<'a>(
     let has_keys_off_url = request.header(FROM_URL_HEADER).is_some();
     Ok(HranaCaller {
         api,
+        node: call.node,
         tag: tag(request),
         request_state,
         may_read,

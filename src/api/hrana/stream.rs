@@ -25,7 +25,7 @@ use crate::engine::session::{
 };
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::splitter::Splitter;
-use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
+use crate::node::{ClientRequestState, Handle, LOST, Session, SessionError, lost};
 use crate::replication::command::{self, Parameters};
 
 /// The number of SQL texts that a session may store. The JavaScript client stores up to 30.
@@ -45,6 +45,8 @@ const SESSION_GONE: &str = "this leader does not have the session: it was idle f
 /// accumulates while the request runs.
 pub(super) struct HranaCaller<'a> {
     pub(super) api: &'a Api,
+    /// The node, with this request's context.
+    pub(super) node: &'a Handle,
     pub(super) request_state: ClientRequestState,
     pub(super) may_read: bool,
     /// The client's own tag for the request, by which it can later kill it.
@@ -121,7 +123,7 @@ impl HranaCaller<'_> {
         pipeline: Pipeline,
     ) -> Result<PipelineResponse, PipelineError> {
         let Pipeline { baton, requests, last_row_id, is_short_lived, .. } = pipeline;
-        let Api { node, settings, used_batons, .. } = self.api;
+        let (Api { settings, used_batons, .. }, node) = (self.api, self.node);
         // Check this before the baton is used, so that the session survives and the client can send
         // smaller batches.
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
@@ -197,7 +199,7 @@ impl HranaCaller<'_> {
     /// Returns the string that ties batons and tickets to this cluster and user.
     pub(super) fn owner(&self) -> String {
         let user = self.request_state.sender.user.as_deref().unwrap_or("*");
-        format!("{} {user}", self.api.node.cluster_name())
+        format!("{} {user}", self.node.cluster_name())
     }
 
     /// Decodes a baton and marks it as used. Fails if it is invalid or has been used before.
@@ -218,12 +220,12 @@ impl HranaCaller<'_> {
     fn resume(&self, baton: Baton, requests: &[HranaRequest]) -> Result<Session, PipelineError> {
         let Some(kept) = &baton.kept else { return Ok(Session::new(baton.context)) };
         let user = self.request_state.sender.user.as_deref();
-        if let Some(session) = self.api.node.take_session(kept.key, user) {
+        if let Some(session) = self.node.take_session(kept.key, user) {
             return Ok(session);
         }
         // A client that uses tickets (see `tickets`) repeats only batches that have not committed.
         if self.request_state.ticket.is_none() && commits::commit_writes(&baton, requests) {
-            commits::check_uncommitted(&self.api.node, &baton, self.api.settings.apply_timeout)
+            commits::check_uncommitted(self.node, &baton, self.api.settings.apply_timeout)
                 .map_err(PipelineError::Session)?;
         }
         let context = baton.context;
@@ -284,12 +286,8 @@ impl HranaCaller<'_> {
             let is_closing = closes && finished.len() + 2 == count;
             finished.push(match request {
                 PreparedRequest::Steps(steps, respond) if self.can_stream(session, &steps) => {
-                    let Api { node, settings, .. } = self.api;
-                    let copy = session.copy_for_query(
-                        node,
-                        &mut self.request_state,
-                        settings.apply_timeout,
-                    );
+                    let wait_max = self.api.settings.apply_timeout;
+                    let copy = session.copy_for_query(self.node, &mut self.request_state, wait_max);
                     let copy =
                         copy.map_err(|error| PipelineError::Session(SessionError::Read(error)))?;
                     self.streamed = Some((copy, steps));
@@ -336,7 +334,7 @@ impl HranaCaller<'_> {
         let responses = self.run_prepared(&mut session, prepared, closes, run)?;
         let wait_max = self.api.settings.apply_timeout;
         if closes {
-            session.close(&self.api.node, &mut self.request_state, wait_max);
+            session.close(self.node, &mut self.request_state, wait_max);
             return Ok((None, responses));
         }
         // Roll back if the client has disconnected, because its transaction would block other
@@ -346,14 +344,14 @@ impl HranaCaller<'_> {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
             let abandoned = std::mem::replace(&mut session, rest);
-            abandoned.close(&self.api.node, &mut self.request_state, wait_max);
+            abandoned.close(self.node, &mut self.request_state, wait_max);
         }
         session.forwarder = self.forwarder;
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
         let kept = (!session.is_portable()).then(|| SessionRef {
             has_no_writes: !session.is_writing(),
-            key: self.api.node.keep_session(session, self.request_state.sender.user.as_deref()),
-            given_at: Some(self.api.node.log_position()),
+            key: self.node.keep_session(session, self.request_state.sender.user.as_deref()),
+            given_at: Some(self.node.log_position()),
             is_in_transaction,
             has_temporary: context.has_temporary(),
         });

@@ -24,8 +24,7 @@ use crate::common::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::running::{QUEUED, WorkClient, WorkKind, killed_position};
 use crate::engine::write::report::RequestReport;
-use crate::node::undo_policy;
-use crate::node::{Allowance, ProposeError, WriteOptions};
+use crate::node::{Allowance, Handle, ProposeError, WriteOptions};
 use crate::replication::command::sender::{SENDER_HEADER, WriteSender, split_sender};
 use crate::replication::command::{Batch, Statement};
 
@@ -80,19 +79,20 @@ pub(super) struct BatchSender {
 
 impl BatchSender {
     /// Writes a batch, and returns its failed statements in order. `payload` is the JSON that is
-    /// stored in the log entry.
+    /// stored in the log entry, and `node` has the batch's request context.
     pub(super) fn write(
         &self,
+        node: &Handle,
         statements: Vec<Statement>,
         payload: &[u8],
         credentials: Option<&str>,
     ) -> BatchWriteResult {
-        if !self.remote.node.is_leader()
-            && let Some(result) = self.forward(payload, credentials)
+        if !node.is_leader()
+            && let Some(result) = self.forward(node, payload, credentials)
         {
             return result;
         }
-        let values = self.remote.node.setting_values();
+        let values = node.setting_values();
         let time_max = values.time_or(Setting::WRITE_TIMEOUT, self.write_time_max);
         let batch = Batch {
             statements,
@@ -101,7 +101,6 @@ impl BatchSender {
             qualify_columns: false,
             instructions_max: time_max.map_or(0, instructions),
         };
-        let node = &self.remote.node;
         let user = self.users.name_of(&Credentials::read(credentials.into_iter()));
         let client = WorkClient { user, ..WorkClient::default() };
         let mut payload = Cow::Borrowed(payload);
@@ -149,7 +148,12 @@ impl BatchSender {
     }
 
     /// Forwards the batch to the leader. Returns `None` if this node is the leader.
-    fn forward(&self, payload: &[u8], credentials: Option<&str>) -> Option<BatchWriteResult> {
+    fn forward(
+        &self,
+        node: &Handle,
+        payload: &[u8],
+        credentials: Option<&str>,
+    ) -> Option<BatchWriteResult> {
         let credentials = credentials.and_then(|text| self.login_to_forward(text));
         let credentials = credentials.map(|text| ("Authorization".to_owned(), text));
         let (payload, caller_ids, _) = split_sender(payload);
@@ -168,7 +172,12 @@ impl BatchSender {
         Some(match self.remote.forwarder.pass_on(outgoing, upload, &terms, &find) {
             Passed::Here => return None,
             Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),
-            Passed::Answer(reply) => classify(reply),
+            Passed::Answer(reply) => {
+                if reply.headers.iter().any(|(name, _)| *name == UNDO_LOST_HEADER) {
+                    node.request().record_loss();
+                }
+                classify(reply)
+            }
             Passed::Failed { fate: Fate::Unknown, why: reason } => {
                 Err(BatchWriteError::Unknown(reason))
             }
@@ -187,9 +196,6 @@ fn no_leader(stat: Stat) -> BatchWriteError {
 
 /// Derives the batch's outcome from the leader's response.
 fn classify(reply: Reply) -> BatchWriteResult {
-    if reply.headers.iter().any(|(name, _)| *name == UNDO_LOST_HEADER) {
-        undo_policy::record_loss();
-    }
     // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
     let body = match reply.content {

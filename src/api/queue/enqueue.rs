@@ -22,8 +22,6 @@ use crate::api::sql::statements::check_legacy;
 use crate::api::sql::untyped;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::run::query_log;
-use crate::node::undo_policy;
 use crate::replication::command::BadBody;
 
 /// How long a flush waits for the queue. The leader can repeat its request if that is not enough.
@@ -69,7 +67,6 @@ impl Api {
         let item = WriteQueueItem {
             submission,
             credentials: None,
-            sender: None,
             caller_id: String::new(),
             is_alone: true,
             waiter: Some(waiter),
@@ -126,7 +123,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let undo_losses = || call.api.queue.shared.undo_losses.load(Ordering::Relaxed);
     let (before, reply) = (undo_losses(), put(call, submission, form, started));
     if waits && undo_losses() > before {
-        undo_policy::record_loss();
+        call.node.request().record_loss();
     }
     reply
 }
@@ -148,13 +145,12 @@ fn put(
         unwritten.fetch_sub(count, Ordering::Relaxed);
         return Ok(reply::text(503, "node is about to restart: try again later"));
     }
-    let sender = query_log::sender();
     if waiter.is_none() {
         os::lock(&call.api.queue.shared.losses).create_marker();
     }
     let caller_id =
         remembered_caller_ids(call).filter(|ids| !ids.contains(',')).unwrap_or_default();
-    let item = WriteQueueItem { submission, credentials, sender, caller_id, is_alone, waiter };
+    let item = WriteQueueItem { submission, credentials, caller_id, is_alone, waiter };
     let message = QueueMessage::Write(item);
     call.api.queue.messages.send_timeout(message, call.params.timeout()).map_err(|error| {
         unwritten.fetch_sub(count, Ordering::Relaxed);

@@ -37,9 +37,7 @@ use super::forward::LeaderClient;
 use crate::common::auth::Users;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::run::query_log;
 use crate::node::queue_losses::QueueLosses;
-use crate::node::undo_policy;
 use crate::replication::command::{Statement, parse_statements};
 
 pub(super) use enqueue::{FLUSH_MAX, enqueue};
@@ -108,8 +106,6 @@ struct QueueState {
 #[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct UnwrittenBatch {
     credentials: Option<String>,
-    /// The sender's name, for the query log.
-    sender: Option<String>,
     payload: String,
 }
 
@@ -231,7 +227,6 @@ impl QueueWriter {
         while let Some(first) = next {
             let mut pending =
                 QueuedBatch { credentials: first.credentials.clone(), ..QueuedBatch::default() };
-            query_log::set_sender(|| first.sender.clone());
             pending.add(first);
             let (next_item, is_last) = self.collect(&mut pending);
             let count = pending.statements.len() as u64;
@@ -262,7 +257,6 @@ impl QueueWriter {
         for batch in batches {
             os::lock(&self.shared.losses).create_marker();
             let Ok(statements) = read(&batch) else { continue };
-            query_log::set_sender(|| Some(batch.sender.as_deref().unwrap_or_default().into()));
             let (count, credentials) = (statements.len() as u64, batch.credentials.as_deref());
             if let Err(unwritten) = self.write(statements, batch.payload.as_bytes(), credentials) {
                 log::error!("{count} queued statements: {}", unwritten.reason());
@@ -394,16 +388,15 @@ impl QueueWriter {
                 && (attempts_left < ATTEMPTS_WHEN_STOPPING || !batches.is_empty())
             {
                 let payload = String::from_utf8_lossy(payload).into_owned();
-                let sender = query_log::sender().as_deref().map(str::to_owned);
                 let credentials = credentials.map(str::to_owned);
-                batches.push(UnwrittenBatch { credentials, sender, payload });
+                batches.push(UnwrittenBatch { credentials, payload });
                 return Err(QueuedWriteError::Unknown(
                     "they wait until the node has restarted".into(),
                 ));
             }
-            let write = || self.delivery.write(statements, payload, credentials);
-            let (written, has_loss) = undo_policy::run(os::UndoTrimming::MayShorten, write);
-            self.shared.undo_losses.fetch_add(has_loss.into(), Ordering::Relaxed);
+            let node = self.delivery.remote.node.for_request();
+            let written = self.delivery.write(&node, statements, payload, credentials);
+            self.shared.undo_losses.fetch_add(node.request().has_loss().into(), Ordering::Relaxed);
             let reason = match written {
                 Ok(failures) => {
                     let age = u64::try_from(self.shared.started.elapsed().as_millis());

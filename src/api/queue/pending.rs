@@ -12,7 +12,6 @@ use crate::common::http::Reply;
 use crate::common::memory::Reservation;
 use crate::common::util::error_code::ErrorCode;
 use crate::engine::history::REQUEST_SEPARATOR;
-use crate::engine::run::query_log::SqlSender;
 use crate::engine::sql::lexer::{Kind, Tokens};
 use crate::engine::sql::scan::{contains, must_run_alone};
 use crate::replication::command::sender::{CALLER_IDS_BYTES_MAX, WriteSender};
@@ -23,7 +22,6 @@ pub(super) struct WriteQueueItem {
     pub(super) submission: Submission,
     /// The request's `Authorization`.
     pub(super) credentials: Option<String>,
-    pub(super) sender: SqlSender,
     /// The id by which the client identifies itself in the history, or empty if it has sent none.
     pub(super) caller_id: String,
     /// Whether the request needs its own batch.
@@ -260,7 +258,6 @@ mod tests {
         WriteQueueItem {
             submission,
             credentials: None,
-            sender: None,
             caller_id: String::new(),
             is_alone,
             waiter: None,
@@ -363,7 +360,6 @@ mod tests {
             pending.add(WriteQueueItem {
                 submission,
                 credentials: None,
-                sender: None,
                 caller_id: String::new(),
                 is_alone: false,
                 waiter: None,

@@ -50,7 +50,7 @@ pub(in crate::api) fn forget(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     // The first cutoff frees disk space. The second deletes the record of the wiped pages.
     cut_undo_log()?;
-    let wiped = api.node.wipe_database(api.settings.apply_timeout);
+    let wiped = call.node.wipe_database(api.settings.apply_timeout);
     let entry = cut_undo_log()?;
     call.log_field("up_to_entry", entry);
     let mut problems = Vec::from_iter(

@@ -1,8 +1,8 @@
 //! Logs slow statements with their duration and their user, for `-query-log`.
 //!
-//! The user is kept in a thread-local, because the request types are public API and cannot gain a
-//! field for it. SQL without a sender is the server's own, and is never logged. While the log is
-//! off, nothing here reads a clock or allocates.
+//! The user is that of the running work to which the statement belongs. Any other SQL is the
+//! server's own, and is never logged. While the log is off, nothing here reads a clock or
+//! allocates.
 //!
 //! Statements that were sent as one text share a line, and so do consecutive rows of a loaded dump.
 
@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::common::util::hex;
-use crate::engine::running;
+use crate::engine::running::{self, WorkClient};
 use crate::engine::sql::lexer::{Kind, Token, Tokens};
 use crate::replication::command::{Statement, Value};
 
@@ -26,13 +26,12 @@ const BEFORE_NAMES: [&str; 7] = ["AS", "FROM", "INDEX", "INTO", "JOIN", "TABLE",
 static SETTINGS: OnceLock<(Duration, ShownSql)> = OnceLock::new();
 
 thread_local! {
-    static SENDER: RefCell<SqlSender> = const { RefCell::new(None) };
     /// The lines that the running [`attempt`] holds back.
     static HELD: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
 /// A user's name, which is empty for an unknown client. With `None`, nothing is logged.
-pub(crate) type SqlSender = Option<Arc<str>>;
+pub(in crate::engine) type SqlSender = Option<Arc<str>>;
 
 /// How much of a statement is logged.
 #[derive(Clone, Copy)]
@@ -46,15 +45,15 @@ pub(crate) fn start(duration_min: Duration, shown: ShownSql) {
     SETTINGS.get_or_init(|| (duration_min, shown));
 }
 
-/// Sets whose SQL this thread runs from now on. `sender` is called only if the log is on.
-pub(crate) fn set_sender(sender: impl FnOnce() -> SqlSender) {
-    if SETTINGS.get().is_some() {
-        SENDER.set(sender());
-    }
+/// Returns the name under which the statements of `client` are logged.
+pub(in crate::engine) fn name_of(client: &WorkClient) -> SqlSender {
+    let is_logged = SETTINGS.get().is_some() && !client.is_node;
+    is_logged.then(|| client.user.as_deref().unwrap_or_default().into())
 }
 
-pub(crate) fn sender() -> SqlSender {
-    SETTINGS.get().and_then(|_| SENDER.with_borrow(Clone::clone))
+/// Returns the name under which the statements of this thread's work are logged.
+pub(in crate::engine) fn sender() -> SqlSender {
+    running::with_current(|work| work.logged_as.clone()).flatten()
 }
 
 /// Runs statements that may have to run again. They are logged only if `is_final` accepts the

@@ -1,8 +1,7 @@
 //! The operation (`RunningWork`) that the current thread is performing.
 //!
-//! Code deep in the engine, such as SQLite's progress handler, uses this to check whether its
-//! operation has been killed. It is a thread-local because the request types are public API and
-//! cannot gain a field for it.
+//! It is a thread-local because SQLite's progress handler and the allocator's wait for memory must
+//! notice a kill, and neither receives an argument from the request.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -10,7 +9,6 @@ use std::sync::Arc;
 
 use super::work::{RunningWork, WorkPhase};
 use crate::common::util::streams;
-use crate::engine::run::query_log;
 
 /// `None` represents the node's own SQL, which cannot be killed.
 pub(crate) type CurrentWork = Option<Arc<RunningWork>>;
@@ -42,7 +40,6 @@ pub(crate) fn write_for(work: CurrentWork) {
         });
     };
     change(WorkPhase::Writing, WorkPhase::Waiting);
-    query_log::set_sender(|| work.as_ref()?.logged_as.clone());
     set_current(work);
     change(WorkPhase::Waiting, WorkPhase::Writing);
 }

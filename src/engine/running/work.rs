@@ -120,7 +120,7 @@ pub(crate) struct RunningWork {
     pub(crate) id: WorkId,
     pub(crate) began: Instant,
     /// The user under whom the query log records the operation's statements.
-    pub(super) logged_as: SqlSender,
+    pub(in crate::engine) logged_as: SqlSender,
     status: AtomicU8,
     is_interrupted: AtomicBool,
     /// The address of the latest statement. It is only compared, never dereferenced.
@@ -130,6 +130,7 @@ pub(crate) struct RunningWork {
 
 impl RunningWork {
     pub(super) fn new(id: WorkId, kind: WorkKind, client: WorkClient) -> Self {
+        let logged_as = query_log::name_of(&client);
         let facts = WorkFacts {
             kind,
             phase: WorkPhase::Running,
@@ -143,7 +144,7 @@ impl RunningWork {
         Self {
             id,
             began: os::now(),
-            logged_as: query_log::sender(),
+            logged_as,
             status: AtomicU8::new(OPEN),
             is_interrupted: AtomicBool::new(false),
             statement: AtomicUsize::new(0),

@@ -155,7 +155,7 @@ impl Handle {
         let request = WriterRequest::for_state_change(change, reply, options.clone());
         let sent = self.inner.writer.send(WriterMessage::Run(request));
         sent.map_err(|_| StateError::Propose(ProposeError::Stopped))?;
-        let answer = writes::wait(&self.inner.shared, &answer, WAIT_MAX);
+        let answer = writes::wait(self, &answer, WAIT_MAX);
         Ok(answer.map_err(StateError::Propose)?.index > 0)
     }
 }

@@ -40,6 +40,7 @@ use super::identity::monitor::IdentityMonitor;
 use super::legacy;
 use super::loads::UploadStore;
 use super::messages::{ConsensusEvent, ScrubTask, WriterMessage, ask};
+use super::request_context::RequestContext;
 use super::sessions::table::Sessions;
 use super::shared::{ChangeNotifier, NotApplied, SharedState};
 use super::snapshot_transfers::IncomingCopy;
@@ -55,6 +56,8 @@ use crate::replication::storage::Reader;
 #[derive(Clone)]
 pub struct Handle {
     pub(super) inner: Arc<HandleInner>,
+    /// The request on whose behalf this handle writes.
+    pub(super) request: Arc<RequestContext>,
 }
 
 pub(super) struct HandleInner {
@@ -112,6 +115,15 @@ impl HandleInner {
 }
 
 impl Handle {
+    /// Returns a handle with a new request context. All writes of that request must use it.
+    pub(crate) fn for_request(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), request: Arc::default() }
+    }
+
+    pub(crate) fn request(&self) -> &RequestContext {
+        &self.request
+    }
+
     /// Returns the monitor of this node's cluster identity, which also runs the commands that
     /// change it.
     pub(crate) fn monitor(&self) -> &IdentityMonitor {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, HandleInner, killing, writes};
+use crate::common::os::UndoTrimming;
 use crate::common::settings::overrides_foreign_keys;
 use crate::common::stats;
 use crate::engine::query::session_reader::RowStream;
@@ -301,8 +302,8 @@ fn run_on_writer(
         commits || !(session_request.call.continues || session_request.opens_transaction());
     let _under_way = may_commit.then(|| Arc::clone(&node.inner.shared.writes));
     let submit = || {
-        let answer = node.inner.send_session_request(session_request)?;
-        killing::record_answer(writes::wait(&node.inner.shared, &answer, wait_max))
+        let answer = node.inner.send_session_request(session_request, node.request.undo_use())?;
+        killing::record_answer(writes::wait(node, &answer, wait_max))
     };
     let first = submit();
     // After a memory shortage, retry with more memory. An open transaction cannot be retried,
@@ -319,13 +320,14 @@ impl HandleInner {
     pub(in crate::node) fn send_session_request(
         &self,
         session_request: &Arc<SessionRequest>,
+        undo_use: UndoTrimming,
     ) -> Result<AnswerReceiver, ProposeError> {
         // An open transaction was admitted at its start, and its COMMIT is checked again.
         if !session_request.call.continues {
             self.shared.admit_bytes(0, Allowance::Usual)?;
         }
         let (reply, answer) = oneshot::channel();
-        let request = WriterRequest::for_session(Arc::clone(session_request), reply);
+        let request = WriterRequest::for_session(Arc::clone(session_request), reply, undo_use);
         self.writer.send(WriterMessage::Run(request)).map_err(|_| ProposeError::Stopped)?;
         Ok(answer)
     }

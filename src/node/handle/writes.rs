@@ -21,6 +21,7 @@ use super::killing;
 use super::locks::StoredLocks;
 use super::{Handle, HandleInner, InternalQueryError};
 use crate::common::memory;
+use crate::common::os::UndoTrimming;
 use crate::common::util::error_code::ErrorCode;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::keys::IS_EMPTY;
@@ -35,8 +36,6 @@ use crate::node::proposals::{
     Proposal, WriteOptions, WriterRequest, foreign_keys_pragma, internal_statement,
 };
 use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
-use crate::node::shared::SharedState;
-use crate::node::undo_policy;
 use crate::replication::command::{Batch, Command, Statement, Value, Work, parse_statements};
 
 /// How often a waiting caller checks whether its proposal has stalled or is killed.
@@ -157,8 +156,8 @@ impl Handle {
             {
                 Command::set_load_sender(&mut proposal.body, sender);
             }
-            self.inner.submit(proposal, options.clone())?;
-            killing::record_answer(wait(&self.inner.shared, &answer, wait_max))
+            self.inner.submit(proposal, options.clone(), self.request.undo_use())?;
+            killing::record_answer(wait(self, &answer, wait_max))
         })
     }
 
@@ -195,7 +194,7 @@ impl Handle {
         if replaces == Replaces::Anything {
             self.check_initialised().map_err(LoadError::Propose)?;
         }
-        let Some(staged) = self.inner.loads.stage(upload, accept, undo_policy::undo_use())? else {
+        let Some(staged) = self.inner.loads.stage(upload, accept, self.request.undo_use())? else {
             return Ok(Answer { index: 0, outcomes: Vec::new() });
         };
         let work = staged.work(replaces);
@@ -348,11 +347,13 @@ impl HandleInner {
         &self,
         proposal: Proposal,
         options: WriteOptions,
+        undo_use: UndoTrimming,
     ) -> Result<(), ProposeError> {
         let is_sql = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
         if is_sql && self.shared.consensus.is_leading() {
             self.shared.admit(&proposal)?;
-            let request = WriterRequest { options, ..WriterRequest::new(proposal, &self.shared) };
+            let request =
+                WriterRequest { options, undo_use, ..WriterRequest::new(proposal, &self.shared) };
             return self
                 .writer
                 .send(WriterMessage::Run(request))
@@ -415,10 +416,12 @@ pub enum Restored {
 /// Waits for the outcome of a submitted write. `wait_max` limits only the time for which a fault
 /// stalls the writer, so a long statement does not time out.
 pub(super) fn wait(
-    shared: &SharedState,
+    node: &Handle,
     answer: &AnswerReceiver,
     wait_max: Duration,
 ) -> Result<Answer, ProposeError> {
+    let shared = &*node.inner.shared;
+    let record = |answer: &Answer| node.request.record_write(shared, answer);
     let _counted = shared.request_gate.count_write();
     let waiting = WaiterGuard::begin();
     // Poll only on a single node. A round trip to other nodes takes too long, and the threads that
@@ -426,7 +429,7 @@ pub(super) fn wait(
     if waiting.is_alone && !shared.consensus.replication.get().has_others {
         for _ in 0..POLLS_ALONE {
             if let Ok(result) = answer.try_recv() {
-                return undo_policy::record_result(shared, result);
+                return result.inspect(record);
             }
             std::thread::yield_now();
         }
@@ -434,7 +437,7 @@ pub(super) fn wait(
     let mut waited = Duration::ZERO;
     loop {
         match answer.recv_timeout(STALL_CHECK_EVERY) {
-            Ok(result) => return undo_policy::record_result(shared, result),
+            Ok(result) => return result.inspect(record),
             Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
             Err(oneshot::RecvTimeoutError::Timeout) => {}
         }
