@@ -80,7 +80,7 @@ use crate::common::memory::MemoryPool;
 use crate::common::os;
 use crate::common::tls::Caller;
 use crate::node::Handle;
-use crate::recovery::backup::Board;
+use crate::recovery::backup::BackupHandle;
 use crate::replication::command::sender::CallerId;
 
 pub use guards::browsers::{Hosts, REFUSAL as REFUSAL_OF_HOST};
@@ -145,7 +145,7 @@ pub struct Settings {
     /// Extra settings that `/status` shows under `store`, with rqlite's key names.
     pub store: BTreeMap<&'static str, Value>,
     /// Status of automatic backups, if configured.
-    pub backups: Option<Board>,
+    pub backups: Option<BackupHandle>,
 }
 
 /// Produces one section of `/status`. It must not block.

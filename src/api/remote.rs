@@ -13,7 +13,7 @@ use super::encode::errors::ApiError;
 use super::encode::reply;
 use super::encode::results::{ResultOptions, SqlEndpoint};
 use super::forward::{
-    Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
+    Fate, ForwardOptions, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Upload,
 };
 use super::guards::memory::FORWARD_BYTES;
 use super::params::{Params, QueryFlag, RequestOrigin, RequestedLevel};
@@ -114,7 +114,7 @@ impl RouteCall<'_, '_> {
             ForwardBody::AsJson(bytes) => Upload::Bytes(bytes, Some("application/json")),
             ForwardBody::Unread => Upload::Stream(stream),
         };
-        let terms = Terms {
+        let options = ForwardOptions {
             timeout: match kind {
                 ForwardKind::Session => SESSION_WAIT_MAX,
                 ForwardKind::Settings => params.timeout().max(SETTINGS_WAIT_MIN),
@@ -139,7 +139,7 @@ impl RouteCall<'_, '_> {
             }
             lookup @ (Lookup::Here | Lookup::There(_) | Lookup::Nobody) => lookup,
         };
-        let passed = api.remote.forwarder.pass_on(outgoing, upload, &terms, &find);
+        let passed = api.remote.forwarder.pass_on(outgoing, upload, &options, &find);
         self.audit.inspect(|audit| audit.record_forwarding(&passed));
         match passed {
             Passed::Here => {
@@ -163,7 +163,7 @@ impl RouteCall<'_, '_> {
             Passed::NoLeader => Err(self.not_leader()),
             Passed::Failed { fate, why: reason } => {
                 stats::add(Stat::ForwardedFailed, 1);
-                let is_late = fate == Fate::Unknown && began.elapsed() >= terms.timeout;
+                let is_late = fate == Fate::Unknown && began.elapsed() >= options.timeout;
                 Err(self.unanswered(
                     fate,
                     &if is_late { self.with_blocker(reason) } else { reason },

@@ -21,7 +21,7 @@ use super::cache;
 use super::capture::Wanted;
 use super::check::load::LoadError;
 use super::check::scrub::Slice;
-use super::export::snapshot::{Limits, Pins, Snapshot, Unpinned};
+use super::export::snapshot::{Limits, OpenSnapshots, Snapshot, SnapshotConnection};
 use super::files::checkpoint::{Checkpoint, Marked};
 use super::files::healing::PageSource;
 use super::files::mark::Standing;
@@ -85,7 +85,7 @@ pub struct StateMachine {
     pub(super) state: Standing,
     pub(super) readers: Arc<Readers>,
     /// The snapshots that running backups hold.
-    pub(super) pins: Pins,
+    pub(super) snapshots: OpenSnapshots,
     pub(super) interrupter: Interrupter,
     /// Disk space that the node can free for a checkpoint.
     pub(super) freeable_bytes: u64,
@@ -139,7 +139,7 @@ impl StateMachine {
             marked,
             state,
             readers,
-            pins: Pins::new(options.backup_limits),
+            snapshots: OpenSnapshots::new(options.backup_limits),
             interrupter: Interrupter::default(),
             freeable_bytes: 0,
         })
@@ -284,7 +284,7 @@ impl StateMachine {
     }
 
     /// Opens a snapshot at the last applied entry, without waiting for a flush or a checkpoint.
-    pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
+    pub fn take_snapshot(&mut self, connection: SnapshotConnection) -> Result<Snapshot, Fault> {
         // Historical states are built from a snapshot and the undo log, so write out the pending
         // undo records.
         self.undo.end_block();
@@ -292,13 +292,13 @@ impl StateMachine {
     }
 
     /// Like `pin`, but for one slice of a corruption scan.
-    pub fn pin_slice(&mut self, connection: Unpinned) -> Result<Slice, Fault> {
+    pub fn take_slice(&mut self, connection: SnapshotConnection) -> Result<Slice, Fault> {
         Ok(Slice::new(self.pin_version(connection), self.marked.sums().clone()))
     }
 
-    fn pin_version(&mut self, connection: Unpinned) -> Snapshot {
+    fn pin_version(&mut self, connection: SnapshotConnection) -> Snapshot {
         let version = self.base.unflushed_pins.pin(self.base.cache.version());
-        connection.pin_version(version, self.state.clone(), &self.pins)
+        connection.pin_version(version, self.state.clone(), &self.snapshots)
     }
 
     /// Whether a read has found a damaged page since the last call.
@@ -339,8 +339,8 @@ impl StateMachine {
     }
 
     /// The registry of backups.
-    pub fn pins(&self) -> Pins {
-        self.pins.clone()
+    pub fn snapshots(&self) -> OpenSnapshots {
+        self.snapshots.clone()
     }
 
     /// Aborts the oldest backup if it exceeds a limit.
@@ -350,7 +350,7 @@ impl StateMachine {
     }
 
     pub(crate) fn limit_backups(&self, wal_bytes: u64, free_bytes: u64) {
-        if let Some(breach) = self.pins.enforce(wal_bytes, free_bytes) {
+        if let Some(breach) = self.snapshots.enforce(wal_bytes, free_bytes) {
             log::warn!("the oldest copy that is being sent was cancelled: {breach}");
         }
     }

@@ -27,7 +27,7 @@ use super::shared::SharedState;
 use super::status::PeerStatus;
 use crate::common::os::UndoTrimming;
 use crate::engine::check::scrub::Slice;
-use crate::engine::export::snapshot::{Snapshot, Unpinned};
+use crate::engine::export::snapshot::{Snapshot, SnapshotConnection};
 use crate::engine::files::mark::Standing;
 use crate::engine::run::fault::Fault;
 use crate::engine::running::CurrentWork;
@@ -137,11 +137,11 @@ pub(super) enum WriterMessage {
     /// Run a request and propose its changes.
     Run(WriterRequest),
     /// Open a read transaction between two batches.
-    Pin { connection: Unpinned, reply: oneshot::Sender<Result<Snapshot, Fault>> },
+    Snapshot { connection: SnapshotConnection, reply: oneshot::Sender<Result<Snapshot, Fault>> },
     /// Open a short read transaction for a scrub.
-    PinSlice { connection: Unpinned, reply: oneshot::Sender<Result<Slice, Fault>> },
+    SnapshotSlice { connection: SnapshotConnection, reply: oneshot::Sender<Result<Slice, Fault>> },
     /// Open a read transaction at an exact entry, or at the deadline if that comes first.
-    PinAt(PinAt),
+    SnapshotAt(SnapshotAt),
     /// Stop applying until the leader's database has replaced the local one. `begun` receives the
     /// entry at which applying stopped.
     ApplyHold { hold: ApplyHold, begun: oneshot::Sender<EntryId> },
@@ -187,10 +187,10 @@ impl WriteHoldRequest {
 }
 
 /// A request for a snapshot at a given index.
-pub(super) struct PinAt {
+pub(super) struct SnapshotAt {
     pub(super) index: Index,
     pub(super) until: Instant,
-    pub(super) connection: Unpinned,
+    pub(super) connection: SnapshotConnection,
     pub(super) reply: oneshot::Sender<Result<Snapshot, Fault>>,
 }
 

@@ -11,7 +11,7 @@
 //! * The *checkpoint record* (`Mark`) is the file that records which entry the database on disk
 //!   corresponds to.
 //! * An *incarnation* is the random id of a data directory.
-//! * A *pin* is a read transaction that holds the database as of one entry.
+//! * A *snapshot* is a read transaction that holds the database as of one entry.
 //! * A *scrub* checks the whole database for corruption.
 //! * The *archive* is the copy of the log at a backup target, for point-in-time recovery.
 //! * The *watermark* is the file that records how far the log was synced.
@@ -21,7 +21,7 @@
 //! | thread | owns | receives | sends |
 //! |---|---|---|---|
 //! | `consensus` | the Raft core, the membership, unsaved proposals | proposals that do not go straight to the writer, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
-//! | `writer` | the log's end, SQLite's write connection, the checkpoint record | writes to run; commands to append, apply, install, pin, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
+//! | `writer` | the log's end, SQLite's write connection, the checkpoint record | writes to run; commands to append, apply, install, take a snapshot, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
 //! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
 //! | `answers` | | the results of large entries | each result to its caller |
 //! | `checkpoint` | | | the new checkpoint record, after the syncs of one checkpoint |
@@ -31,8 +31,8 @@
 //! | `clocks` | | the peers' times | the clock skew to the shared state |
 //! | `ranking` | | the voters whose priority to query | their reports to the consensus state |
 //! | `maintenance` | its schedule | | proposals of VACUUM and PRAGMA optimize |
-//! | `scrub` | its schedule, running repairs | scrub and repair tasks | pin and hold commands to the writer; calls to peers |
-//! | callers (`api-N`, `node-N`) | a borrowed or pinned read connection | their own replies | events; pin and checkpoint commands |
+//! | `scrub` | its schedule, running repairs | scrub and repair tasks | snapshot and hold commands to the writer; calls to peers |
+//! | callers (`api-N`, `node-N`) | a borrowed or pinned read connection | their own replies | events; snapshot and checkpoint commands |
 //! | `dump`, `gzip-N` | the input of an SQL or compressed backup | | backup data, through bounded pipes |
 //!
 //! # Files

@@ -20,7 +20,7 @@ use super::messages::{ConsensusEvent, IncomingMessage, LeaderSnapshot, WriterMes
 use super::shared::SharedState;
 use crate::common::os::fs::{self, File};
 use crate::engine::export::pages::{Journal, Pages};
-use crate::engine::export::snapshot::Unpinned;
+use crate::engine::export::snapshot::SnapshotConnection;
 use crate::engine::files::mark::Standing;
 use crate::engine::query::readers::Readers;
 use crate::replication::raft::{Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term};
@@ -221,10 +221,12 @@ impl SnapshotSource for SnapshotProvider {
             let text = format!("the database of this node is damaged: {damage}");
             return Err(io::Error::other(text));
         }
-        // A pin for a member is cancelled only if the disk is nearly full.
-        let message =
-            |pin: Unpinned, reply| WriterMessage::Pin { connection: pin.for_member(), reply };
-        let pinned = backups::pin_by(&self.readers, &self.writer_queue, message);
+        // A snapshot for a member is cancelled only if the disk is nearly full.
+        let message = |connection: SnapshotConnection, reply| WriterMessage::Snapshot {
+            connection: connection.for_member(),
+            reply,
+        };
+        let pinned = backups::take_snapshot_by(&self.readers, &self.writer_queue, message);
         let snapshot = pinned.map_err(io::Error::other)?;
         let (bytes, applied_state) = (snapshot.bytes(), snapshot.standing());
         Ok(SnapshotStream {

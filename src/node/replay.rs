@@ -86,7 +86,7 @@ impl Replay {
     pub(crate) fn is_intact(&mut self) -> bool {
         let readers = self.machine.readers();
         let slice =
-            snapshot::connect(&readers.path()).and_then(|reader| self.machine.pin_slice(reader));
+            snapshot::connect(&readers.path()).and_then(|reader| self.machine.take_slice(reader));
         let read = slice.map_err(io::Error::other).and_then(|slice| slice.read(1, u64::MAX));
         !readers.has_unlocated_damage() && read.is_ok_and(|read| read.findings.is_empty())
     }

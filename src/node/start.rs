@@ -69,7 +69,8 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Capacity of the consensus thread's event queue. Senders block when it is full. The queue
-/// allocates all its slots at once, which takes 2 MiB, so it is shorter under a small memory budget.
+/// allocates all its slots at once, which takes 2 MiB, so it is shorter under a small memory
+/// budget.
 const EVENTS_MAX: usize = 8192;
 
 /// The minimum capacity. A connection waits for the result of each event that it sends, and a small
@@ -351,7 +352,7 @@ pub(super) fn assemble<T>(
     share_with_reads(&readers, &channels.shared);
     let undo_log = machine.open_undo_log(settings.directory.join(undo_log::DIR_NAME));
     channels.shared.writer.undo_log.set(undo_log);
-    let backups = BackupTracker::new(machine.pins());
+    let backups = BackupTracker::new(machine.snapshots());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.writer.cluster_state.set(machine.standing().cluster_state());
     let logged = state_at_end(machine.standing(), &directory.log);

@@ -196,5 +196,7 @@ fn acceptor(
         common_name: tls.client_common_name.clone(),
         warns,
     };
-    Doorkeeper::new(demands, issued).map(|keeper| Some(Arc::new(keeper))).map_err(to_error)
+    Doorkeeper::new(demands, issued)
+        .map(|local_catalogue| Some(Arc::new(local_catalogue)))
+        .map_err(to_error)
 }

@@ -148,7 +148,7 @@ pub(crate) fn serve(
     // Read the files and bind the addresses first, because they are the most common causes of a
     // failed start.
     let mut components = Components::read(config)?.with_extras(extras)?;
-    let pending = PendingSettings::new(config, flags, components.backups.board.clone());
+    let pending = PendingSettings::new(config, flags, components.backups.handle.clone());
     let (limits, request_limits) = set_up_resources(config, extras, &components)?;
     let has_moved = || may_restart && addresses::has_moved(given, config);
     if let Some(end) = refill(config, &components, &has_moved, &mut signals)? {
@@ -166,8 +166,8 @@ pub(crate) fn serve(
     let settings = settings::node(config, &components, restore.is_some());
     let mut node = start_node(extras, &settings, &components).map_err(to_error)?;
     if may_restart {
-        let board = components.backups.board.clone();
-        let hooks = restart::process_hooks(&node.handle(), board, restart.clone(), recovery);
+        let backups = components.backups.handle.clone();
+        let hooks = restart::process_hooks(&node.handle(), backups, restart.clone(), recovery);
         node.handle().monitor().set_process_hooks(hooks);
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));

@@ -1,7 +1,7 @@
 //! Decides who may use the Raft address. Every request there passes through this module.
 //!
 //! A caller without the `-cluster-secret`, if one is set, is refused outright. Any other caller has
-//! a `Standing`. A stranger is refused everything except `info`, which returns no data, and the
+//! a `PeerTrust`. A stranger is refused everything except `info`, which returns no data, and the
 //! membership calls, for which it needs a login with the right permission.
 //!
 //! Members need that login too if this node has `-auth`, as in rqlite. Otherwise the cluster key
@@ -39,7 +39,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// How far a caller is trusted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum PeerTrust {
     /// It has the cluster secret or a verified certificate, or this node requires no login.
     Trusted,
     /// It has the cluster key, or a member's release is too old for the key to be required.
@@ -117,7 +117,7 @@ impl PeerAccess {
         }
     }
 
-    pub(super) fn standing(&self, request: &Request<'_>) -> Result<Standing, Refusal> {
+    pub(super) fn trust(&self, request: &Request<'_>) -> Result<PeerTrust, Refusal> {
         let secret = request.header(SECRET_HEADER);
         if !self.own.admits(secret) {
             self.own.complain(request.peer.ip(), secret);
@@ -127,11 +127,11 @@ impl PeerAccess {
         let has_key = self.own.key().admits(&self.own.cluster(), request.header(KEY_HEADER));
         let has_secret = secret.is_some() && self.own.secret().is_some();
         Ok(if has_secret || self.verifies_certificates || !self.users.requires_login() {
-            Standing::Trusted
+            PeerTrust::Trusted
         } else if has_key || self.may_be_older_member(request) {
-            Standing::Member
+            PeerTrust::Member
         } else {
-            Standing::Stranger
+            PeerTrust::Stranger
         })
     }
 
@@ -168,13 +168,13 @@ impl PeerAccess {
     /// Checks the call `/node/<name>`.
     pub(super) fn authorize(
         &self,
-        standing: Standing,
+        trust: PeerTrust,
         name: &str,
         question: &Value,
         request: &Request<'_>,
     ) -> Result<(), Refusal> {
         let (permissions, shown) = match self.neighbours.reach(name, question) {
-            Reach::Nobody if standing == Standing::Stranger => return Err(Refusal::Stranger),
+            Reach::Nobody if trust == PeerTrust::Stranger => return Err(Refusal::Stranger),
             Reach::Nobody if name == "cdc" && self.guards_cdc => {
                 return self.check_login(request, CDC, Refusal::CdcLogin);
             }
@@ -184,10 +184,10 @@ impl PeerAccess {
             Reach::LeavingReplica => (LEAVING_REPLICA, "join-read-only (or join, or remove)"),
             Reach::LeavingVoter => (LEAVING_VOTER, "join (or remove)"),
         };
-        let is_exempt = match standing {
-            Standing::Trusted => true,
-            Standing::Member => self.neighbours.is_about_member(question),
-            Standing::Stranger => false,
+        let is_exempt = match trust {
+            PeerTrust::Trusted => true,
+            PeerTrust::Member => self.neighbours.is_about_member(question),
+            PeerTrust::Stranger => false,
         };
         if self.has_users_file || !is_exempt {
             self.check_login(request, Needed::OneOf(permissions), Refusal::Login(shown))?;

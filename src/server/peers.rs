@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::components::Components;
 use super::error::{ServerError, to_error};
-use super::peer_access::{self, PeerAccess, Standing};
+use super::peer_access::{self, PeerAccess, PeerTrust};
 use super::settings;
 use super::setup::SetupHandler;
 use crate::api;
@@ -50,8 +50,8 @@ pub(super) fn serve(
         inbound: node.inbound(),
         neighbours: node.neighbours(),
         api: Arc::clone(api),
-        board: components.backups.board.clone(),
-        local_catalogue: backup::Keeper::new(&config.folder),
+        backups: components.backups.handle.clone(),
+        local_catalogue: backup::LocalCatalogue::new(&config.folder),
         node: node.handle(),
         setup_api,
     };
@@ -69,8 +69,8 @@ struct PeerHandler {
     neighbours: Arc<node::Neighbours>,
     api: Arc<api::Api>,
     /// The status of backups, and their catalogue (the list of stored backups).
-    board: backup::Board,
-    local_catalogue: backup::Keeper,
+    backups: backup::BackupHandle,
+    local_catalogue: backup::LocalCatalogue,
     node: node::Handle,
     setup_api: Option<Arc<SetupHandler>>,
 }
@@ -122,13 +122,13 @@ impl Handler for RaftPortGuard {
 
 impl Handler for PeerHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
-        let standing = match self.access.standing(request) {
-            Ok(standing) => standing,
+        let trust = match self.access.trust(request) {
+            Ok(trust) => trust,
             Err(refusal) => return refusal.reply(),
         };
         match request.path.strip_prefix("/node/").map(str::to_owned) {
-            Some(name) => self.answer_question(&name, standing, request),
-            None if standing == Standing::Stranger => {
+            Some(name) => self.answer_question(&name, trust, request),
+            None if trust == PeerTrust::Stranger => {
                 self.inbound.observe_refused(request);
                 peer_access::Refusal::Stranger.reply()
             }
@@ -138,16 +138,16 @@ impl Handler for PeerHandler {
 }
 
 impl PeerHandler {
-    fn answer_question(&self, name: &str, standing: Standing, request: &mut Request<'_>) -> Reply {
+    fn answer_question(&self, name: &str, trust: PeerTrust, request: &mut Request<'_>) -> Reply {
         let Some(question) = read_question(request) else {
             return text(400, "the request body is too large or not JSON");
         };
         count_question(name);
-        if standing == Standing::Stranger && name == "info" {
+        if trust == PeerTrust::Stranger && name == "info" {
             let answer = self.neighbours.answer_stranger(&question);
             return reply(200, "application/json", answer.to_string());
         }
-        if let Err(refusal) = self.access.authorize(standing, name, &question, request) {
+        if let Err(refusal) = self.access.authorize(trust, name, &question, request) {
             return refusal.reply();
         }
         if name == "work" {
@@ -170,7 +170,7 @@ impl PeerHandler {
         let mut answer = match name {
             "trial" => self.api.answer_trial(question).unwrap_or_default(),
             "founder" => self.api.answer_founder(question).unwrap_or_default(),
-            "backups" => backup::answer(Some(&self.board), &self.local_catalogue, question),
+            "backups" => backup::answer(Some(&self.backups), &self.local_catalogue, question),
             "cdc" => cdc::answer(self.node.outbox().as_deref(), question)?,
             "secret" | "token" if let Some(setup) = &self.setup_api => {
                 setup.secret.answer(question)?

@@ -18,7 +18,7 @@ use crate::api::Api;
 use crate::common::config::{Config, FlagValues, remembered};
 use crate::common::os;
 use crate::common::text::FileDigest;
-use crate::recovery::backup::Board;
+use crate::recovery::backup::BackupHandle;
 
 /// Maps each pending flag, without its dash, to a message that tells the operator what to do.
 pub(super) type PendingReasons = BTreeMap<String, String>;
@@ -30,11 +30,11 @@ pub(super) struct PendingSettings {
     /// The remembered flags as they were at startup.
     flags: Option<String>,
     /// The status of the scheduled backups, through which their configuration is reloaded.
-    backups: Board,
+    backups: BackupHandle,
 }
 
 impl PendingSettings {
-    pub(super) fn new(config: &Config, flags: &FlagValues, backups: Board) -> Arc<Self> {
+    pub(super) fn new(config: &Config, flags: &FlagValues, backups: BackupHandle) -> Arc<Self> {
         let read =
             |(flag, path): (_, PathBuf)| FileDigest::read(&path).map(|digest| (flag, path, digest));
         let files = remembered::files_read_at_start(flags).filter_map(read).collect();

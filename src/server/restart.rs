@@ -20,7 +20,7 @@ use crate::common::config::{self, Config, Failure, FlagValues, Parsed, remembere
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::node::{Handle, ProcessHooks, StartError};
-use crate::recovery::backup::Board;
+use crate::recovery::backup::BackupHandle;
 
 /// The running executable, even if an upgrade has removed its file. It is only a fallback, because
 /// a process started from this path is named `exe`.
@@ -65,7 +65,7 @@ pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
 /// signals, and `outcome` is the result of a takeover or rejoin during this startup.
 pub(super) fn process_hooks(
     node: &Handle,
-    backups: Board,
+    backups: BackupHandle,
     stop: impl Fn() + Send + Sync + 'static,
     outcome: Option<Result<(), StartError>>,
 ) -> ProcessHooks {

@@ -183,7 +183,7 @@ pub(super) fn api(config: &Config, components: &Components) -> api::Settings {
         caller: components.caller.clone(),
         users: components.users.clone(),
         store: store(config),
-        backups: Some(components.backups.board.clone()),
+        backups: Some(components.backups.handle.clone()),
     }
 }
 

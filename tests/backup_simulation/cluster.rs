@@ -12,7 +12,7 @@ use rusqlite::Connection;
 use super::model::{DescentModel, StateKey};
 use crate::chance::Random;
 use crate::common::os;
-use crate::engine::export::snapshot::{self, Limits, Pins};
+use crate::engine::export::snapshot::{self, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::Standing;
 use crate::node::Content;
@@ -186,8 +186,8 @@ impl BackupHost for SimulatedNode {
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 };
         self.with(|site| {
             let at = site.applied_state.applied;
-            let pinned =
-                snapshot::connect(&site.path).and_then(|open| open.pin(at, &Pins::new(limits)));
+            let pinned = snapshot::connect(&site.path)
+                .and_then(|open| open.pin(at, &OpenSnapshots::new(limits)));
             let snapshot = pinned.map_err(|fault| BackupError::Node(fault.to_string()))?;
             Ok(Content {
                 snapshot: snapshot.with_standing(site.applied_state.clone()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::engine::export::snapshot::{self, Limits, Pins};
+use crate::engine::export::snapshot::{self, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
 use crate::node::Content;
 use crate::recovery::archive::NotLeading;
@@ -63,7 +63,8 @@ impl BackupHost for Overtaken {
         rusqlite::Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
         let at = EntryId { term: 1, index: 1 };
-        let snapshot = snapshot::connect(&path).unwrap().pin(at, &Pins::new(limits)).unwrap();
+        let snapshot =
+            snapshot::connect(&path).unwrap().pin(at, &OpenSnapshots::new(limits)).unwrap();
         Ok(Content { snapshot, tag: self.content_tag() })
     }
 }

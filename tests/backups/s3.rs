@@ -5,7 +5,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use quorlite::common::fields::{ConfigError, Fields};
-use quorlite::recovery::backends::{BackendConfig, BackendError, Copy, MayReplace, Seen};
+use quorlite::recovery::backends::{BackendConfig, BackendError, Copy, FileVersion, MayReplace};
 use quorlite::recovery::backup::Stop;
 use quorlite::recovery::backup::target::{BackupTarget, Context};
 use quorlite::recovery::restore::{
@@ -46,7 +46,7 @@ pub(crate) fn upload(
     copy: &Copy,
     mut bytes: &[u8],
 ) -> Result<(), BackendError> {
-    target.put(copy, &Seen::Unknown, &mut bytes, &mut || Ok(()))
+    target.put(copy, &FileVersion::Unknown, &mut bytes, &mut || Ok(()))
 }
 
 /// Uploads a backup, on the condition that no other client stores one under that name meanwhile.
@@ -57,8 +57,8 @@ pub(crate) fn upload_if_unchanged(
     may_replace: MayReplace<'_>,
 ) -> Result<(), BackendError> {
     let seen = match target.version(&copy.name) {
-        Err(BackendError::Missing(_)) => Seen::Absent,
-        version => version?.map_or(Seen::Unknown, Seen::Marked),
+        Err(BackendError::Missing(_)) => FileVersion::Absent,
+        version => version?.map_or(FileVersion::Unknown, FileVersion::Marked),
     };
     target.put(copy, &seen, &mut bytes, may_replace)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use flate2::read::MultiGzDecoder;
 use quorlite::engine::export::dump::{self, Selection};
 use quorlite::engine::export::pages::{Journal, Pages};
-use quorlite::engine::export::snapshot::{Breach, Limits, Pins, WAL_BYTES_WORTH_FREEING};
+use quorlite::engine::export::snapshot::{Breach, Limits, OpenSnapshots, WAL_BYTES_WORTH_FREEING};
 use quorlite::engine::export::{compress, vacuum};
 use rusqlite::Connection;
 
@@ -172,8 +172,8 @@ fn gzip_compresses_large_and_empty_streams() {
     assert!(nothing.is_empty(), "nothing is packed as nothing");
 }
 
-fn limited_pins(wal_bytes_max: u64, age_max: Duration, free_bytes_min: u64) -> Pins {
-    Pins::new(Limits { wal_bytes_max, age_max, free_bytes_min })
+fn limited_pins(wal_bytes_max: u64, age_max: Duration, free_bytes_min: u64) -> OpenSnapshots {
+    OpenSnapshots::new(Limits { wal_bytes_max, age_max, free_bytes_min })
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorlite::engine::export::snapshot::{self, Limits, Pins, Snapshot};
+use quorlite::engine::export::snapshot::{self, Limits, OpenSnapshots, Snapshot};
 use quorlite::engine::files::checkpoint::{Checkpoint, Marked};
 use quorlite::engine::files::mark::Standing;
 use quorlite::engine::files::recovery;
@@ -68,12 +68,12 @@ impl Node {
             .expect("nothing is in the way")
     }
 
-    pub(crate) fn snapshot(&self, pins: &Pins) -> Snapshot {
+    pub(crate) fn snapshot(&self, pins: &OpenSnapshots) -> Snapshot {
         let connection = snapshot::connect(&self.marked.database()).expect("it opens");
         connection.pin(self.last_applied(), pins).expect("it can be pinned")
     }
 
-    pub(crate) fn snapshot_for_member(&self, pins: &Pins) -> Snapshot {
+    pub(crate) fn snapshot_for_member(&self, pins: &OpenSnapshots) -> Snapshot {
         let connection = snapshot::connect(&self.marked.database()).expect("it opens");
         connection.for_member().pin(self.last_applied(), pins).expect("it can be pinned")
     }
@@ -84,8 +84,12 @@ pub(crate) fn temp_dir() -> TempDir {
 }
 
 /// Returns a registry of snapshots whose limits never end a snapshot.
-pub(crate) fn unlimited_pins() -> Pins {
-    Pins::new(Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 })
+pub(crate) fn unlimited_pins() -> OpenSnapshots {
+    OpenSnapshots::new(Limits {
+        wal_bytes_max: u64::MAX,
+        age_max: Duration::MAX,
+        free_bytes_min: 0,
+    })
 }
 
 /// Copies a directory's files, as a crash at this point would leave them.

@@ -178,7 +178,7 @@ fn next_entry_id(machine: &StateMachine, offset: u64) -> EntryId {
 }
 
 fn pin(machine: &mut StateMachine) -> Snapshot {
-    machine.pin(snapshot::connect(&machine.readers().path()).unwrap()).unwrap()
+    machine.take_snapshot(snapshot::connect(&machine.readers().path()).unwrap()).unwrap()
 }
 
 fn read_all(mut source: impl Read) -> Vec<u8> {

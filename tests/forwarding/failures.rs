@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use quorlite::api::forward::{Fate, Forwarder, Lookup, Outgoing, Passed, Terms, Upload};
+use quorlite::api::forward::{Fate, ForwardOptions, Forwarder, Lookup, Outgoing, Passed, Upload};
 use quorlite::common::http::Method;
 
 use crate::forwarding::support::{
-    FakeLeader, describe, execute, expect_response, fate, leader_at, terms,
+    FakeLeader, describe, execute, expect_response, fate, leader_at, options,
 };
 
 /// Returns an address with no listener.
@@ -57,12 +57,12 @@ fn a_lost_response_is_an_unknown_outcome_and_is_never_retried() {
             connection.request();
             connection.send_raw(ending);
         });
-        let terms = Terms { retries: 5, ..terms(Duration::from_secs(30)) };
+        let options = ForwardOptions { retries: 5, ..options(Duration::from_secs(30)) };
         let outgoing =
             Outgoing { method: &Method::Post, path: "/db/execute", query: "", headers: &[] };
         let find = || Lookup::There(fake.leader());
         let upload = Upload::Bytes(b"[\"x\"]", None);
-        let passed = Forwarder::default().pass_on(outgoing, upload, &terms, &find);
+        let passed = Forwarder::default().pass_on(outgoing, upload, &options, &find);
         assert_eq!(fate(&passed), Some(Fate::Unknown), "{ending:?}: {}", describe(passed));
         sleep(Duration::from_millis(50));
         assert_eq!(fake.seen().len(), 1, "{ending:?}");
@@ -78,9 +78,9 @@ fn silence_ends_with_the_clients_timeout_as_an_unknown_outcome() {
     let began = Instant::now();
     let outgoing = Outgoing { method: &Method::Post, path: "/x", query: "", headers: &[] };
     let find = || Lookup::There(fake.leader());
-    let terms = Terms { retries: 3, ..terms(Duration::from_millis(300)) };
+    let options = ForwardOptions { retries: 3, ..options(Duration::from_millis(300)) };
     let upload = Upload::Bytes(b"x", None);
-    let passed = Forwarder::default().pass_on(outgoing, upload, &terms, &find);
+    let passed = Forwarder::default().pass_on(outgoing, upload, &options, &find);
     assert_eq!(fate(&passed), Some(Fate::Unknown));
     assert!(describe(passed).ends_with("it did not answer in time"));
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
@@ -100,9 +100,13 @@ fn waiting_ends_when_the_client_disconnects() {
     let outgoing = Outgoing { method: &Method::Post, path: "/x", query: "", headers: &[] };
     let watch: quorlite::api::forward::Watch =
         Arc::new(|_: &str| Err("the client has gone".to_owned()));
-    let terms = Terms { is_transfer: true, watch: Some(watch), ..terms(Duration::from_secs(60)) };
+    let options = ForwardOptions {
+        is_transfer: true,
+        watch: Some(watch),
+        ..options(Duration::from_secs(60))
+    };
     let find = || Lookup::There(fake.leader());
-    let passed = Forwarder::default().pass_on(outgoing, Upload::Bytes(b"x", None), &terms, &find);
+    let passed = Forwarder::default().pass_on(outgoing, Upload::Bytes(b"x", None), &options, &find);
     assert!(describe(passed).ends_with("the client has gone"));
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
 }
@@ -164,7 +168,7 @@ fn only_healthy_connections_are_reused() {
     let ask = |body: &str, timeout| {
         let outgoing = Outgoing { method: &Method::Post, path: "/x", query: "", headers: &[] };
         let upload = Upload::Bytes(body.as_bytes(), None);
-        forwarder.pass_on(outgoing, upload, &terms(Duration::from_millis(timeout)), &find)
+        forwarder.pass_on(outgoing, upload, &options(Duration::from_millis(timeout)), &find)
     };
     assert_eq!(expect_response(ask("a", 30_000)).2, "0");
     assert_eq!(expect_response(ask("b", 30_000)).2, "0");
@@ -234,10 +238,12 @@ fn an_upload_aborted_by_the_client_is_aborted_at_the_leader() {
         sender.lock().unwrap().send(end).unwrap();
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { retries: 9, is_transfer: true, ..terms(Duration::from_secs(30)) };
+    let options =
+        ForwardOptions { retries: 9, is_transfer: true, ..options(Duration::from_secs(30)) };
     let find = || Lookup::There(fake.leader());
     let mut broken = FailingBody(300_000);
-    let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut broken), &terms, &find);
+    let passed =
+        Forwarder::default().pass_on(outgoing, Upload::Stream(&mut broken), &options, &find);
     assert_eq!(fate(&passed), Some(Fate::CutByClient), "{}", describe(passed));
     assert_eq!(cut.recv_timeout(Duration::from_secs(30)), Ok("cut"));
     assert_eq!(fake.seen().len(), 1);
@@ -264,10 +270,11 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
         Lookup::There(if lookups.get() == 1 { wrong.leader() } else { right.leader() })
     };
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(30)) };
+    let options = ForwardOptions { is_transfer: true, ..options(Duration::from_secs(30)) };
     let body = vec![b'x'; 1_000_000];
     let mut stream = body.as_slice();
-    let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
+    let passed =
+        Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &options, &find);
     assert_eq!(expect_response(passed).2, "1000000");
 
     // If the leader rejects it after part of the stream was consumed, the request had no effect but
@@ -281,7 +288,8 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
     });
     let mut stream = body.as_slice();
     let find = || Lookup::There(late.leader());
-    let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
+    let passed =
+        Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &options, &find);
     assert_eq!(fate(&passed), Some(Fate::Undone), "{}", describe(passed));
     assert_eq!(late.seen().len(), 1);
 }
@@ -312,10 +320,11 @@ fn a_request_that_was_not_sent_completely_has_no_effect() {
         assert!(matches!(connection.chunk(), Ok(Some(_))));
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(30)) };
+    let options = ForwardOptions { is_transfer: true, ..options(Duration::from_secs(30)) };
     let mut stream = body.as_bytes();
     let find = || Lookup::There(broken.leader());
-    let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
+    let passed =
+        Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &options, &find);
     assert_eq!(fate(&passed), Some(Fate::Undone), "{}", describe(passed));
     assert_eq!(broken.seen().len(), 1);
 }
@@ -328,11 +337,13 @@ fn an_upload_whose_answer_is_lost_is_an_unknown_outcome() {
         while let Ok(Some(_)) = connection.chunk() {}
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { is_transfer: true, retries: 4, ..terms(Duration::from_secs(30)) };
+    let options =
+        ForwardOptions { is_transfer: true, retries: 4, ..options(Duration::from_secs(30)) };
     let body = vec![b'x'; 500_000];
     let mut stream = body.as_slice();
     let find = || Lookup::There(fake.leader());
-    let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
+    let passed =
+        Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &options, &find);
     assert_eq!(fate(&passed), Some(Fate::Unknown), "{}", describe(passed));
     assert_eq!(fake.seen().len(), 1);
 }

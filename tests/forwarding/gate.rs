@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorlite::api::forward::{Forwarder, Gate, Lookup, Outgoing, Terms, Upload};
+use quorlite::api::forward::{ForwardOptions, Forwarder, Gate, Lookup, Outgoing, Upload};
 use quorlite::api::{self, QueueSettings, QueueThread};
 use quorlite::common::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
 use quorlite::engine::export::snapshot;
 use quorlite::node::{self, Node};
 
-use crate::forwarding::support::{expect_response, leader_at, terms};
+use crate::forwarding::support::{expect_response, leader_at, options};
 
 /// A stub for the Raft message handler.
 struct Messages;
@@ -112,9 +112,9 @@ fn forward(
 ) -> (u16, Vec<(String, String)>, String) {
     let outgoing = Outgoing { method, path: target.0, query: target.1, headers: &[] };
     let is_transfer = matches!(upload, Upload::Stream(_));
-    let terms = Terms { is_transfer, ..terms(Duration::from_secs(10)) };
+    let options = ForwardOptions { is_transfer, ..options(Duration::from_secs(10)) };
     let find = || Lookup::There(leader_at(&leader.raft.to_string()));
-    expect_response(Forwarder::default().pass_on(outgoing, upload, &terms, &find))
+    expect_response(Forwarder::default().pass_on(outgoing, upload, &options, &find))
 }
 
 #[test]

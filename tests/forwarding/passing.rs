@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorlite::api::forward::{Forwarder, Lookup, Outgoing, SecretHeader, Upload};
 use quorlite::common::http::Method;
 
-use crate::forwarding::support::{FakeLeader, execute, expect_response, header, terms};
+use crate::forwarding::support::{FakeLeader, execute, expect_response, header, options};
 
 #[test]
 fn the_request_arrives_unchanged_with_the_clients_credentials() {
@@ -69,9 +69,9 @@ fn every_status_and_method_passes() {
     let ask = |method, path, body: &[u8]| {
         let outgoing = Outgoing { method, path, query: "", headers: &[] };
         let upload = Upload::Bytes(body, None);
-        let terms = terms(Duration::from_secs(30));
+        let options = options(Duration::from_secs(30));
         let find = || Lookup::There(fake.leader());
-        expect_response(forwarder.pass_on(outgoing, upload, &terms, &find))
+        expect_response(forwarder.pass_on(outgoing, upload, &options, &find))
     };
     assert_eq!(ask(&Method::Delete, "/remove", b"{\"id\":\"2\"}").2, "{\"id\":\"2\"}");
     assert_eq!(ask(&Method::Post, "/leader", b"").0, 200);
@@ -103,9 +103,9 @@ fn unusual_query_strings_keep_their_meaning() {
         ("q='?'/:@!$", "GET /forward/db/query?q='?'/:@!$ HTTP/1.1"),
     ] {
         let outgoing = Outgoing { method: &Method::Get, path: "/db/query", query, headers: &[] };
-        let terms = terms(Duration::from_secs(30));
+        let options = options(Duration::from_secs(30));
         let find = || Lookup::There(fake.leader());
-        expect_response(forwarder.pass_on(outgoing, Upload::Bytes(&[], None), &terms, &find));
+        expect_response(forwarder.pass_on(outgoing, Upload::Bytes(&[], None), &options, &find));
         let seen = fake.seen();
         assert_eq!(seen.last().unwrap().head.lines().next(), Some(wanted));
     }

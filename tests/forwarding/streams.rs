@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorlite::api::forward::{Forwarder, Leader, Lookup, Outgoing, Passed, Terms, Upload};
+use quorlite::api::forward::{ForwardOptions, Forwarder, Leader, Lookup, Outgoing, Passed, Upload};
 use quorlite::common::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
 
-use super::support::{FakeLeader, describe, header, terms};
+use super::support::{FakeLeader, describe, header, options};
 use crate::support::alone;
 
 /// Larger than any buffer between the client and the leader.
@@ -41,9 +41,9 @@ impl Handler for FollowerHandler {
             Method::Post => Upload::Stream(body),
             _ => Upload::Bytes(&[], None),
         };
-        let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(30)) };
+        let options = ForwardOptions { is_transfer: true, ..options(Duration::from_secs(30)) };
         let find = || Lookup::There(self.leader.clone());
-        match self.forwarder.pass_on(outgoing, upload, &terms, &find) {
+        match self.forwarder.pass_on(outgoing, upload, &options, &find) {
             Passed::Answer(reply) => reply,
             other => Reply {
                 status: 500,

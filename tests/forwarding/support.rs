@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use quorlite::api::forward::{Fate, Forwarder, Leader, Lookup, Outgoing, Passed, Terms, Upload};
+use quorlite::api::forward::{
+    Fate, ForwardOptions, Forwarder, Leader, Lookup, Outgoing, Passed, Upload,
+};
 use quorlite::common::http::{Content, Method};
 
 /// A request as the scripted leader received it.
@@ -134,8 +136,8 @@ pub(crate) fn header<'h>(head: &'h str, name: &str) -> Option<&'h str> {
     })
 }
 
-pub(crate) fn terms(timeout: Duration) -> Terms {
-    Terms { timeout, retries: 0, is_transfer: false, watch: None }
+pub(crate) fn options(timeout: Duration) -> ForwardOptions {
+    ForwardOptions { timeout, retries: 0, is_transfer: false, watch: None }
 }
 
 /// Forwards `body` to `/db/execute?timings` on the leader that `find` returns.
@@ -153,7 +155,7 @@ pub(crate) fn execute(forwarder: &Forwarder, body: &str, find: &dyn Fn() -> Look
         headers: &headers,
     };
     let upload = Upload::Bytes(body.as_bytes(), None);
-    forwarder.pass_on(outgoing, upload, &terms(Duration::from_secs(30)), find)
+    forwarder.pass_on(outgoing, upload, &options(Duration::from_secs(30)), find)
 }
 
 /// Returns the response's status, headers and body. Panics if there is no response.

@@ -7,7 +7,7 @@ use std::io::Read as _;
 use rusqlite::Connection;
 
 use super::invariants::read_state;
-use super::node::{PendingPin, RunningNode};
+use super::node::{PendingSnapshot, RunningNode};
 use super::world::World;
 use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::snapshot::{self, Snapshot};
@@ -23,17 +23,20 @@ const PINNED_MAX: u64 = 1_000;
 const BYTES_PER_MILLISECOND: u64 = 500;
 
 pub(super) enum BackupState {
-    Requested(PendingPin),
+    Requested(PendingSnapshot),
     Open { index: Index, pages: Box<Pages>, until: u64 },
 }
 
 impl RunningNode {
     /// Asks the writer for a snapshot.
-    pub(super) fn pin(&self) -> PendingPin {
+    pub(super) fn take_snapshot(&self) -> PendingSnapshot {
         let inner = &self.parts.handle.inner;
         let connection = snapshot::connect(&inner.readers.path()).expect("the database opens");
         let (reply, pinned) = oneshot::channel();
-        inner.writer.send(WriterMessage::Pin { connection, reply }).expect("the writer is there");
+        inner
+            .writer
+            .send(WriterMessage::Snapshot { connection, reply })
+            .expect("the writer is there");
         pinned
     }
 }
@@ -58,7 +61,7 @@ impl World {
         running.backup = match running.backup.take() {
             None if self.now >= self.backs_up_at && self.random.chance(10) => {
                 self.backs_up_at = self.now + PINNED_MAX;
-                Some(BackupState::Requested(running.pin()))
+                Some(BackupState::Requested(running.take_snapshot()))
             }
             Some(BackupState::Requested(pinning)) if pinning.has_message() => {
                 let pinned = pinning.recv().expect("it is there");

@@ -43,7 +43,7 @@ pub(super) const ELECTION: u64 = 1_000;
 const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
-pub(super) type PendingPin =
+pub(super) type PendingSnapshot =
     oneshot::Receiver<Result<crate::engine::export::snapshot::Snapshot, Fault>>;
 
 /// A peer that is waiting for this node's response.
@@ -64,7 +64,7 @@ pub(super) struct RunningNode {
     pub(super) background: Background,
     pub(super) waiting_peers: Vec<WaitingPeer>,
     /// Snapshots requested from the writer, with their recipients.
-    snapshots: Vec<(NodeId, (Term, Option<HistoryTag>), PendingPin)>,
+    snapshots: Vec<(NodeId, (Term, Option<HistoryTag>), PendingSnapshot)>,
     pub(super) backup: Option<BackupState>,
     pub(super) next_tick: u64,
     /// The writer is running a statement or waiting for the disk until this time.
@@ -287,7 +287,7 @@ impl Node {
                     None => continue,
                 },
                 OutboxItem::FullSnapshot(term, tag) => {
-                    running.snapshots.push((to, (term, tag), running.pin()));
+                    running.snapshots.push((to, (term, tag), running.take_snapshot()));
                     continue;
                 }
                 OutboxItem::Probe => Packet::Probe,

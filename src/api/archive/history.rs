@@ -20,7 +20,7 @@ use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Ancestor;
 use crate::engine::history::{self, LoggedStatement};
 use crate::node::{Handle, Level};
-use crate::recovery::backup::Board;
+use crate::recovery::backup::BackupHandle;
 use crate::recovery::restore::{
     Archive, ArchiveAnswer, ArchiveError, ClusterOrigin, HistoryAnswer, LockedEntries, Point,
 };
@@ -44,8 +44,8 @@ const FORWARD_MAX: Duration = Duration::from_secs(5);
 pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     ensure_current(call)?;
-    let board = source::archives(call);
-    let archive = board.map(|board| source::cluster_archive(call, board, &Stop::default()));
+    let backups = source::archives(call);
+    let archive = backups.map(|backups| source::cluster_archive(call, backups, &Stop::default()));
     // An unreachable backup target must not prevent listing the writes in the undo log.
     let (archive, archive_error) = match (archive.transpose(), call.node.oldest_undo_point()) {
         (Ok(None), None) if !call.node.undo_log().limits().is_on() => {
@@ -91,7 +91,7 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let local = call.node.oldest_undo_point().map(Point::from);
     let oldest = archive.iter().map(Archive::first).chain(local).min_by_key(|point| point.entry);
-    let timelines = board.map(Board::timelines).unwrap_or_default();
+    let timelines = backups.map(BackupHandle::timelines).unwrap_or_default();
     let response = ArchiveAnswer {
         changes: page.changes,
         next: page.next,

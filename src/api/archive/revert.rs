@@ -275,7 +275,7 @@ fn newest_commands(call: &RouteCall<'_, '_>) -> NodeResult<NewestCommands> {
 /// specifies a different timeline.
 fn check_timeline(call: &RouteCall<'_, '_>) -> Result<String, ApiError> {
     let local = source::local_timeline(call.api);
-    let archived = source::archives(call).and_then(|board| board.own_timeline().ok());
+    let archived = source::archives(call).and_then(|backups| backups.own_timeline().ok());
     let expected_tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
     if [None, Some("*"), Some(&local), archived.as_deref()].contains(&expected_tag) {
         Ok(archived.unwrap_or(local))

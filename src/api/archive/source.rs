@@ -26,7 +26,7 @@ use crate::engine::state_pages::StatePages;
 use crate::engine::undo_log::{UndoError, UndoPoint, UndoReader};
 use crate::engine::virtual_file::VirtualDatabase;
 use crate::node::{EarlierState, Level};
-use crate::recovery::backup::Board;
+use crate::recovery::backup::BackupHandle;
 use crate::recovery::restore::{
     Archive, ArchiveError, Downloads, Moment, Point, SourceChoice, SourceFacts, Step, choose_source,
 };
@@ -90,9 +90,9 @@ pub(super) fn check(database: &VirtualDatabase) -> Result<(), ApiError> {
 
 /// Returns the backup targets, if one of them has an archive and the request does not forbid its
 /// use.
-pub(super) fn archives<'a>(call: &RouteCall<'a, '_>) -> Option<&'a Board> {
-    let board = call.api.settings.backups.as_ref()?;
-    (board.has_archive() && !call.has(QueryFlag::NoArchive)).then_some(board)
+pub(super) fn archives<'a>(call: &RouteCall<'a, '_>) -> Option<&'a BackupHandle> {
+    let backups = call.api.settings.backups.as_ref()?;
+    (backups.has_archive() && !call.has(QueryFlag::NoArchive)).then_some(backups)
 }
 
 /// Returns the name of the timeline (the sequence of log entries) that the undo log belongs to.
@@ -108,8 +108,8 @@ pub(in crate::api) fn find(
 ) -> Result<StateSource, ApiError> {
     Ok(match plan(call, moment, archives(call))? {
         ChosenSource::Local(local) => StateSource::Local(local.undo_log),
-        ChosenSource::Archive(board, refusal) => {
-            StateSource::Archive(Box::new(open_archive(call, board, moment, refusal, stop)?))
+        ChosenSource::Archive(backups, refusal) => {
+            StateSource::Archive(Box::new(open_archive(call, backups, moment, refusal, stop)?))
         }
     })
 }
@@ -136,9 +136,9 @@ pub(in crate::api) fn open(
             let timeline = format!("{}.{:x}", local_timeline(call.api), point.time);
             (timeline, point, Arc::new(database), None)
         }
-        ChosenSource::Archive(board, refusal) => {
+        ChosenSource::Archive(backups, refusal) => {
             let mut guard = call.api.temp_db.lock(call.params.timeout())?;
-            let state = find_or_build(call, board, moment, refusal, &mut guard)?;
+            let state = find_or_build(call, backups, moment, refusal, &mut guard)?;
             (state.timeline, state.point, state.database, Some(guard))
         }
     };
@@ -169,14 +169,14 @@ pub(in crate::api) fn history_page(api: &Api, last: u64) -> Result<HistoryPage, 
 enum ChosenSource<'a> {
     Local(LocalMoment),
     /// The archive, with the error that the request would get if there were no archive.
-    Archive(&'a Board, Option<ApiError>),
+    Archive(&'a BackupHandle, Option<ApiError>),
 }
 
 /// Chooses the source for `moment`, copying undo records from other members if that helps.
 fn plan<'a>(
     call: &RouteCall<'_, '_>,
     moment: Moment,
-    archives: Option<&'a Board>,
+    archives: Option<&'a BackupHandle>,
 ) -> Result<ChosenSource<'a>, ApiError> {
     if moment == Moment::Before(0) {
         return Err(ApiError::Text(
@@ -199,14 +199,14 @@ fn plan<'a>(
             SourceFacts { moment, local, is_current, has_asked_members: has_asked, has_archive };
         let choice = choose_source(&facts);
         // A rollback begins a new term, and leaves no trace in the undo log of the writes it lost.
-        if let (SourceChoice::Local, Moment::At(time), Ok(local), Some(board)) =
+        if let (SourceChoice::Local, Moment::At(time), Ok(local), Some(backups)) =
             (choice, moment, &lookup, archives)
             && local
                 .undo_log
                 .is_between_terms(UndoPoint { entry: local.point.entry, time: local.point.time })
         {
             leadership.as_ref().map_err(|_| ApiError::NotLeader)?;
-            board.check_no_fork(call.node, local.point, time)?;
+            backups.check_no_fork(call.node, local.point, time)?;
         }
         let lookup = lookup.map_err(|error| match error {
             UndoError::Off if call.node.undo_log().limits().is_on() => {
@@ -220,8 +220,8 @@ fn plan<'a>(
                 (has_asked, peers) =
                     (true, borrowing::extend_undo_log(call.api, moment, &*call.gone()));
             }
-            (SourceChoice::Archive, Some(board)) => {
-                return Ok(ChosenSource::Archive(board, lookup.err()));
+            (SourceChoice::Archive, Some(backups)) => {
+                return Ok(ChosenSource::Archive(backups, lookup.err()));
             }
             (SourceChoice::Local | SourceChoice::Archive, _) => {
                 return lookup.map(ChosenSource::Local);
@@ -296,10 +296,10 @@ fn undo_error_to_api(error: UndoError, peers: &PeerUndoLogs) -> ApiError {
 /// request.
 pub(super) fn cluster_archive(
     call: &RouteCall<'_, '_>,
-    board: &Board,
+    backups: &BackupHandle,
     stop: &Stop,
 ) -> Result<Archive, ArchiveError> {
-    let (archive, disk) = (board.archive_of(&board.own_timeline()?, stop)?, call.node.disk());
+    let (archive, disk) = (backups.archive_of(&backups.own_timeline()?, stop)?, call.node.disk());
     // The download cache must not use up the free space that writes need.
     if disk.free_bytes / 2 < disk.free_bytes_min {
         return Ok(archive);
@@ -311,12 +311,12 @@ pub(super) fn cluster_archive(
 /// whichever source begins earlier.
 fn open_archive(
     call: &RouteCall<'_, '_>,
-    board: &Board,
+    backups: &BackupHandle,
     moment: Moment,
     refusal: Option<ApiError>,
     stop: &Stop,
 ) -> Result<Archive, ApiError> {
-    let archive = cluster_archive(call, board, stop)?;
+    let archive = cluster_archive(call, backups, stop)?;
     let first = archive.first();
     match refusal {
         Some(ApiError::TooOld(oldest, message))
@@ -335,19 +335,19 @@ pub(super) const REBUILD_ELSEWHERE: &str = "run quorlite with --from on another 
 /// it.
 fn find_or_build(
     call: &RouteCall<'_, '_>,
-    board: &Board,
+    backups: &BackupHandle,
     moment: Moment,
     refusal: Option<ApiError>,
     guard: &mut TempGuard,
 ) -> Result<RebuiltState, ApiError> {
     // An entry number identifies the state without a request to the backup target.
     if let Moment::Before(next @ 1..) = moment
-        && let Some(state) = guard.find(&board.own_timeline()?, next - 1)
+        && let Some(state) = guard.find(&backups.own_timeline()?, next - 1)
     {
         return Ok(state);
     }
     let stop = Stop::default();
-    let archive = open_archive(call, board, moment, refusal, &stop)?;
+    let archive = open_archive(call, backups, moment, refusal, &stop)?;
     let timeline = archive.timeline().to_owned();
     let (point, _) =
         archive.locate_confirmed(moment, |entry, time| was_idle(call.api, entry, time))?;

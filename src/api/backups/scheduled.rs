@@ -1,5 +1,5 @@
-//! The routes for scheduled backups. The leader serves them, through the `Board` that holds the
-//! state of all backup targets (the configured destinations).
+//! The routes for scheduled backups. The leader serves them, through the `BackupHandle` that holds
+//! the state of all backup targets (the configured destinations).
 //!
 //! * `/backups` lists the backups at the targets (GET), or takes a backup immediately (POST).
 //! * `/backups/sync` waits until the targets have all acknowledged writes.
@@ -22,24 +22,24 @@ use crate::recovery::restore::PinName;
 const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
 
 pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    if let Some(board) = &call.api.settings.backups
+    if let Some(backups) = &call.api.settings.backups
         && call.request.method == Method::Post
     {
         let refusal = |reason| ApiError::Text(409, format!("no backup was taken: {reason}"));
-        board.prepare_on_demand().map_err(refusal)?;
+        backups.prepare_on_demand().map_err(refusal)?;
     }
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let no_target_reply = || no_target(call);
-    let board = call.api.backups().ok_or_else(no_target_reply)?;
+    let backups = call.api.backups().ok_or_else(no_target_reply)?;
     let keep_waiting = || call.node.is_leader() && !call.request.client.is_gone();
     let (is_empty, response) = if call.request.method == Method::Post {
         // Without this wait, an outdated database could be reported as unchanged since its last
         // backup.
         call.node.await_acknowledged(call.params.timeout())?;
-        let taken = board.take_now(&keep_waiting);
+        let taken = backups.take_now(&keep_waiting);
         (taken.targets.is_empty(), call.json(&json!(taken)))
     } else {
-        let listed = board.inventory(call.node, || {
+        let listed = backups.inventory(call.node, || {
             // A new leader that has not applied all entries yet would appear to have lost them.
             call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
             DataVersion::from_tag(&call.node.content_tag(), &call.node.lineage().1)
@@ -56,8 +56,8 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 pub(in crate::api) fn claim(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    let board = call.api.backups().ok_or_else(|| no_target(call))?;
-    let response = board.claim(&|| call.node.is_leader() && !call.request.client.is_gone());
+    let backups = call.api.backups().ok_or_else(|| no_target(call))?;
+    let response = backups.claim(&|| call.node.is_leader() && !call.request.client.is_gone());
     let has_failed = response.targets.iter().any(|target| target.error.is_some());
     Ok(call.served(Reply {
         status: if has_failed { 424 } else { 200 },
@@ -76,19 +76,19 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
         reply::text(400, &format!(r#"the body must be {{"name": "NAME"}}: {error}"#))
     })?;
     let is_new = call.request.method == Method::Post;
-    if is_new && let Some(board) = &call.api.settings.backups {
+    if is_new && let Some(backups) = &call.api.settings.backups {
         let refusal = |reason| ApiError::Text(409, format!("no backup was taken: {reason}"));
-        board.prepare_on_demand().map_err(refusal)?;
+        backups.prepare_on_demand().map_err(refusal)?;
     }
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
-    let board = call.api.backups().ok_or_else(|| no_target(call))?;
+    let backups = call.api.backups().ok_or_else(|| no_target(call))?;
     let response = if is_new {
         // Queued writes are acknowledged before they reach the database, so flush them into the
         // backup.
         let FlushedQueues { warnings, .. } = flush_queues(call)?;
         call.node.await_acknowledged(call.params.timeout())?;
         let mut response =
-            board.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone());
+            backups.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone());
         if let Ok(response) = &mut response
             && let Some(first) = response.targets.iter_mut().find(|target| target.error.is_none())
             && !warnings.is_empty()
@@ -99,7 +99,7 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
         response
     } else {
-        board.unpin(&name)
+        backups.unpin(&name)
     };
     let response = response.map_err(|refusal| reply::text(409, &refusal.to_string()))?;
     response.targets.first().ok_or_else(|| no_target(call))?;
@@ -114,7 +114,7 @@ fn no_target(call: &RouteCall<'_, '_>) -> Reply {
         .settings
         .backups
         .as_ref()
-        .and_then(|board| board.not_run(None))
+        .and_then(|backups| backups.not_run(None))
         .map(|finding| finding.text);
     let reason = unusable.as_deref().unwrap_or(NO_TARGET);
     reply::text(409, &format!("the leader takes no scheduled backups: {reason}"))
@@ -123,8 +123,8 @@ fn no_target(call: &RouteCall<'_, '_>) -> Reply {
 /// Lists the backups that are being sent or read back, each with its bytes so far.
 pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
-    let board = call.api.backups().ok_or_else(|| no_target(call))?;
-    Ok(call.served(call.json(&json!(board.transfers()))))
+    let backups = call.api.backups().ok_or_else(|| no_target(call))?;
+    Ok(call.served(call.json(&json!(backups.transfers()))))
 }
 
 /// Flushes the write queues of all members, and waits until the targets have all acknowledged
@@ -135,7 +135,7 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let request = parse_sync_request(&body.bytes).ok_or_else(malformed)?;
     let labels = &request.read_back;
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
-    let board = call.api.settings.backups.as_ref().ok_or_else(|| no_target(call))?;
+    let backups = call.api.settings.backups.as_ref().ok_or_else(|| no_target(call))?;
     let FlushedQueues { warnings, losses } =
         if labels.is_empty() { flush_queues(call)? } else { FlushedQueues::default() };
     let changed = || reply::text(503, "the leader or its targets have changed: ask again");
@@ -144,12 +144,12 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.node.wait_applied(call.params.timeout()).map_err(|error| reply::text(503, &error))?;
     // An invalid configuration file may define further targets, so it fails a sync of all targets.
     // It does not affect targets that are stored in the cluster state and requested by label.
-    if let (Err(error), []) = (board.reload(), &labels[..]) {
+    if let (Err(error), []) = (backups.reload(), &labels[..]) {
         return Ok(reply::text(409, &error.to_string()));
     }
     let keep_waiting =
         || call.node.is_leader() && call.node.term() == term && !call.request.client.is_gone();
-    let targets = board.sync(call.node, &request, &keep_waiting).ok_or_else(changed)?;
+    let targets = backups.sync(call.node, &request, &keep_waiting).ok_or_else(changed)?;
     if targets.len() < labels.len() {
         let message = "the cluster has no target with such a label: see quorlite backups targets";
         return Ok(reply::text(409, message));

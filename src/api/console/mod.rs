@@ -16,7 +16,7 @@ use crate::common::auth::{
 };
 use crate::common::http::{Reply, Request};
 use crate::common::util::packed::{PackedText, include_packed};
-use crate::recovery::backup::Board;
+use crate::recovery::backup::BackupHandle;
 
 /// The Content Security Policy: only the console's own files run, no string can be turned into
 /// markup, and no other page can frame the console.
@@ -123,7 +123,7 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
         "user": user,
         "has_users": users.is_some(),
         "permissions": granted.collect::<Vec<_>>(),
-        "has_archive": call.api.settings.backups.as_ref().is_some_and(Board::has_archive),
+        "has_archive": call.api.settings.backups.as_ref().is_some_and(BackupHandle::has_archive),
         "is_alone": nodes.members.len() == 1,
         "has_leader": nodes.leader.is_some(),
     });

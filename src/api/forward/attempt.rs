@@ -13,7 +13,7 @@ use ureq::{Body, BodyReader, Error, RequestBuilder, SendBody};
 use super::connection::SendSignals;
 use super::pool::{LeaderPool, PooledAgent};
 use super::retry::{AttemptFacts, Fate};
-use super::{Outgoing, SecretHeader, Terms, Upload, headers};
+use super::{ForwardOptions, Outgoing, SecretHeader, Upload, headers};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::tls;
 use crate::node::KEY_HEADER;
@@ -42,19 +42,19 @@ pub(super) struct ForwardAttempt<'r> {
     /// The cluster key.
     pub(super) key: Option<Arc<str>>,
     pub(super) outgoing: Outgoing<'r>,
-    pub(super) terms: &'r Terms,
+    pub(super) options: &'r ForwardOptions,
 }
 
 impl ForwardAttempt<'_> {
     /// Sends the request and waits for the response to start.
     pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, AttemptError> {
-        let link = if self.terms.is_transfer {
+        let link = if self.options.is_transfer {
             self.pool.new_agent(true)
         } else {
             self.pool.take(self.address)
         };
         let is_upload = matches!(upload, Upload::Stream(_));
-        let watch = self.terms.watch.clone();
+        let watch = self.options.watch.clone();
         link.signals.begin(is_upload, watch.map(|watch| (watch, self.address.to_owned())));
         let mut sent = SendProgress::default();
         let response = match self.send(&link, upload, &mut sent) {
@@ -135,8 +135,8 @@ impl ForwardAttempt<'_> {
         if let Some(key) = &self.key {
             builder = builder.header(KEY_HEADER, &**key);
         }
-        let remaining = self.terms.timeout;
-        let total = (!self.terms.is_transfer).then_some(remaining);
+        let remaining = self.options.timeout;
+        let total = (!self.options.is_transfer).then_some(remaining);
         builder
             .config()
             .timeout_connect(Some(CONNECT_MAX.min(remaining)))

@@ -103,7 +103,7 @@ pub enum Upload<'u> {
 
 /// Timeout and retry settings for forwarding.
 #[derive(Clone)]
-pub struct Terms {
+pub struct ForwardOptions {
     /// Time allowed until the response starts, or for a transfer until the transfer starts.
     pub timeout: Duration,
     /// Attempts in addition to the default two. [`Fate`] decides whether a retry is safe.
@@ -191,11 +191,11 @@ impl Forwarder {
         &self,
         outgoing: Outgoing<'_>,
         mut upload: Upload<'_>,
-        terms: &Terms,
+        options: &ForwardOptions,
         find: &dyn Fn() -> Lookup,
     ) -> Passed {
-        let deadline = Instant::now() + terms.timeout;
-        let mut budget = RetryBudget::new(terms.retries);
+        let deadline = Instant::now() + options.timeout;
+        let mut budget = RetryBudget::new(options.retries);
         let mut lookup = find();
         loop {
             let leader = match lookup {
@@ -210,7 +210,7 @@ impl Forwarder {
                 secret: self.secret.as_ref(),
                 key: self.key.header(),
                 outgoing,
-                terms: &Terms { timeout: remaining, ..terms.clone() },
+                options: &ForwardOptions { timeout: remaining, ..options.clone() },
             };
             let AttemptError { fate, message } = match attempt.run(&mut upload) {
                 Ok(reply) => {

@@ -25,12 +25,13 @@ use crate::common::stats::latency::{self, LatencySnapshot, RequestClass};
 use crate::common::stats::{self, Sample};
 use crate::common::util::packed::PackedText;
 use crate::node::{Cluster, Status};
-use crate::recovery::backup::Board;
+use crate::recovery::backup::BackupHandle;
 
 /// Content type of the Prometheus text format.
 pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The licences of this program and of its dependencies, as collected by `scripts/packaging/licenses`.
+/// The licences of this program and of its dependencies, as collected by
+/// `scripts/packaging/licenses`.
 const LICENSES: PackedText = PackedText(include_bytes!("../licenses.txt.gz"));
 
 /// Group name of the listener's counters.
@@ -158,7 +159,8 @@ pub(in crate::api) fn metrics(call: &mut RouteCall<'_, '_>) -> RouteResult {
     push_findings(&mut text, &findings);
     push_member_problems(&mut text, &judgement);
     push_latencies(&mut text);
-    for (name, help, values) in call.api.backups().into_iter().flat_map(Board::target_gauges) {
+    for (name, help, values) in call.api.backups().into_iter().flat_map(BackupHandle::target_gauges)
+    {
         push_header(&mut text, &format!("quorlite_{name}"), help, "gauge");
         for (label, value) in values {
             let label = escape_label(&label);
@@ -312,7 +314,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
 
 /// Returns the automatic backup gauges. Unknown ages are omitted, so alerts can test for absence.
 fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
-    let Some(gauges) = api.backups().map(Board::gauges) else {
+    let Some(gauges) = api.backups().map(BackupHandle::gauges) else {
         return Vec::new();
     };
     let failures = u64::from(gauges.failures);
@@ -329,7 +331,7 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
         ),
     ];
     all.extend(ages.into_iter().filter_map(|(name, help, age)| Some((name, help, age?.as_secs()))));
-    all.extend(api.settings.backups.iter().flat_map(Board::archive_gauges));
+    all.extend(api.settings.backups.iter().flat_map(BackupHandle::archive_gauges));
     all
 }
 

@@ -20,7 +20,7 @@ use crate::common::os::network::is_loopback;
 use crate::common::settings::Setting;
 use crate::common::util::advice::advice;
 use crate::integrations::cdc;
-use crate::recovery::backup::{Board, TargetSpec};
+use crate::recovery::backup::{BackupHandle, TargetSpec};
 
 /// The request body of `/node/overview`. Release 0.6.0 ignores it, and always checks its backup
 /// targets.
@@ -95,7 +95,7 @@ fn report(api: &Api) -> Value {
     let mut report = json!(report);
     // Only the leader reports on the backup targets, because a follower's information dates from
     // when it last led.
-    report["backups"] = json!(if leads { backups.map(Board::overview) } else { None });
+    report["backups"] = json!(if leads { backups.map(BackupHandle::overview) } else { None });
     report["cdc"] = section(api, "cdc");
     report
 }
@@ -106,7 +106,7 @@ fn local_findings(api: &Api) -> Vec<Finding> {
     let mut all = api.node.directory_findings();
     all.extend(api.node.monitor().removed_node_finding());
     all.extend(api.server_findings.get().into_iter().flat_map(|find| find()));
-    all.extend(api.settings.backups.iter().flat_map(Board::local_findings));
+    all.extend(api.settings.backups.iter().flat_map(BackupHandle::local_findings));
     all.extend(api.all_users.file_findings());
     all.extend(cleartext_finding(api));
     all.extend(api.blocked_writes());
@@ -155,13 +155,13 @@ fn is_open(api: &Api) -> bool {
 
 /// Describes the configuration files and backup targets that are not in effect on this node.
 fn file_errors(api: &Api) -> Vec<String> {
-    let (pending, board) = (section(api, "restart_needed"), api.settings.backups.as_ref());
-    let backup_status = board.map(Board::status).unwrap_or_default();
+    let (pending, backups) = (section(api, "restart_needed"), api.settings.backups.as_ref());
+    let backup_status = backups.map(BackupHandle::status).unwrap_or_default();
     let texts = pending.as_object().into_iter().flat_map(Map::values);
     let texts = texts.chain([&backup_status["file_error"]]).filter_map(Value::as_str);
     let refused = api.settings.users.as_ref().and_then(|users| users.state().refused);
     let users_error = refused.map(|(_, error)| format!("its users file was rejected: {error}"));
-    let unusable = board.and_then(|board| board.not_run(None)).map(|finding| finding.text);
+    let unusable = backups.and_then(|backups| backups.not_run(None)).map(|finding| finding.text);
     let outdated = os::lock(&api.local_facts.founder.warning).clone();
     texts.map(str::to_owned).chain(users_error).chain(unusable).chain(outdated).collect()
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::api::encode::results::SqlEndpoint;
-use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
+use crate::api::forward::{Fate, ForwardOptions, LeaderClient, Outgoing, Passed, Upload};
 use crate::api::guards::limits::instructions;
 use crate::api::sql::request_state::turns_keys_on;
 use crate::common::auth::{Credentials, Users};
@@ -167,9 +167,10 @@ impl BatchSender {
             headers: &headers,
         };
         let upload = Upload::Bytes(payload, Some("application/json"));
-        let terms = Terms { timeout: FORWARD_MAX, retries: 0, is_transfer: false, watch: None };
+        let options =
+            ForwardOptions { timeout: FORWARD_MAX, retries: 0, is_transfer: false, watch: None };
         let find = || self.remote.find();
-        Some(match self.remote.forwarder.pass_on(outgoing, upload, &terms, &find) {
+        Some(match self.remote.forwarder.pass_on(outgoing, upload, &options, &find) {
             Passed::Here => return None,
             Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),
             Passed::Answer(reply) => {

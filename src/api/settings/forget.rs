@@ -79,8 +79,8 @@ pub(in crate::api) fn forget(call: &mut RouteCall<'_, '_>) -> RouteResult {
 fn erase_on_members(api: &Api, entry: u64) -> BTreeMap<String, Vec<String>> {
     let began = Instant::now();
     loop {
-        if let Some(board) = &api.settings.backups {
-            board.hurry_archives();
+        if let Some(backups) = &api.settings.backups {
+            backups.hurry_archives();
         }
         let request = json!({ "forgotten": entry, "archived": api.node.archived_entry() });
         let local_response = || api.answer_undo_log_call(&request);

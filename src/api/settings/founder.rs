@@ -164,8 +164,8 @@ impl Api {
     /// that remain necessary. Returns `None` while the backup configuration file has an error; the
     /// backup subsystem reports that error and continues unchanged.
     fn fixes_after_update(&self, progress: &mut FounderProgress) -> Option<Vec<String>> {
-        let (board, state) = (self.settings.backups.as_ref()?, self.node.cluster_state().get());
-        let versions = Some((board.version(), state.settings_version()));
+        let (backups, state) = (self.settings.backups.as_ref()?, self.node.cluster_state().get());
+        let versions = Some((backups.version(), state.settings_version()));
         if progress.compared == versions {
             return Some(Vec::new());
         }
@@ -173,7 +173,7 @@ impl Api {
         if !InheritedTargets::from_state(&state).is_empty() || !inherited_values(&state).is_empty()
         {
             let files = HostConfig::without_users(self).ok()?;
-            board.reload().ok()?;
+            backups.reload().ok()?;
             fixes = files.fixes(&state);
             let copy = json!(files);
             if !fixes.is_empty() && progress.sent != copy && self.send_copy(&copy).is_some() {

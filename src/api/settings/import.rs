@@ -25,7 +25,7 @@ use crate::common::util::advice::advice;
 use crate::integrations::cdc;
 use crate::node::StateError;
 use crate::recovery::backup::{
-    Board, FileTargets, InheritedTargets, TargetChange, TargetError, TargetSpec,
+    BackupHandle, FileTargets, InheritedTargets, TargetChange, TargetError, TargetSpec,
 };
 
 const MOVED_USERS: &str = "imported users are changed and removed only with quorlite users, so \
@@ -45,14 +45,14 @@ impl HostConfig {
     /// Reads this host's backup targets and flags. Also makes the node reload its `-auto-backup`
     /// file.
     pub(super) fn without_users(api: &Api) -> Result<Self, ApiError> {
-        let file = api.settings.backups.as_ref().and_then(Board::file);
+        let file = api.settings.backups.as_ref().and_then(BackupHandle::file);
         let FileTargets { shared, mut unshared, notices, .. } =
             file.as_deref().map(FileTargets::read).transpose()?.unwrap_or_default();
-        if let Some(board) = &api.settings.backups {
+        if let Some(backups) = &api.settings.backups {
             // The cluster must not get a change that this host has not put into effect. A reload
             // error can be ignored here, because `/status` shows it.
-            board.reload().ok();
-            board.held().map_or(Ok(()), |error| Err(TargetError::Held(error)))?;
+            backups.reload().ok();
+            backups.held().map_or(Ok(()), |error| Err(TargetError::Held(error)))?;
         }
         let mut files = Self { values: api.node.setting_values().flags.clone(), ..Self::default() };
         for target in shared {

@@ -21,7 +21,7 @@ use crate::common::settings::ClusterState;
 use crate::common::util::hex;
 use crate::node::{Member, StateError};
 use crate::recovery::backup::{
-    self, BackupsReport, Board, TargetError, TargetSource, TargetSpec, TargetSummary,
+    self, BackupHandle, BackupsReport, TargetError, TargetSource, TargetSpec, TargetSummary,
 };
 
 /// The timeout for a member's response, which allows for the member rereading its file first.
@@ -47,13 +47,13 @@ struct RemoveTarget {
 
 impl Api {
     /// Returns the state of the scheduled backups, if this node has at least one target.
-    pub(in crate::api) fn backups(&self) -> Option<&Board> {
-        self.settings.backups.as_ref().filter(|board| board.has_targets())
+    pub(in crate::api) fn backups(&self) -> Option<&BackupHandle> {
+        self.settings.backups.as_ref().filter(|backups| backups.has_targets())
     }
 
     /// The targets that are in effect on this node.
     pub(crate) fn target_summaries(&self) -> Vec<TargetSummary> {
-        self.settings.backups.as_ref().map(Board::tested_summaries).unwrap_or_default()
+        self.settings.backups.as_ref().map(BackupHandle::tested_summaries).unwrap_or_default()
     }
 
     /// Validates targets that are about to be added to the cluster, and tests them on all members.

@@ -40,9 +40,9 @@ impl Api {
         for (position, target) in targets.iter_mut().enumerate() {
             *target = target.with_same_disk(request["same_disk"][position].as_bool());
         }
-        let (board, step) = (self.settings.backups.as_ref()?, TrialStep::read(request)?);
+        let (backups, step) = (self.settings.backups.as_ref()?, TrialStep::read(request)?);
         let node = self.node.cluster().id;
-        Some(json!(TargetTrial::run(board, &targets, &step, [request["trial"].as_str()?, &node])))
+        Some(json!(TargetTrial::run(backups, &targets, &step, [request["trial"].as_str()?, &node])))
     }
 
     fn ask_for_trial(&self, targets: &[TargetSpec], name: &str, step: &TrialStep) -> Trials {

@@ -118,7 +118,7 @@ pub(super) fn cancelled() -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::export::snapshot::{Limits, Pins, connect};
+    use crate::engine::export::snapshot::{Limits, OpenSnapshots, connect};
     use crate::replication::raft::EntryId;
 
     #[test]
@@ -130,8 +130,8 @@ mod tests {
             .execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE t(a); INSERT INTO t VALUES(1)")
             .unwrap();
         let limits = Limits { wal_bytes_max: 0, age_max: Duration::MAX, free_bytes_min: 0 };
-        let pins = Pins::new(limits);
-        let snapshot = connect(&live).unwrap().pin(EntryId::default(), &pins).unwrap();
+        let snapshots = OpenSnapshots::new(limits);
+        let snapshot = connect(&live).unwrap().pin(EntryId::default(), &snapshots).unwrap();
         writer.execute_batch("INSERT INTO t VALUES(2)").unwrap();
         copy(&snapshot, &copied, || true).unwrap();
         assert!(copy(&snapshot, &copied, || true).is_err(), "nothing is overwritten");
@@ -151,7 +151,7 @@ mod tests {
         let other = dir.path().join("other");
         let error = copy(&snapshot, &other, || false).unwrap_err();
         assert_eq!(error.to_string(), "the copy was given up");
-        assert!(pins.enforce(1, 0).is_some(), "a limit ends the snapshot");
+        assert!(snapshots.enforce(1, 0).is_some(), "a limit ends the snapshot");
         let ended = dir.path().join("ended");
         let error = copy(&snapshot, &ended, || true).unwrap_err().to_string();
         assert!(error.contains("cancelled") || error.contains("closed"), "{error}");

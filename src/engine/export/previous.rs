@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::pages::{Journal, Pages};
-use super::snapshot::{self, NO_LIMITS, Pins};
+use super::snapshot::{self, NO_LIMITS, OpenSnapshots};
 use crate::common::os::fs::{self, File};
 use crate::engine::files::mark::{Mark, Stamp};
 use crate::engine::files::{undo_checksum, wal};
@@ -58,7 +58,9 @@ impl Previous {
             return Ok(Self { name, stamp: Stamp::of(path)?, file: Box::new(File::open(path)?) });
         };
         let snapshot = snapshot::connect(path)
-            .and_then(|unpinned| unpinned.pin(EntryId::default(), &Pins::new(NO_LIMITS)))
+            .and_then(|connection| {
+                connection.pin(EntryId::default(), &OpenSnapshots::new(NO_LIMITS))
+            })
             .map_err(|fault| io::Error::other(fault.to_string()))?;
         let stamp = Stamp { bytes: snapshot.bytes(), ..wal_stamp };
         Ok(Self { name, stamp, file: Box::new(Pages::new(snapshot, Journal::Wal)?) })

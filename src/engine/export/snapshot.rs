@@ -2,8 +2,9 @@
 //! from a snapshot.
 //!
 //! The writer thread opens a snapshot between batches in under a millisecond. A snapshot never
-//! blocks writes, but it keeps the WAL from restarting. [`Pins`] therefore tracks all snapshots and
-//! aborts the oldest when a limit is reached. An aborted backup must fail and never look complete.
+//! blocks writes, but it keeps the WAL from restarting. [`OpenSnapshots`] therefore tracks all
+//! snapshots and aborts the oldest when a limit is reached. An aborted backup must fail and never
+//! look complete.
 //!
 //! A snapshot for another member has no age or WAL limit, because on a slow link its transfer would
 //! restart forever. Its sender aborts it if it stalls. This module aborts it only when disk space
@@ -94,15 +95,15 @@ pub struct Status {
 
 /// All open snapshots. Cheap to clone; every clone is the same registry.
 #[derive(Clone, Debug)]
-pub struct Pins {
-    shared: Arc<PinRegistry>,
+pub struct OpenSnapshots {
+    shared: Arc<SnapshotRegistry>,
 }
 
 /// A pinned, read-only state of the database at one entry.
 #[derive(Debug)]
 pub struct Snapshot {
-    pin: Arc<SnapshotPin>,
-    pins: Pins,
+    pin: Arc<OpenSnapshot>,
+    snapshots: OpenSnapshots,
     /// The applied state: the position in the log and the replicated metadata.
     standing: Standing,
     page_bytes: u32,
@@ -112,16 +113,16 @@ pub struct Snapshot {
 }
 
 #[derive(Debug)]
-struct PinRegistry {
+struct SnapshotRegistry {
     limits: Limits,
     /// The number of snapshots that a limit has aborted.
     ended: AtomicU64,
     /// Oldest first.
-    open: Mutex<Vec<Arc<SnapshotPin>>>,
+    open: Mutex<Vec<Arc<OpenSnapshot>>>,
 }
 
 /// The state of an open snapshot that is shared between its `Snapshot` and the registry.
-struct SnapshotPin {
+struct OpenSnapshot {
     since: Instant,
     /// The last entry that the snapshot includes.
     at: EntryId,
@@ -143,20 +144,20 @@ enum SnapshotSource {
 }
 
 /// Opens a connection for a snapshot. Fails if the schema cannot be read.
-pub fn connect(database: &Path) -> Result<Unpinned, Fault> {
+pub fn connect(database: &Path) -> Result<SnapshotConnection, Fault> {
     let opened = Connection::open_with_flags_and_vfs(database, READ_FLAGS, checksum_vfs::name());
     let connection = opened.and_then(configure).map_err(|error| Fault::from_sqlite(&error))?;
-    Ok(Unpinned { connection, purpose: SnapshotPurpose::Backup })
+    Ok(SnapshotConnection { connection, purpose: SnapshotPurpose::Backup })
 }
 
 /// A connection that is ready to be pinned.
 #[derive(Debug)]
-pub struct Unpinned {
+pub struct SnapshotConnection {
     connection: Connection,
     purpose: SnapshotPurpose,
 }
 
-impl Unpinned {
+impl SnapshotConnection {
     /// Marks the snapshot as one for another member, exempt from the age and WAL limits.
     #[must_use]
     pub fn for_member(self) -> Self {
@@ -168,17 +169,18 @@ impl Unpinned {
         self,
         pinned: Arc<PinnedVersion>,
         standing: Standing,
-        pins: &Pins,
+        snapshots: &OpenSnapshots,
     ) -> Snapshot {
         let (current, version) = (pinned.version(), Arc::downgrade(&pinned));
         let (pages, page_bytes) = (current.pages, current.stored.sums().page_bytes());
-        let pin = pins.add(self.purpose, standing.applied, SnapshotSource::Version(pinned, None));
-        Snapshot { pin, pins: pins.clone(), standing, page_bytes, pages, version }
+        let pin =
+            snapshots.add(self.purpose, standing.applied, SnapshotSource::Version(pinned, None));
+        Snapshot { pin, snapshots: snapshots.clone(), standing, page_bytes, pages, version }
     }
 
     /// Pins the committed state of the file, which must be that of `at`.
-    pub fn pin(self, at: EntryId, pins: &Pins) -> Result<Snapshot, Fault> {
-        Snapshot::begin(self, at, pins).map_err(|error| Fault::from_sqlite(&error))
+    pub fn pin(self, at: EntryId, snapshots: &OpenSnapshots) -> Result<Snapshot, Fault> {
+        Snapshot::begin(self, at, snapshots).map_err(|error| Fault::from_sqlite(&error))
     }
 }
 
@@ -223,18 +225,31 @@ impl Snapshot {
     /// Opens a database that nothing else changes. `index` is the Raft index of its last entry.
     pub(crate) fn open_immutable(path: &Path, index: u64) -> io::Result<Self> {
         connect(Path::new(&immutable_uri(path)))
-            .and_then(|unpinned| unpinned.pin(EntryId { term: 0, index }, &Pins::new(NO_LIMITS)))
+            .and_then(|unpinned| {
+                unpinned.pin(EntryId { term: 0, index }, &OpenSnapshots::new(NO_LIMITS))
+            })
             .map_err(|fault| io::Error::other(fault.to_string()))
     }
 
-    fn begin(unpinned: Unpinned, at: EntryId, pins: &Pins) -> rusqlite::Result<Self> {
-        let Unpinned { connection, purpose } = unpinned;
+    fn begin(
+        unpinned: SnapshotConnection,
+        at: EntryId,
+        snapshots: &OpenSnapshots,
+    ) -> rusqlite::Result<Self> {
+        let SnapshotConnection { connection, purpose } = unpinned;
         connection.execute_batch("BEGIN")?;
         let pages = connection.query_row("PRAGMA main.page_count", [], |row| row.get(0))?;
         let page_bytes = connection.query_row("PRAGMA main.page_size", [], |row| row.get(0))?;
-        let pin = pins.add(purpose, at, SnapshotSource::File(connection));
+        let pin = snapshots.add(purpose, at, SnapshotSource::File(connection));
         let standing = Standing { applied: at, ..Standing::default() };
-        Ok(Self { pin, pins: pins.clone(), standing, page_bytes, pages, version: Weak::new() })
+        Ok(Self {
+            pin,
+            snapshots: snapshots.clone(),
+            standing,
+            page_bytes,
+            pages,
+            version: Weak::new(),
+        })
     }
 
     /// Sets the applied state of a simulated node's snapshot.
@@ -349,15 +364,15 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        self.pins.lock().retain(|pin| !Arc::ptr_eq(pin, &self.pin));
+        self.snapshots.lock().retain(|pin| !Arc::ptr_eq(pin, &self.pin));
     }
 }
 
-impl Pins {
+impl OpenSnapshots {
     /// An empty registry.
     pub fn new(limits: Limits) -> Self {
         let open = Mutex::new(Vec::new());
-        Self { shared: Arc::new(PinRegistry { limits, ended: AtomicU64::new(0), open }) }
+        Self { shared: Arc::new(SnapshotRegistry { limits, ended: AtomicU64::new(0), open }) }
     }
 
     fn add(
@@ -365,10 +380,10 @@ impl Pins {
         purpose: SnapshotPurpose,
         at: EntryId,
         source: SnapshotSource,
-    ) -> Arc<SnapshotPin> {
+    ) -> Arc<OpenSnapshot> {
         let (breach, interrupt) = Default::default();
         let (since, source) = (Instant::now(), Mutex::new(Some(source)));
-        let pin = Arc::new(SnapshotPin { since, at, purpose, breach, interrupt, source });
+        let pin = Arc::new(OpenSnapshot { since, at, purpose, breach, interrupt, source });
         self.lock().push(Arc::clone(&pin));
         pin
     }
@@ -383,7 +398,7 @@ impl Pins {
         let mut live = open.iter().filter(|pin| pin.breach.get().is_none());
         let oldest = live.next()?;
         let limits = &self.shared.limits;
-        let is_backup = |pin: &&Arc<SnapshotPin>| pin.purpose == SnapshotPurpose::Backup;
+        let is_backup = |pin: &&Arc<OpenSnapshot>| pin.purpose == SnapshotPurpose::Backup;
         let oldest_backup = Some(oldest).filter(is_backup).or_else(|| live.find(is_backup));
         let (pin, breach) = if is_backup(&oldest) && wal_bytes > limits.wal_bytes_max {
             // Aborting a backup frees no WAL space while an older snapshot for a member is open.
@@ -415,7 +430,7 @@ impl Pins {
 
     /// Whether a snapshot is being sent to a member. The WAL cannot restart until it finishes.
     pub fn has_member_copy(&self) -> bool {
-        let is_live = |pin: &Arc<SnapshotPin>| pin.breach.get().is_none();
+        let is_live = |pin: &Arc<OpenSnapshot>| pin.breach.get().is_none();
         self.lock().iter().any(|pin| pin.purpose == SnapshotPurpose::Member && is_live(pin))
     }
 
@@ -435,12 +450,12 @@ impl Pins {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<SnapshotPin>>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<OpenSnapshot>>> {
         os::lock(&self.shared.open)
     }
 }
 
-impl SnapshotPin {
+impl OpenSnapshot {
     /// Closes an aborted snapshot that is not being read, for example because its thread is blocked
     /// on a slow client. A thread that is reading closes the snapshot itself.
     fn release_if_aborted(&self) {
@@ -455,7 +470,7 @@ impl SnapshotPin {
     }
 }
 
-impl fmt::Debug for SnapshotPin {
+impl fmt::Debug for OpenSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Pin(since {:?}, {:?})", self.since, self.breach.get())
     }

@@ -11,7 +11,7 @@ use super::error::{UndoError, UndoPoint};
 use super::format::{UndoKind, UndoPosition, UndoRecord};
 use super::records::UndoRecords;
 use super::segment_list::UndoLog;
-use super::state::{HistoricalPages, PinnedUndoLog};
+use super::state::{HistoricalPages, UndoLogSnapshot};
 use super::times::TimeSearch;
 use crate::common::os;
 use crate::common::util::clock_record::ClockRecord;
@@ -24,7 +24,7 @@ use crate::replication::raft::{EntryId, Index};
 /// Reads historical states. It keeps a snapshot open, as does each state that it returns. Clones
 /// share the snapshot.
 #[derive(Clone)]
-pub(crate) struct UndoReader(Arc<PinnedUndoLog>);
+pub(crate) struct UndoReader(Arc<UndoLogSnapshot>);
 
 /// A Raft entry as the undo log stores it, without its page changes.
 #[derive(Clone, Debug)]
@@ -85,7 +85,11 @@ impl UndoReader {
     pub(crate) fn new(snapshot: Snapshot, log: &Arc<UndoLog>) -> Result<Self, UndoError> {
         let newest =
             UndoPosition::new(snapshot.standing(), snapshot.page_bytes(), snapshot.pages());
-        Ok(Self(Arc::new(PinnedUndoLog::new(snapshot, newest.ok_or(UndoError::Off)?, log.view()))))
+        Ok(Self(Arc::new(UndoLogSnapshot::new(
+            snapshot,
+            newest.ok_or(UndoError::Off)?,
+            log.view(),
+        ))))
     }
 
     pub(crate) fn oldest(&self) -> UndoPoint {

@@ -30,11 +30,11 @@ const MEMORY_BYTES: usize = 8 << 20;
 /// With less memory, the index of a long undo log has so many runs that they use even more.
 const MEMORY_BYTES_MIN: usize = 256 << 10;
 
-/// The number of `PinnedUndoLog` values that exist, by which `MEMORY_BYTES` is divided.
+/// The number of `UndoLogSnapshot` values that exist, by which `MEMORY_BYTES` is divided.
 static READERS: AtomicUsize = AtomicUsize::new(0);
 
 /// A snapshot, and the undo records that lead up to it.
-pub(super) struct PinnedUndoLog {
+pub(super) struct UndoLogSnapshot {
     pub(super) snapshot: Snapshot,
     /// The position of the snapshot.
     pub(super) newest: UndoPosition,
@@ -79,7 +79,7 @@ impl KeptPages {
     }
 }
 
-impl PinnedUndoLog {
+impl UndoLogSnapshot {
     pub(super) fn new(snapshot: Snapshot, newest: UndoPosition, view: Arc<UndoView>) -> Self {
         let readers = READERS.fetch_add(1, Ordering::Relaxed) + 1;
         let bytes_max = (memory::scaled(MEMORY_BYTES) / readers).max(MEMORY_BYTES_MIN);
@@ -172,7 +172,7 @@ impl PinnedUndoLog {
     }
 }
 
-impl Drop for PinnedUndoLog {
+impl Drop for UndoLogSnapshot {
     fn drop(&mut self) {
         READERS.fetch_sub(1, Ordering::Relaxed);
     }
@@ -189,7 +189,7 @@ pub(super) fn undo_page(record: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<
 }
 
 /// The pages of the database at a position for which `reach` has succeeded.
-pub(super) struct HistoricalPages(pub(super) Arc<PinnedUndoLog>, pub(super) UndoPosition);
+pub(super) struct HistoricalPages(pub(super) Arc<UndoLogSnapshot>, pub(super) UndoPosition);
 
 impl StatePages for HistoricalPages {
     fn page_bytes(&self) -> u32 {

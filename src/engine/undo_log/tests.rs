@@ -78,16 +78,19 @@ impl UndoFixture {
         EntryId { term: 1, index: self.machine.applied().index + 1 }
     }
 
-    fn pin(&mut self) -> snapshot::Snapshot {
-        self.machine.pin(snapshot::connect(&self.machine.readers().path()).unwrap()).unwrap()
+    fn take_snapshot(&mut self) -> snapshot::Snapshot {
+        self.machine
+            .take_snapshot(snapshot::connect(&self.machine.readers().path()).unwrap())
+            .unwrap()
     }
 
     fn undo_reader(&mut self) -> UndoReader {
-        UndoReader::new(self.pin(), &self.machine.undo.log).unwrap()
+        UndoReader::new(self.take_snapshot(), &self.machine.undo.log).unwrap()
     }
 
     fn remember(&mut self) {
-        let mut backup = pages::Pages::uniform(self.pin(), pages::Journal::Wal, 0).unwrap();
+        let mut backup =
+            pages::Pages::uniform(self.take_snapshot(), pages::Journal::Wal, 0).unwrap();
         backup.read_to_end(self.states.entry(self.machine.applied().index).or_default()).unwrap();
     }
 
@@ -267,7 +270,7 @@ fn decoders_do_not_panic_on_corrupt_input() {
     let mut fixture = UndoFixture::new(dir.path());
     (0..8).for_each(|_| fixture.run_any(&mut random, &STATEMENTS[..5]));
     let mut fixture = fixture.restart();
-    drop(fixture.pin());
+    drop(fixture.take_snapshot());
     let view = fixture.machine.undo.log.view();
     let (file, listed) = (view.segments[0].file().unwrap(), &view.segments[0].listed);
     let (trailer, _) = segment::trailer(file, listed.bytes).unwrap();

@@ -78,8 +78,8 @@ fn sample(file: &Path) -> Arc<MemoryState> {
 
 fn exported(path: &Path) -> io::Result<Vec<u8>> {
     let limits = snapshot::Limits { wal_bytes_max: 0, age_max: Duration::MAX, free_bytes_min: 0 };
-    let pins = snapshot::Pins::new(limits);
-    let snapshot = snapshot::connect(path).unwrap().pin(EntryId::default(), &pins).unwrap();
+    let snapshots = snapshot::OpenSnapshots::new(limits);
+    let snapshot = snapshot::connect(path).unwrap().pin(EntryId::default(), &snapshots).unwrap();
     let mut bytes = Vec::new();
     io::copy(&mut Pages::new(snapshot, Journal::Wal)?, &mut bytes)?;
     Ok(bytes)

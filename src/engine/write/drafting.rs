@@ -571,7 +571,7 @@ mod tests {
             pauses += 1;
             if pauses == 50 {
                 let connection = snapshot::connect(&machine.readers().path()).unwrap();
-                snapshot = Some(machine.pin(connection).unwrap());
+                snapshot = Some(machine.take_snapshot(connection).unwrap());
             }
         };
         let batch = &batch(false, &["UPDATE t SET a = 2 * a"]);

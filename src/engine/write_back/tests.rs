@@ -125,7 +125,7 @@ struct Pinned {
 impl Pinned {
     fn new(world: &mut World) -> Self {
         let connection = snapshot::connect(&world.machine.marked.database()).unwrap();
-        let snapshot = world.machine.pin(connection).unwrap();
+        let snapshot = world.machine.take_snapshot(connection).unwrap();
         snapshot.read(|_| Ok(())).unwrap();
         Self { bytes: bytes_of(&snapshot), snapshot, content: world.expected() }
     }

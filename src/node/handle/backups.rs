@@ -3,7 +3,7 @@
 //! A backup reads from a pinned snapshot: a read transaction that the writer thread opens between
 //! two entries, so that it corresponds to an exact log position. Pinning takes the writer less than
 //! a millisecond. The rest runs on the caller's thread or on the backup's own threads. A shared
-//! registry of pins limits the cost of slow downloads.
+//! registry of snapshots limits the cost of slow downloads.
 //!
 //! Each backup has a tag, which consists of a content tag (the cluster name and the last entry that
 //! changed data) and the format. Equal tags mean equal content. If the tag is *strong*, the bytes
@@ -23,7 +23,7 @@ use crate::common::os;
 use crate::common::util::streams::ReaderWithPermit;
 use crate::engine::export::dump::{self, Selection};
 use crate::engine::export::pages::{Journal, Pages};
-use crate::engine::export::snapshot::{self, Pins, Unpinned};
+use crate::engine::export::snapshot::{self, OpenSnapshots, SnapshotConnection};
 use crate::engine::export::{compress, vacuum};
 use crate::engine::files::mark::Standing;
 use crate::engine::query::readers::Readers;
@@ -51,7 +51,7 @@ const COMPRESSED: &str = "-gzip";
 
 /// The reason why a snapshot could not be pinned.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum PinError {
+pub(in crate::node) enum SnapshotError {
     /// The database is too damaged to open.
     #[error(transparent)]
     Damaged(Fault),
@@ -62,8 +62,8 @@ pub(in crate::node) enum PinError {
     Stopping,
 }
 
-impl From<PinError> for BackupError {
-    fn from(error: PinError) -> Self {
+impl From<SnapshotError> for BackupError {
+    fn from(error: SnapshotError) -> Self {
         Self::Failed(error.to_string())
     }
 }
@@ -87,7 +87,7 @@ struct BackupSource {
 
 /// Tracks the running backups.
 pub(in crate::node) struct BackupTracker {
-    pins: Pins,
+    snapshots: OpenSnapshots,
     /// The number of existing `BackupSlot` permits.
     running: Arc<AtomicUsize>,
     /// The number in the name of the next vacuumed copy's temporary file.
@@ -107,25 +107,25 @@ impl Drop for BackupSlot {
 }
 
 impl BackupTracker {
-    pub(in crate::node) fn new(pins: Pins) -> Self {
-        Self { pins, running: Arc::default(), next_name: AtomicU64::new(0) }
+    pub(in crate::node) fn new(snapshots: OpenSnapshots) -> Self {
+        Self { snapshots, running: Arc::default(), next_name: AtomicU64::new(0) }
     }
 
     pub(super) fn status(&self) -> BackupsStatus {
-        let pins = self.pins.status();
+        let snapshots = self.snapshots.status();
         BackupsStatus {
-            running: pins.pinned,
-            oldest_age: pins.oldest.unwrap_or_default(),
-            ended: pins.ended,
-            wal_bytes_max: pins.limits.wal_bytes_max,
-            age_max: pins.limits.age_max,
-            free_bytes_min: pins.limits.free_bytes_min,
+            running: snapshots.pinned,
+            oldest_age: snapshots.oldest.unwrap_or_default(),
+            ended: snapshots.ended,
+            wal_bytes_max: snapshots.limits.wal_bytes_max,
+            age_max: snapshots.limits.age_max,
+            free_bytes_min: snapshots.limits.free_bytes_min,
         }
     }
 }
 
 impl Handle {
-    /// Pins a snapshot and starts streaming a backup of it.
+    /// Takes a snapshot and starts streaming a backup of it.
     pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
         self.backup_of(None, format, compress)
     }
@@ -178,10 +178,10 @@ impl Handle {
         Ok(BackupHead { id: snapshot.at(), tag, length: is_exact.then(|| snapshot.bytes()) })
     }
 
-    /// Pins a snapshot of the current database for the caller to copy.
-    pub fn pin(&self) -> Result<Content, String> {
+    /// Takes a snapshot of the current database for the caller to copy.
+    pub fn take_snapshot(&self) -> Result<Content, String> {
         refuse_damaged(self).map_err(|error| error.to_string())?;
-        let snapshot = pin(&self.inner).map_err(|error| error.to_string())?;
+        let snapshot = take_snapshot(&self.inner).map_err(|error| error.to_string())?;
         Ok(content(self, snapshot))
     }
 
@@ -201,8 +201,8 @@ fn refuse_damaged(node: &Handle) -> Result<(), BackupError> {
     node.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
 }
 
-/// Pins a snapshot and starts streaming a backup of it. Also returns the snapshot's chain checksum,
-/// which identifies its pages.
+/// Takes a snapshot and starts streaming a backup of it. Also returns the snapshot's chain
+/// checksum, which identifies its pages.
 pub(super) fn start(
     node: &Handle,
     earlier: Option<&EarlierState>,
@@ -221,8 +221,8 @@ pub(super) fn start(
     Ok((Backup { id, tag, length, source }, chain))
 }
 
-/// Opens the `earlier` state, or else pins a snapshot of the live database, and builds the backup's
-/// tag.
+/// Opens the `earlier` state, or else takes a snapshot of the live database, and builds the
+/// backup's tag.
 fn source(
     node: &Handle,
     earlier: Option<&EarlierState>,
@@ -234,7 +234,7 @@ fn source(
         return Ok(BackupSource { snapshot, tag: tag(&state.tag, format, compress) });
     }
     refuse_damaged(node)?;
-    let live = content(node, pin(&node.inner)?);
+    let live = content(node, take_snapshot(&node.inner)?);
     let uncompared = if live.snapshot.standing().is_legacy() { UNCOMPARED } else { "" };
     Ok(BackupSource { tag: tag(&live.tag, format, compress) + uncompared, snapshot: live.snapshot })
 }
@@ -324,22 +324,24 @@ pub(crate) fn is_strong_tag(tag: &str) -> bool {
     !tag.ends_with(COMPRESSED) && !tag.ends_with(UNCOMPARED)
 }
 
-pub(in crate::node) fn pin(node: &HandleInner) -> Result<snapshot::Snapshot, PinError> {
-    pin_by(&node.readers, &node.writer, |connection, reply| WriterMessage::Pin {
+pub(in crate::node) fn take_snapshot(
+    node: &HandleInner,
+) -> Result<snapshot::Snapshot, SnapshotError> {
+    take_snapshot_by(&node.readers, &node.writer, |connection, reply| WriterMessage::Snapshot {
         connection,
         reply,
     })
 }
 
 /// Opens a connection and has the writer thread begin a read transaction on it.
-pub(in crate::node) fn pin_by<T>(
+pub(in crate::node) fn take_snapshot_by<T>(
     readers: &Readers,
     writer: &Sender<WriterMessage>,
-    message: impl FnOnce(Unpinned, oneshot::Sender<Result<T, Fault>>) -> WriterMessage,
-) -> Result<T, PinError> {
+    message: impl FnOnce(SnapshotConnection, oneshot::Sender<Result<T, Fault>>) -> WriterMessage,
+) -> Result<T, SnapshotError> {
     let connection = snapshot::connect(&readers.path()).map_err(|fault| match fault.kind {
-        FaultKind::Damaged => PinError::Damaged(fault),
-        _ => PinError::Fault(fault),
+        FaultKind::Damaged => SnapshotError::Damaged(fault),
+        _ => SnapshotError::Fault(fault),
     })?;
-    Ok(ask(writer, |reply| message(connection, reply)).ok_or(PinError::Stopping)??)
+    Ok(ask(writer, |reply| message(connection, reply)).ok_or(SnapshotError::Stopping)??)
 }

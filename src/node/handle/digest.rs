@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
-use super::backups::{self, PinError};
+use super::backups::{self, SnapshotError};
 use super::{Handle, HandleInner};
 use crate::common::util::hex;
 use crate::engine::export::dump::{self, Selection};
 use crate::engine::export::snapshot::Snapshot;
-use crate::node::messages::{PinAt, WriterMessage};
+use crate::node::messages::{SnapshotAt, WriterMessage};
 use crate::node::requests::DigestError;
 use crate::node::shared::NotApplied;
 use crate::replication::raft::{EntryId, Index};
@@ -30,7 +30,7 @@ impl Handle {
             NotApplied::TimedOut => DigestError::TooEarly { applied: shared.writer.applied() },
             NotApplied::Stopping => DigestError::Stopped,
         })?;
-        Digest::compute(&self.inner, &|| backups::pin(&self.inner))
+        Digest::compute(&self.inner, &|| backups::take_snapshot(&self.inner))
     }
 }
 
@@ -56,18 +56,19 @@ impl Digest {
         wait_max: Duration,
     ) -> Result<Self, DigestError> {
         let until = Instant::now() + wait_max;
-        let message =
-            |connection, reply| WriterMessage::PinAt(PinAt { index, until, connection, reply });
-        Self::compute(node, &|| backups::pin_by(&node.readers, &node.writer, message))
+        let message = |connection, reply| {
+            WriterMessage::SnapshotAt(SnapshotAt { index, until, connection, reply })
+        };
+        Self::compute(node, &|| backups::take_snapshot_by(&node.readers, &node.writer, message))
     }
 
     fn compute(
         node: &HandleInner,
-        pin: &dyn Fn() -> Result<Snapshot, PinError>,
+        take_snapshot: &dyn Fn() -> Result<Snapshot, SnapshotError>,
     ) -> Result<Self, DigestError> {
         // The permit reserves 0 bytes, because a dump reserves its own memory.
         let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
-        let pinned = pin().map_err(|error| DigestError::Backup(error.into()))?;
+        let pinned = take_snapshot().map_err(|error| DigestError::Backup(error.into()))?;
         let failed = |error: io::Error| DigestError::Backup(error.into());
         let (id, changed) = (pinned.at(), pinned.standing().changed);
         let mut source = dump::dump(pinned, Selection::All).map_err(failed)?;

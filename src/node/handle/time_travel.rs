@@ -34,7 +34,7 @@ impl Handle {
         if !log.limits().is_on() {
             return Err(UndoError::Off);
         }
-        let snapshot = self.pin().map_err(UndoError::Unavailable)?.snapshot;
+        let snapshot = self.take_snapshot().map_err(UndoError::Unavailable)?.snapshot;
         if !log.has_written(snapshot.at().index) {
             let advice = os::space_advice(self.folder(), os::MOVE_DATA);
             let reason =

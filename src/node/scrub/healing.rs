@@ -90,7 +90,7 @@ impl Scrubber {
     }
 
     fn copy_database(&self, loss: Option<&str>) -> io::Result<PathBuf> {
-        let snapshot = backups::pin(&self.handle.inner).map_err(io::Error::other)?;
+        let snapshot = backups::take_snapshot(&self.handle.inner).map_err(io::Error::other)?;
         // The copy must not take the space that the log needs.
         let directory = self.handle.folder();
         if os::free_bytes(directory)? < snapshot.bytes() + os::margin(directory, FREE_BYTES_MIN) {

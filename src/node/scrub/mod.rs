@@ -36,7 +36,7 @@ use self::damage::FailedChecks;
 use self::error::ScrubError;
 use self::rebuild::RebuildAttempts;
 use super::handle::Handle;
-use super::handle::backups::{self, PinError};
+use super::handle::backups::{self, SnapshotError};
 use super::messages::{ScrubTask, TaskReply, WriterMessage};
 use super::settings::ScrubSettings;
 use super::status::{Comparison, ScrubReport, SharedScrub};
@@ -367,10 +367,10 @@ impl Scrubber {
         let mut attempt = 1;
         loop {
             let inner = &self.handle.inner;
-            let message = |connection, reply| WriterMessage::PinSlice { connection, reply };
-            let done = match backups::pin_by(&inner.readers, &inner.writer, message) {
+            let message = |connection, reply| WriterMessage::SnapshotSlice { connection, reply };
+            let done = match backups::take_snapshot_by(&inner.readers, &inner.writer, message) {
                 Ok(slice) => work(&slice),
-                Err(PinError::Damaged(fault)) => return Err(ScrubError::Damaged(fault)),
+                Err(SnapshotError::Damaged(fault)) => return Err(ScrubError::Damaged(fault)),
                 Err(error) => Err(std::io::Error::other(error)),
             };
             let error = match done {

@@ -21,7 +21,7 @@ use crate::engine::salvage::{self, DamagedSnapshot, SalvageError};
 use crate::engine::state_pages::StatePages;
 use crate::engine::temporary_vfs;
 use crate::node::handle::Handle;
-use crate::node::handle::backups::{self, PinError};
+use crate::node::handle::backups::{self, SnapshotError};
 use crate::node::replay::Unapplied;
 use crate::node::requests::{LoadError, ProposeError};
 use crate::node::salvage::{RemainsReplay, ReplayStart};
@@ -50,7 +50,7 @@ enum RebuildError {
     #[error("that needs {0} free bytes on the disk")]
     NoSpace(u64),
     #[error(transparent)]
-    Pin(#[from] PinError),
+    Snapshot(#[from] SnapshotError),
     #[error(transparent)]
     Files(#[from] io::Error),
     #[error(transparent)]
@@ -127,8 +127,8 @@ impl RebuildAttempts {
 
 fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
     let inner = &node.inner;
-    let pin = || backups::pin(inner).map(DamagedSnapshot);
-    let state: Arc<dyn StatePages> = Arc::new(pin()?);
+    let take_snapshot = || backups::take_snapshot(inner).map(DamagedSnapshot);
+    let state: Arc<dyn StatePages> = Arc::new(take_snapshot()?);
     if !salvage::has_all_rows(&state)? {
         return Err(RebuildError::RowsLost);
     }
@@ -139,7 +139,7 @@ fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
     }
     inner.shared.rebuild.edit().is_running = true;
     fs::create_dir_all(temp_dir)?;
-    let state = pin()?;
+    let state = take_snapshot()?;
     let applied = state.0.at().index;
     let mut remains = DatabaseRemains::from_state(&state, state.0.standing().clone(), temp_dir)?;
     drop(state);

@@ -111,8 +111,8 @@ impl Writer {
                 // wait for all of it.
                 self.saver().save_meanwhile();
             }
-            self.pin_due();
-            match self.apply_next(next, entries_max.min(self.entries_before_pin())) {
+            self.take_due_snapshots();
+            match self.apply_next(next, entries_max.min(self.entries_before_snapshot())) {
                 Ok(()) => self.clear_fault(),
                 // Retry one by one, so that a failing entry does not block earlier ones.
                 Err(fault)

@@ -342,7 +342,7 @@ impl Writer {
         let log_bytes = self.saver().bytes();
         let is_large = log_bytes.max(self.machine.wal_file_bytes()) > SMALL_BYTES;
         // A backup keeps the WAL in use, and each attempt would read all of it.
-        if !is_large || self.machine.pins().status().pinned > 0 {
+        if !is_large || self.machine.snapshots().status().pinned > 0 {
             return;
         }
         let trailing = self.tail_when_idle();

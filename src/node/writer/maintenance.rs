@@ -98,10 +98,12 @@ impl Writer {
     /// Handles a message that needs the database, and so must wait until no batch is running.
     pub(super) fn handle_message(&mut self, message: WriterMessage) {
         match message {
-            WriterMessage::Pin { .. } | WriterMessage::PinSlice { .. } => self.pin(message),
-            WriterMessage::PinAt(pin) => {
-                self.pins_at.push(pin);
-                self.pin_due();
+            WriterMessage::Snapshot { .. } | WriterMessage::SnapshotSlice { .. } => {
+                self.take_snapshot(message);
+            }
+            WriterMessage::SnapshotAt(request) => {
+                self.snapshots_at.push(request);
+                self.take_due_snapshots();
             }
             WriterMessage::ApplyHold { hold, begun } => {
                 // If the caller is gone, the hold ends soon.
@@ -153,7 +155,7 @@ impl Writer {
         // Detect a replaced data directory. Writes to open files would otherwise continue in a
         // directory that the next start does not see.
         os::fs::confirm_directory(self.machine.folder());
-        self.pin_due();
+        self.take_due_snapshots();
         self.return_memory();
         self.shared.unarchived.expire(self.shared.consensus.is_leading());
         self.saver().bodies.body_refs.expire_peer_refs();
@@ -188,7 +190,7 @@ impl Writer {
         let bytes = if wal.to_copy == 0 { 0 } else { wal.bytes };
         // Frames written before a snapshot was pinned are only a temporary peak, because the next
         // checkpoint copies them. Only a snapshot older than the last change holds the WAL back.
-        let is_outdated = self.machine.pins().has_older_than(self.machine.standing().changed);
+        let is_outdated = self.machine.snapshots().has_older_than(self.machine.standing().changed);
         let is_held_back = !self.machine.is_whole()
             && !self.machine.is_writing_back()
             && wal.to_copy > snapshot::WAL_BYTES_WORTH_FREEING;
@@ -200,7 +202,7 @@ impl Writer {
         let bytes = bytes + self.machine.spilled_bytes();
         // Cancelling reads is pointless while a snapshot for a member also pins the WAL.
         if bytes > CANCEL_READS_FACTOR * self.wal_bytes_due()
-            && !self.machine.pins().has_member_copy()
+            && !self.machine.snapshots().has_member_copy()
         {
             self.machine.readers().expel(READ_AGE_MIN);
         }
@@ -240,7 +242,7 @@ impl Writer {
         if unarchived.archived().is_some() && self.shared.consensus.is_leading() {
             for archive in unarchived.archives() {
                 let connection = snapshot::connect(&self.machine.readers().path());
-                match connection.and_then(|connection| self.machine.pin(connection)) {
+                match connection.and_then(|connection| self.machine.take_snapshot(connection)) {
                     Ok(snapshot) => unarchived.set_loaded(archive, snapshot),
                     Err(fault) => {
                         log::warn!("cannot pin the loaded database for a backup: {fault}");

@@ -42,12 +42,12 @@ mod named_settings;
 mod outbox_opener;
 mod overdue;
 mod pending;
-mod pinning;
 mod replacing;
 mod retention;
 mod running;
 mod saving;
 mod shrinking;
+mod snapshots;
 mod space_policy;
 mod sync_latency;
 mod transactions;
@@ -71,7 +71,7 @@ use self::transactions::OpenTransaction;
 use self::wear_limits::FreedSpace;
 use super::consensus::ConsensusDriver;
 use super::directory::DataDirectory;
-use super::messages::{ApplyHold, NodeChannels, PinAt, WriteHoldRequest, WriterMessage};
+use super::messages::{ApplyHold, NodeChannels, SnapshotAt, WriteHoldRequest, WriterMessage};
 use super::obstacles::Erasure;
 use super::proposals::AnswerQueue;
 use super::sessions::table::Sessions;
@@ -107,7 +107,7 @@ pub(super) struct Writer {
     /// When the last transaction of committed entries began.
     applied_at: Instant,
     /// Requests for a snapshot at an index that has not been applied yet.
-    pins_at: Vec<PinAt>,
+    snapshots_at: Vec<SnapshotAt>,
     /// Set while a repair waits for the leader's database.
     apply_pause: Option<ApplyHold>,
     /// Entries that the operator has listed to be skipped.
@@ -182,7 +182,7 @@ impl Writer {
             machine,
             retry_at: None,
             applied_at: os::now(),
-            pins_at: Vec::new(),
+            snapshots_at: Vec::new(),
             apply_pause: None,
             skipped,
             in_flight: Arc::new(()),

@@ -94,7 +94,7 @@ impl Writer {
     /// disk is nearly full, because their snapshots are then cancelled.
     pub(super) fn tail_for_snapshots(&self) -> u64 {
         let has_space =
-            self.shared.writer.disk_space().free_bytes >= self.machine.pins().free_bytes_min();
+            self.shared.writer.disk_space().free_bytes >= self.machine.snapshots().free_bytes_min();
         if !has_space {
             return 0;
         }

@@ -17,7 +17,7 @@ use super::deposed::{DraftError, watch_leadership};
 use super::detaching::DetachedUpload;
 use super::disk_space::MARGIN_BYTES;
 use super::entry::{ChangesLocation, build_entry};
-use super::{Writer, pinning};
+use super::{Writer, snapshots};
 use crate::common::os::UndoTrimming;
 use crate::common::settings::overrides_foreign_keys;
 use crate::common::util::injected_bug::{InjectedBug, planted};
@@ -370,7 +370,7 @@ impl Writer {
         let state = self.shared.writer.cluster_state.get();
         let key_table = if state.has_begun() { keys::HIDDEN } else { keys::PLAIN };
         let callback =
-            &mut pinning::statement_callback(&self.saver, watch_leadership(&self.shared));
+            &mut snapshots::statement_callback(&self.saver, watch_leadership(&self.shared));
         let mut all = Vec::with_capacity(requests.len());
         for &WriterRequest { stamp, ref job, ref options, ref work, .. } in requests {
             all.push(match job {

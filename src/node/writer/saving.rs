@@ -7,7 +7,7 @@
 //! A statement may take minutes, and votes, appends and acknowledgements must not wait for it.
 //! SQLite therefore calls back into this module between instructions (`engine::run::meanwhile`), on
 //! the writer thread, to write the log. Messages that need the database wait until the statement
-//! ends, except for requests to pin a snapshot.
+//! ends, except for requests for a snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

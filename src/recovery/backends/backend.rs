@@ -259,7 +259,7 @@ pub struct PutRequest<'a> {
 pub(crate) enum FileRole<'a> {
     /// A backup, with the state in which the caller last saw its name. The write fails if that
     /// state has changed, as far as the backend can detect it.
-    Backup(&'a Copy, &'a Seen),
+    Backup(&'a Copy, &'a FileVersion),
     /// A JSON document that describes the backups.
     Catalogue,
     /// A file of the archive. Its name begins with the archive's directory.
@@ -271,11 +271,11 @@ pub(crate) enum FileRole<'a> {
 
 impl<'a> FileRole<'a> {
     /// The precondition of the write: the state that the file's name must still be in.
-    pub(super) fn expected_state(self) -> &'a Seen {
+    pub(super) fn expected_state(self) -> &'a FileVersion {
         match self {
             Self::Backup(_, seen) => seen,
-            Self::Appended => &Seen::Absent,
-            Self::Catalogue | Self::Log => &Seen::Unknown,
+            Self::Appended => &FileVersion::Absent,
+            Self::Catalogue | Self::Log => &FileVersion::Unknown,
         }
     }
 }
@@ -299,7 +299,7 @@ pub struct Copy {
 
 /// The state of a file name when it was last checked. It is the precondition of a later write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum FileVersion {
     /// The target cannot report the state, so the write is unconditional.
     Unknown,
     /// No file had this name.

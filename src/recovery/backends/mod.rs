@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 
 #[cfg(test)]
 pub(crate) use backend::FileMetadata;
-pub use backend::{BackendError, Copy, MayReplace, Seen};
+pub use backend::{BackendError, Copy, FileVersion, MayReplace};
 pub(crate) use backend::{
     BackendKind, BackendPurpose, BoxedReader, BucketLifecycle, CATALOGUE, FileRole, LOG,
     ListedFile, PIN_PREFIX, PutRequest, StorageBackend, VERSIONS, optional,

@@ -165,7 +165,7 @@ impl BackupHost for Handle {
             return Err(BackupError::Node(self.damage().unwrap_or_else(|| reason.to_owned())));
         }
         let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
-        loaded.map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
+        loaded.map_or_else(|| Self::take_snapshot(self), Ok).map_err(BackupError::Node)
     }
 }
 

@@ -24,9 +24,9 @@ const FILE_NAME: &str = "auto-backups.json";
 
 /// The copy of the catalogue in this node's data directory.
 #[derive(Clone, Debug)]
-pub struct Keeper(PathBuf);
+pub struct LocalCatalogue(PathBuf);
 
-impl Keeper {
+impl LocalCatalogue {
     /// Refers to the catalogue in the given data directory, without reading it.
     pub fn new(data_dir: &Path) -> Self {
         Self(data_dir.join(FILE_NAME))
@@ -75,7 +75,7 @@ fn parsed(bytes: Option<&[u8]>) -> Option<Catalogue> {
 
 /// Access to the catalogue on this node and on its peers.
 pub(super) struct ReplicatedCatalogue {
-    local: Keeper,
+    local: LocalCatalogue,
     /// Identifies the command that stores the backups.
     command_hash: String,
     pub(super) peers: Option<Arc<dyn Peers>>,
@@ -84,7 +84,7 @@ pub(super) struct ReplicatedCatalogue {
 }
 
 impl ReplicatedCatalogue {
-    pub(super) fn new(local: Keeper, name: &str, command: &Value) -> Self {
+    pub(super) fn new(local: LocalCatalogue, name: &str, command: &Value) -> Self {
         let command_hash = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
         Self { local, command_hash, peers: None, is_per_command: false }
     }
@@ -125,7 +125,7 @@ impl ReplicatedCatalogue {
         Ok(())
     }
 
-    fn local_catalogue(&self, is_per_command: bool) -> Keeper {
+    fn local_catalogue(&self, is_per_command: bool) -> LocalCatalogue {
         if is_per_command { self.local.for_command(&self.command_hash) } else { self.local.clone() }
     }
 

@@ -111,7 +111,7 @@ pub(crate) use answers::{
     BackupsReport, OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome,
 };
 pub(crate) use carry::authority::InheritedAuthorities;
-pub use local_catalogue::Keeper;
+pub use local_catalogue::LocalCatalogue;
 pub(crate) use needs::BackupNeeds;
 pub(crate) use page_repair::{offer_file, offer_targets};
 pub(crate) use pinning::{PinRefusal, remove_pin};
@@ -125,7 +125,7 @@ pub(crate) use shared::summary::{TargetSource, TargetSummary, shortfalls};
 pub(crate) use shared::trial::{TargetTrial, TrialStep};
 pub(crate) use spec::TargetSpec;
 pub(crate) use startup::StartingBackups;
-pub use status::Board;
+pub use status::BackupHandle;
 pub(crate) use target_findings::target_finding;
 pub use target_status::Gauges;
 pub use thread::Thread;
@@ -150,23 +150,23 @@ use thread::TargetThreads;
 struct Configured {
     targets: Vec<(BackupPlan, target::BackupTarget)>,
     /// The shared status of all targets.
-    board: Board,
+    backups: BackupHandle,
     users: Arc<Users>,
 }
 
 impl Configured {
     fn new(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
-        let boards =
+        let statuses =
             targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
         Self {
-            board: Board::new(boards.collect()),
+            backups: BackupHandle::new(statuses.collect()),
             targets,
             users: Arc::new(Users::without_file()),
         }
     }
 
     fn archive_count(&self) -> usize {
-        self.board.archives().len()
+        self.backups.archives().len()
     }
 
     /// Starts the threads of the targets. Fails only if a thread cannot be spawned.
@@ -177,15 +177,16 @@ impl Configured {
     fn start(self, node: &Handle, peers: &Arc<dyn Peers>) -> io::Result<Thread> {
         let (progress, mut threads) =
             (ArchiveProgress::new(self.archive_count()), Thread(Vec::new()));
-        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
+        for ((plan, mut target), status) in
+            self.targets.into_iter().zip(self.backups.targets().iter())
         {
             target.attach(Arc::clone(peers));
             let (data_dir, peers) = (&target.context.folder, Arc::clone(peers));
             let (probing, probed) = Gate::closed();
             let archiving =
-                archive::start(&board.archive, data_dir, node, peers, &progress, probed.clone())?;
-            let runner = BackupRunner::new(plan, target, Box::new(node.clone()), board.clone());
-            let settings = SettingsThread::start(board, node, Arc::clone(&self.users), probed)?;
+                archive::start(&status.archive, data_dir, node, peers, &progress, probed.clone())?;
+            let runner = BackupRunner::new(plan, target, Box::new(node.clone()), status.clone());
+            let settings = SettingsThread::start(status, node, Arc::clone(&self.users), probed)?;
             threads.0.push(TargetThreads::start(runner, archiving, settings, probing)?);
         }
         Ok(threads)
@@ -194,44 +195,51 @@ impl Configured {
 
 /// Handles a peer's `backups` call: exchanges catalogues and reports the age of the last verified
 /// backup.
-pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
-    let mut answer = json!(report(board, question));
-    if let (Value::Object(fields), Value::Object(extra)) = (&mut answer, keeper.answer(question)) {
+pub fn answer(
+    backups: Option<&BackupHandle>,
+    local_catalogue: &LocalCatalogue,
+    question: &Value,
+) -> Value {
+    let mut answer = json!(report(backups, question));
+    if let (Value::Object(fields), Value::Object(extra)) =
+        (&mut answer, local_catalogue.answer(question))
+    {
         fields.extend(extra);
     }
     answer
 }
 
 /// Reports the state of the target whose `label` the request specifies, or else of all targets.
-pub(crate) fn report(board: Option<&Board>, question: &Value) -> BackupsReport {
+pub(crate) fn report(backups: Option<&BackupHandle>, question: &Value) -> BackupsReport {
     let question = BackupsQuestion::deserialize(question).unwrap_or_default();
     let (mut report, label) = (BackupsReport::default(), question.label.as_deref());
-    if let Some(board) = board
+    if let Some(backups) = backups
         && question.reloads
     {
         // The on-demand backup that follows this request fails with the error.
-        board.reload().ok();
-        (report.recipients, report.targets) = (Some(board.recipients()), Some(board.summaries()));
+        backups.reload().ok();
+        (report.recipients, report.targets) =
+            (Some(backups.recipients()), Some(backups.summaries()));
     }
-    let unusable = board.and_then(|board| board.not_run(label));
+    let unusable = backups.and_then(|backups| backups.not_run(label));
     let unusable =
         unusable.filter(|finding| finding.kind.fails(Probe::BackupAge)).map(|finding| finding.text);
-    let board = board.filter(|board| board.has_targets());
-    report.is_configured = board.is_some();
-    let board = match label {
-        Some(label) => board.and_then(|board| board.only(label)),
-        None => board.cloned(),
+    let backups = backups.filter(|backups| backups.has_targets());
+    report.is_configured = backups.is_some();
+    let backups = match label {
+        Some(label) => backups.and_then(|backups| backups.only(label)),
+        None => backups.cloned(),
     };
-    if let Some(board) = &board {
+    if let Some(backups) = &backups {
         if question.looks {
-            board.check_newest();
+            backups.check_newest();
         }
-        report.archive = board.report_to_follower(&question.archive);
+        report.archive = backups.report_to_follower(&question.archive);
     }
-    report.has_target = board.is_some();
-    report.alarm = board.as_ref().and_then(Board::alarm).or(unusable);
-    report.stalest = board.as_ref().and_then(Board::stalest);
-    let age = board.and_then(|board| board.verified_age());
+    report.has_target = backups.is_some();
+    report.alarm = backups.as_ref().and_then(BackupHandle::alarm).or(unusable);
+    report.stalest = backups.as_ref().and_then(BackupHandle::stalest);
+    let age = backups.and_then(|backups| backups.verified_age());
     report.verified_age_ms = age.and_then(|age| age.as_millis().try_into().ok());
     report
 }

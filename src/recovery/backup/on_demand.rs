@@ -38,7 +38,7 @@ pub(super) enum OnDemandError {
     Failed(String),
 }
 
-impl super::Board {
+impl super::BackupHandle {
     /// Takes a backup at each target, and brings its archive (the stored Raft log) up to date.
     pub(super) fn take_at(
         statuses: &[TargetStatus],

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::Board;
+use super::BackupHandle;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
@@ -114,8 +114,11 @@ pub(crate) fn offer_targets(
     failures
 }
 
-/// Starts the thread that repairs `node` from the current targets of `board`.
-pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<BackupRepairThread> {
+/// Starts the thread that repairs `node` from the current targets of `backups`.
+pub(super) fn start_page_repair(
+    node: Handle,
+    backups: BackupHandle,
+) -> io::Result<BackupRepairThread> {
     let (stop, temp_dir) = (Stop::default(), node.folder().join(TEMP_DIR));
     let thread = BackupRepairThread(stop.clone());
     os::spawn("healing", move || {
@@ -124,10 +127,10 @@ pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<Backup
         // `tried` holds the pages that the last attempt did not find, and when it ended.
         let (mut tried, mut intact_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
         while !stop.is_set() {
-            node.expect_pages_from_backups(tried.is_none() && board.has_targets());
+            node.expect_pages_from_backups(tried.is_none() && backups.has_targets());
             std::thread::sleep(POLL_EVERY);
             let status = node.scrub_status();
-            if status.damage.is_none() || !board.has_targets() {
+            if status.damage.is_none() || !backups.has_targets() {
                 (tried, intact_at) = (None, Instant::now());
                 continue;
             }
@@ -138,8 +141,10 @@ pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<Backup
             // Wait for a running scrub (check of all pages), which may find more pages for the same
             // download.
             if is_due && !wanted.is_empty() && !awaits_peers && status.running.is_none() {
-                tried =
-                    Some((repair_pages(&node, &board, (&temp_dir, &stop), wanted), Instant::now()));
+                tried = Some((
+                    repair_pages(&node, &backups, (&temp_dir, &stop), wanted),
+                    Instant::now(),
+                ));
                 fs::remove_dir_all(&temp_dir).ok();
             }
         }
@@ -150,7 +155,7 @@ pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<Backup
 /// Returns the pages that are still wanted.
 fn repair_pages(
     node: &Handle,
-    board: &Board,
+    backups: &BackupHandle,
     workspace: (&Path, &Stop),
     mut wanted: Vec<u32>,
 ) -> Vec<u32> {
@@ -160,7 +165,7 @@ fn repair_pages(
         vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
     } else {
         let mut locations: Vec<_> =
-            board.targets().iter().map(|target| target.plan.location()).collect();
+            backups.targets().iter().map(|target| target.plan.location()).collect();
         TargetLocation::cache_all(&mut locations, &Downloads::new(node.folder()));
         let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
         offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)

@@ -19,7 +19,7 @@ use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::backends::{
-    BackendError, BackendKind, BackendPurpose, FileRole, PutRequest, Seen,
+    BackendError, BackendKind, BackendPurpose, FileRole, FileVersion, PutRequest,
 };
 use crate::recovery::restore::catalogue::BackupRecord;
 use crate::recovery::restore::{PinName, PinRecord, TargetLocation};
@@ -37,7 +37,7 @@ pub(crate) enum PinRefusal {
     Unknown(PinName),
 }
 
-impl super::Board {
+impl super::BackupHandle {
     /// Takes a pinned backup at each target, and waits for as long as `keep_waiting` returns true.
     pub(crate) fn pin(
         &self,
@@ -144,7 +144,8 @@ impl BackupRunner {
         let mut metered = MeteredReader::new(&mut source, self.stop.clone());
         let mut still_leads = || may_replace(&*self.host, self.term);
         let _waiting = self.target.link.wait_during(self.waiter());
-        let sent = self.target.put(&description, &Seen::Absent, &mut metered, &mut still_leads);
+        let sent =
+            self.target.put(&description, &FileVersion::Absent, &mut metered, &mut still_leads);
         let (stored_bytes, sha256) =
             sent.and_then(|()| Ok(metered.finish()?)).inspect_err(|_| {
                 backend.discard(&begun.name).ok();

@@ -24,7 +24,7 @@ use super::shared::inherited::InheritedTargets;
 use super::shared::summary::{TargetSource, TargetSummary, shortfalls};
 use super::spec::TargetSpec;
 use super::startup::{BackupFile, StartingBackups};
-use super::status::{Board, Reload, ReloadError};
+use super::status::{BackupHandle, Reload, ReloadError};
 use super::{Configured, Peers, Thread, config, rollback};
 use crate::common::auth::Users;
 use crate::common::memory::SetAside;
@@ -49,7 +49,7 @@ struct Reloader {
     node: Handle,
     peers: Arc<dyn Peers>,
     users: Arc<Users>,
-    board: Board,
+    backups: BackupHandle,
     /// The fingerprint of the configuration at startup, or `None` without `-auto-backup`.
     first: Option<ConfigFingerprint>,
     /// The memory that the budget set aside for backups at startup.
@@ -96,7 +96,7 @@ impl ReloadingBackups {
             node,
             peers,
             users,
-            board: starting.board.clone(),
+            backups: starting.handle.clone(),
             first: starting.file.fingerprint.clone(),
             budgeted: starting.budgeted.get().copied().unwrap_or_default(),
             state: Mutex::new(ReloaderState {
@@ -111,10 +111,10 @@ impl ReloadingBackups {
         });
         let file = Some(starting.file.clone());
         reloader.apply(&mut os::lock(&reloader.state), file).map_err(io::Error::other)?;
-        reloader.node.recover_unarchived(reloader.board.archives().len());
+        reloader.node.recover_unarchived(reloader.backups.archives().len());
         let (weak, watcher): (Weak<Reloader>, _) =
             (Arc::downgrade(&reloader), Arc::clone(&reloader));
-        reloader.board.reload_with(weak);
+        reloader.backups.reload_with(weak);
         let worker =
             Worker::spawn("backup-file", STOP_WAIT_MAX, move |sleeper| watcher.watch(sleeper))?;
         Ok(Self { worker: Arc::new(worker), reloader })
@@ -198,7 +198,7 @@ impl Reloader {
         if let (Some(file), Ok(())) = (changed, &done) {
             log::info!("the backups now follow the changed {}", file.path.display());
         }
-        self.board.record_reload(&done);
+        self.backups.record_reload(&done);
         done
     }
 
@@ -257,10 +257,10 @@ impl Reloader {
             let labels: Vec<_> = cluster.iter().map(TargetSpec::label).collect();
             log::info!("the backup targets of the cluster are now {labels:?}");
         }
-        for shortfall in shortfalls(&summaries, &self.board.summaries()) {
+        for shortfall in shortfalls(&summaries, &self.backups.summaries()) {
             log::warn!("this node now {shortfall}");
         }
-        self.board.set_summaries(summaries);
+        self.backups.set_summaries(summaries);
         (state.file, state.cluster, state.added) = (file, cluster, added);
         Ok(())
     }
@@ -271,15 +271,15 @@ impl Reloader {
         let is_waiting = matches!(state.threads, BackupThreads::Waiting(_));
         if let BackupThreads::Running(threads) =
             std::mem::replace(&mut state.threads, BackupThreads::Broken)
-            && new.board.recipients() != self.board.recipients()
+            && new.backups.recipients() != self.backups.recipients()
         {
             // Pending log entries must not be sent unencrypted, or encrypted to a key that has been
             // removed.
             threads.cancel();
         }
-        new.board.targets().iter().for_each(|target| target.resume_rollback(&self.node));
+        new.backups.targets().iter().for_each(|target| target.resume_rollback(&self.node));
         self.node.change_archives(new.archive_count());
-        self.board.replace(&new.board);
+        self.backups.replace(&new.backups);
         if is_waiting {
             state.threads = BackupThreads::Waiting(new);
             return Ok(());
@@ -288,8 +288,8 @@ impl Reloader {
     }
 
     fn run(&self, state: &mut ReloaderState, new: Configured) -> io::Result<()> {
-        if state.page_repair.is_none() && self.board.has_targets() {
-            state.page_repair = Some(start_page_repair(self.node.clone(), self.board.clone())?);
+        if state.page_repair.is_none() && self.backups.has_targets() {
+            state.page_repair = Some(start_page_repair(self.node.clone(), self.backups.clone())?);
         }
         let new = Configured { users: Arc::clone(&self.users), ..new };
         let threads = new.start(&self.node, &self.peers)?;
@@ -304,7 +304,7 @@ impl Reload for Reloader {
     }
 
     fn compare_with_leader(&self) -> Result<(), ReloadError> {
-        let (cluster, mut local) = (self.node.cluster(), self.board.summaries());
+        let (cluster, mut local) = (self.node.cluster(), self.backups.summaries());
         let Some(leader) = cluster.leader().filter(|leader| leader.id != cluster.id) else {
             return Ok(());
         };
@@ -319,7 +319,7 @@ impl Reload for Reloader {
         let answer: BackupsReport = answer.map_err(ReloadError::NoAnswer)?;
         let differs = if has_only_file {
             // An older release does not report its keys.
-            answer.recipients.is_some_and(|recipients| recipients != self.board.recipients())
+            answer.recipients.is_some_and(|recipients| recipients != self.backups.recipients())
         } else {
             let on_leader = answer.targets.unwrap_or_default();
             let is_shared = |target: &TargetSummary| target.source == TargetSource::Cluster;

@@ -15,7 +15,7 @@ use super::error::BackupError;
 use super::host::BackupHost;
 use super::host::live_state;
 use super::run::BackupRunner;
-use super::status::Board;
+use super::status::BackupHandle;
 use super::target_status::TargetStatus;
 use crate::common::findings::FindingKind;
 use crate::common::os;
@@ -89,7 +89,7 @@ impl TargetStatus {
     }
 }
 
-impl Board {
+impl BackupHandle {
     /// Fails unless `state`, which is from the node's undo log, is the only state for `time`. After
     /// a rollback, the undo log shows no write for a period in which the archive has some.
     pub(crate) fn check_no_fork(

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use super::Board;
+use super::BackupHandle;
 use super::config::{self, BackupPlan, ConfigFileError};
 use super::fingerprint::ConfigFingerprint;
 use super::needs::BackupNeeds;
@@ -38,15 +38,15 @@ pub(crate) struct StartingBackups {
     pub(super) file: BackupFile,
     /// The memory that is set aside for backups, once `budget` has decided it.
     pub(super) budgeted: OnceLock<BackupNeeds>,
-    pub(crate) board: Board,
+    pub(crate) handle: BackupHandle,
 }
 
 impl StartingBackups {
     pub(crate) fn read(path: Option<&Path>, data_dir: &Path) -> Result<Self, ConfigFileError> {
         let file =
             path.map(|path| BackupFile::read(path, data_dir)).transpose()?.unwrap_or_default();
-        let board = Board::new([].into());
-        Ok(Self { data_dir: data_dir.to_owned(), file, budgeted: OnceLock::new(), board })
+        let handle = BackupHandle::new([].into());
+        Ok(Self { data_dir: data_dir.to_owned(), file, budgeted: OnceLock::new(), handle })
     }
 
     /// Decides how much memory the budget sets aside for backups. The cluster's targets, as of the

@@ -1,8 +1,8 @@
 //! The combined status of all backup targets of a node.
 //!
-//! `Board` is the handle through which the API reads this status for `/status`, `/metrics` and
-//! `/readyz`, and requests backups and reloads. Each target's own state is in `target_status`. A
-//! combined figure is that of the worst target.
+//! `BackupHandle` is the handle through which the API reads this status for `/status`, `/metrics`
+//! and `/readyz`, and requests backups and reloads. Each target's own state is in `target_status`.
+//! A combined figure is that of the worst target.
 //!
 //! An *archive* is the Raft log stored at a target between backups, and a *timeline* is one
 //! cluster's history in it.
@@ -30,10 +30,10 @@ use crate::recovery::restore::{Archive, ArchiveError, BackupInventory, LiveState
 
 /// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct Board(Arc<Mutex<BoardState>>);
+pub struct BackupHandle(Arc<Mutex<SharedBackupState>>);
 
 #[derive(Debug)]
-struct BoardState {
+struct SharedBackupState {
     targets: Arc<[TargetStatus]>,
     /// Also includes the cluster's targets that this node cannot run.
     summaries: Vec<TargetSummary>,
@@ -43,7 +43,7 @@ struct BoardState {
     version: u64,
 }
 
-/// Lets [`Board`] call the owner of the threads, which itself holds the `Board`.
+/// Lets [`BackupHandle`] call the owner of the threads, which itself holds the `BackupHandle`.
 pub(super) trait Reload: Send + Sync {
     /// Applies any changes of the file and of the cluster's targets.
     fn reload(&self) -> Result<(), ReloadError>;
@@ -108,12 +108,17 @@ impl Readability {
     }
 }
 
-impl Board {
+impl BackupHandle {
     pub(super) fn new(targets: Arc<[TargetStatus]>) -> Self {
         let summaries =
             targets.iter().map(|target| TargetSummary::from_plan(&target.plan)).collect();
-        let state =
-            BoardState { targets, summaries, version: 0, reloader: None, reload_error: None };
+        let state = SharedBackupState {
+            targets,
+            summaries,
+            version: 0,
+            reloader: None,
+            reload_error: None,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 

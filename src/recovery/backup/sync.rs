@@ -19,7 +19,7 @@ use super::acceptance::AcceptedTarget;
 use super::answers::{BackupTransfer, OnDemandAnswer, SyncProgress, SyncRequest, TargetOutcome};
 use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
 use super::run::BackupOutcome;
-use super::status::Board;
+use super::status::BackupHandle;
 use super::target_status::TargetStatus;
 use crate::common::findings::{FindingKind, Probe};
 use crate::common::util::stop::Stop;
@@ -38,7 +38,7 @@ const READS_MAX: u32 = 3;
 /// check.
 const READ_BYTES_MAX: u64 = 64 << 20;
 
-impl Board {
+impl BackupHandle {
     /// Takes a backup that declares this cluster the successor of any diverged timelines, so that a
     /// default restore chooses it.
     pub(crate) fn claim(&self, keep_waiting: &dyn Fn() -> bool) -> OnDemandAnswer {

@@ -8,7 +8,7 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::local_catalogue::{Keeper, ReplicatedCatalogue};
+use super::local_catalogue::{LocalCatalogue, ReplicatedCatalogue};
 use crate::common::fields::ConfigError;
 use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
@@ -17,7 +17,7 @@ use crate::recovery::archive::Peers;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
 use crate::recovery::backends::{
     self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy,
-    FileRole, Link, MayReplace, PutRequest, Seen, StorageBackend,
+    FileRole, FileVersion, Link, MayReplace, PutRequest, StorageBackend,
 };
 
 /// The node state that a target needs.
@@ -86,7 +86,7 @@ impl BackupTarget {
                 CatalogueHome::Bucket(TargetFacts::for_backend(&context.folder, "", &*backend))
             }
             BackendKind::Command => CatalogueHome::Nodes(ReplicatedCatalogue::new(
-                Keeper::new(&context.folder),
+                LocalCatalogue::new(&context.folder),
                 backend.name(),
                 &command,
             )),
@@ -157,7 +157,7 @@ impl BackupTarget {
     pub fn put(
         &self,
         backup: &Copy,
-        seen: &Seen,
+        seen: &FileVersion,
         source: &mut dyn Read,
         may_replace: MayReplace<'_>,
     ) -> Result<(), BackendError> {

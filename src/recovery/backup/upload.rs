@@ -19,7 +19,7 @@ use crate::common::os;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::running;
 use crate::recovery::backends::hashing::{self, MeteredReader};
-use crate::recovery::backends::{BackendError, BoxedReader, Copy, LinkState, Seen, Waiter};
+use crate::recovery::backends::{BackendError, BoxedReader, Copy, FileVersion, LinkState, Waiter};
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, LogAnchor, rfc3339};
 use crate::recovery::restore::{label, next_alive_at, zstd_label};
 
@@ -40,7 +40,7 @@ impl BackupRunner {
         self.check_target_space(catalogue, packed_bytes, staged.backup.bytes)?;
         check_leads(&*self.host, self.term)?;
         let seen = if self.plan.timestamp {
-            Seen::Absent
+            FileVersion::Absent
         } else {
             self.set_foreign_backup_aside(catalogue)?
         };
@@ -172,15 +172,18 @@ impl BackupRunner {
 
     /// Renames the file that the upload would replace, unless the database descends from it.
     /// Returns the file version that the upload is allowed to replace.
-    fn set_foreign_backup_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
+    fn set_foreign_backup_aside(
+        &mut self,
+        catalogue: &mut Catalogue,
+    ) -> Result<FileVersion, BackupError> {
         let name = self.target.name().to_owned();
         // Look up the file before checking whose it is, so that any later change makes the upload
         // fail.
         let lookup = self.target.find(&name)?;
         if lookup == Found::Absent {
-            return Ok(Seen::Absent);
+            return Ok(FileVersion::Absent);
         }
-        let seen = self.target.version(&name)?.map_or(Seen::Unknown, Seen::Marked);
+        let seen = self.target.version(&name)?.map_or(FileVersion::Unknown, FileVersion::Marked);
         let record = catalogue.taken().find(|entry| entry.name == name).cloned();
         let is_own = match lookup {
             Found::Unknown => self.descends_from_stored(&name, record.as_ref())?,
@@ -216,7 +219,7 @@ impl BackupRunner {
         log::warn!("{destination} held a backup that is {what}: it is kept as {kept_as}");
         self.update(catalogue, |latest| latest.rename_other(&name, &kept_as))?;
         // A target that cannot rename leaves the original in place.
-        Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
+        Ok(if self.target.find(&name)? == Found::Absent { FileVersion::Absent } else { seen })
     }
 
     /// Whether the database descends from the file that a command target prints. Also true if the

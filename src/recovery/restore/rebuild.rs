@@ -151,7 +151,7 @@ impl Archive {
         let mut replay = replay.into_replay().map_err(local_error)?;
         let connection =
             snapshot::connect(&replay.machine().readers().path()).map_err(local_error)?;
-        let snapshot = replay.machine().pin(connection).map_err(local_error)?;
+        let snapshot = replay.machine().take_snapshot(connection).map_err(local_error)?;
         if start::digest(&snapshot, &self.stop.should_continue()).map_err(local_error)?
             == new.start.digest
         {

@@ -28,7 +28,7 @@ use serde_json::json;
 use self::mount::MountCheck;
 use super::backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy, FileMetadata,
-    FileRole, MayReplace, PutRequest, Seen, StorageBackend, VERSIONS, optional,
+    FileRole, FileVersion, MayReplace, PutRequest, StorageBackend, VERSIONS, optional,
 };
 use super::{ListedFile, hashing};
 use crate::common::fields::{ConfigError, Fields, forbid};
@@ -292,7 +292,8 @@ impl StorageBackend for DirectoryBackend {
         disk.create_dir()?;
         disk.check()?;
         let probe = self.temp_path(PROBE);
-        // Close the file first, because a network file system keeps a removed file while it is open.
+        // Close the file first, because a network file system keeps a removed file while it is
+        // open.
         drop(self.write(&probe, &mut io::empty())?);
         // The leader may already have removed the file as a leftover.
         durable::unlink(&probe)?;
@@ -405,7 +406,7 @@ impl StorageBackend for DirectoryBackend {
         if fs::symlink_metadata(&to).is_ok() {
             return Err(BackendError::Changed(format!("{} is in the way", to.display())));
         }
-        rename::rename_over(&Seen::Absent, &from, &to)
+        rename::rename_over(&FileVersion::Absent, &from, &to)
     }
 
     fn discard(&self, name: &str) -> Result<(), BackendError> {

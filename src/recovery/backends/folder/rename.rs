@@ -15,7 +15,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::common::os::fs::{self, File};
-use crate::recovery::backends::{BackendError, Seen};
+use crate::recovery::backends::{BackendError, FileVersion};
 use crate::replication::storage::{copies, durable};
 
 /// Bounds the wait for the lock. Otherwise anyone who may read the directory could stop all
@@ -34,8 +34,8 @@ pub(super) fn version_of(file: &fs::Metadata) -> String {
 
 /// Renames `from` to `to`. Fails with `BackendError::Changed` if `to` is no longer in the state
 /// `seen`.
-pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), BackendError> {
-    if *seen == Seen::Unknown {
+pub(super) fn rename_over(seen: &FileVersion, from: &Path, to: &Path) -> Result<(), BackendError> {
+    if *seen == FileVersion::Unknown {
         return Ok(copies::rename(from, to)?);
     }
     let _lock = to.parent().and_then(lock);
@@ -43,10 +43,10 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Bac
         let name = to.file_name().unwrap_or_default().to_string_lossy();
         BackendError::Changed(format!("another backup has taken the name {name} meanwhile"))
     };
-    if version(to)?.map_or(Seen::Absent, Seen::Marked) != *seen {
+    if version(to)?.map_or(FileVersion::Absent, FileVersion::Marked) != *seen {
         return Err(taken());
     }
-    let rename = if *seen == Seen::Absent { copies::rename_new } else { copies::rename };
+    let rename = if *seen == FileVersion::Absent { copies::rename_new } else { copies::rename };
     match rename(from, to) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(taken()),
         renamed => Ok(renamed?),

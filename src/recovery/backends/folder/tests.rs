@@ -19,7 +19,7 @@ fn put_backup(backend: &DirectoryBackend, source: &mut dyn Read) -> Result<(), B
         taken_at: 8,
         sha256: None,
     };
-    let seen = backend.version(name)?.map_or(Seen::Absent, Seen::Marked);
+    let seen = backend.version(name)?.map_or(FileVersion::Absent, FileVersion::Marked);
     backend.put(PutRequest {
         name,
         content: FileRole::Backup(&copy, &seen),

@@ -15,7 +15,7 @@ use super::settings::encode;
 use super::upload::{ABSENT, GcsUpload};
 use crate::common::fields::whole;
 use crate::recovery::backends::backend::{
-    BucketLifecycle, FileMetadata, FileRole, ListedFile, Seen,
+    BucketLifecycle, FileMetadata, FileRole, FileVersion, ListedFile,
 };
 use crate::recovery::backends::bucket::{
     BucketError, BucketErrorKind, BucketHttpClient, BucketRequest, BucketResponse,
@@ -170,9 +170,9 @@ impl ObjectStore for GcsClient {
             }
         }
         upload.generation = match content.expected_state() {
-            Seen::Unknown => None,
-            Seen::Absent => Some(ABSENT),
-            Seen::Marked(generation) => Some(generation),
+            FileVersion::Unknown => None,
+            FileVersion::Absent => Some(ABSENT),
+            FileVersion::Marked(generation) => Some(generation),
         };
         upload.run(from)
     }

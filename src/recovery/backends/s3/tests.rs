@@ -12,7 +12,8 @@ use crate::common::util::stop::Stop;
 use crate::recovery::backends::bucket::tests::{ScriptedStore, TOKEN};
 use crate::recovery::backends::bucket::{BucketError, BucketErrorKind};
 use crate::recovery::backends::{
-    BackendError, BackendPurpose, FileRole, ListedFile, PutRequest, Seen, StorageBackend as _,
+    BackendError, BackendPurpose, FileRole, FileVersion, ListedFile, PutRequest,
+    StorageBackend as _,
 };
 
 /// Idle timeout of all requests except those that complete a multipart upload or copy an object.
@@ -42,8 +43,8 @@ fn client(script: &ScriptedStore, stop: &Stop) -> S3Client {
         .unwrap()
 }
 
-fn old() -> Seen {
-    Seen::Marked("\"old\"".to_owned())
+fn old() -> FileVersion {
+    FileVersion::Marked("\"old\"".to_owned())
 }
 
 /// The head of a response that describes the object of the client's own upload.
@@ -51,7 +52,7 @@ fn ours() -> String {
     format!("200 OK\r\n{TOKEN}")
 }
 
-fn put(script: &ScriptedStore, seen: &Seen) -> Result<(), BucketErrorKind> {
+fn put(script: &ScriptedStore, seen: &FileVersion) -> Result<(), BucketErrorKind> {
     let client = client(script, &Stop::default());
     let upload = S3Upload { seen, ..S3Upload::new(&client, "db", "cannot store") };
     upload.run(&mut &b"copy"[..]).map(drop).map_err(|failure| failure.kind)
@@ -66,7 +67,7 @@ fn begun<'a>(rest: &[ScriptedResponse<'a>]) -> Vec<ScriptedResponse<'a>> {
 /// Runs a multipart upload without sending parts, so that only its start and completion are tested.
 fn complete_multipart(
     script: &ScriptedStore,
-    seen: &Seen,
+    seen: &FileVersion,
     stop: &Stop,
 ) -> Result<(), BucketErrorKind> {
     let client = client(script, stop);
@@ -77,7 +78,7 @@ fn complete_multipart(
 #[test]
 fn completing_an_upload_may_exceed_the_idle_timeout() {
     let script = ScriptedStore::slow(SILENCE_MAX * 3 / 2, &begun(&[DONE]));
-    assert_eq!(complete_multipart(&script, &Seen::Unknown, &Stop::default()), Ok(()));
+    assert_eq!(complete_multipart(&script, &FileVersion::Unknown, &Stop::default()), Ok(()));
     assert_eq!(script.methods(), "GET POST POST");
 }
 
@@ -85,7 +86,7 @@ fn completing_an_upload_may_exceed_the_idle_timeout() {
 fn a_gateway_timeout_does_not_abort_the_upload() {
     let busy = ("500 Error", "<Error><Code>InternalError</Code></Error>");
     let script = ScriptedStore::new(&begun(&[("504 Timeout", "<html>"), OLD, busy, (&ours(), "")]));
-    assert_eq!(complete_multipart(&script, &Seen::Unknown, &Stop::default()), Ok(()));
+    assert_eq!(complete_multipart(&script, &FileVersion::Unknown, &Stop::default()), Ok(()));
     assert_eq!(script.methods(), "GET POST POST HEAD POST HEAD", "nothing is aborted");
 }
 
@@ -102,7 +103,10 @@ fn shutdown_neither_awaits_nor_aborts_a_completing_upload() {
         stopping.set();
     };
     drop(os::spawn("stop", wait).unwrap());
-    assert_eq!(complete_multipart(&script, &Seen::Unknown, &stop), Err(BucketErrorKind::Unknown));
+    assert_eq!(
+        complete_multipart(&script, &FileVersion::Unknown, &stop),
+        Err(BucketErrorKind::Unknown)
+    );
 }
 
 #[test]
@@ -119,8 +123,8 @@ fn a_condition_is_dropped_only_if_it_is_unsupported_and_the_name_is_free() {
         let (whole, parts) =
             (ScriptedStore::new(responses), begun(&[&[ABSENT], responses].concat()));
         let parts = ScriptedStore::new(&parts);
-        assert_eq!(put(&whole, &Seen::Absent), expected);
-        assert_eq!(complete_multipart(&parts, &Seen::Absent, &Stop::default()), expected);
+        assert_eq!(put(&whole, &FileVersion::Absent), expected);
+        assert_eq!(complete_multipart(&parts, &FileVersion::Absent, &Stop::default()), expected);
         if expected.is_ok() {
             for script in [whole, parts] {
                 assert!(!script.heads().last().unwrap().contains("if-none-match"));
@@ -134,7 +138,7 @@ fn an_unsupported_condition_is_replaced_by_a_head_request() {
     let script = ScriptedStore::new(&[("501 No", ""), ABSENT, DONE, ABSENT, DONE, OTHER]);
     let client = client(&script, &Stop::default());
     for expected in [Ok(4), Ok(4), Err(BucketErrorKind::Changed)] {
-        let upload = S3Upload { seen: &Seen::Absent, ..S3Upload::new(&client, "db", "") };
+        let upload = S3Upload { seen: &FileVersion::Absent, ..S3Upload::new(&client, "db", "") };
         assert_eq!(upload.run(&mut &b"copy"[..]).map_err(|failure| failure.kind), expected);
     }
     assert_eq!(script.methods(), "PUT HEAD PUT HEAD PUT HEAD");
@@ -163,7 +167,7 @@ fn a_bare_etag_is_tried_only_if_the_object_is_the_same() {
 
 #[test]
 fn multipart_upload_keeps_another_object_even_if_conditions_are_ignored() {
-    for seen in [Seen::Absent, old()] {
+    for seen in [FileVersion::Absent, old()] {
         let script = ScriptedStore::new(&begun(&[OTHER, DENIED]));
         assert_eq!(
             complete_multipart(&script, &seen, &Stop::default()),
@@ -176,11 +180,11 @@ fn multipart_upload_keeps_another_object_even_if_conditions_are_ignored() {
 #[test]
 fn a_conflict_repeats_a_put_but_ends_a_multipart_upload() {
     let script = ScriptedStore::new(&[CONFLICT, DONE]);
-    assert_eq!(put(&script, &Seen::Absent), Ok(()));
+    assert_eq!(put(&script, &FileVersion::Absent), Ok(()));
     assert!(script.heads()[1].contains("if-none-match: *"));
     let script = ScriptedStore::new(&begun(&[ABSENT, CONFLICT, DONE]));
     assert_eq!(
-        complete_multipart(&script, &Seen::Absent, &Stop::default()),
+        complete_multipart(&script, &FileVersion::Absent, &Stop::default()),
         Err(BucketErrorKind::Transient)
     );
     assert_eq!(script.methods(), "GET POST HEAD POST DELETE");

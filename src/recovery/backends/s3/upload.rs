@@ -25,7 +25,7 @@ use rusty_s3::Method;
 use super::client::{CONFLICT, S3Client, S3Request};
 use super::xml::XmlElement;
 use crate::common::os;
-use crate::recovery::backends::Seen;
+use crate::recovery::backends::FileVersion;
 use crate::recovery::backends::bucket::{
     ATTEMPTS_MAX, BucketError, BucketErrorKind, BucketResponse, COMPLETE_TIMEOUT, check_total,
     fill, reserve,
@@ -71,7 +71,7 @@ pub(super) struct S3Upload<'a> {
     /// Additional headers for the object, with lower-case names.
     pub(super) headers: &'a [(&'a str, &'a str)],
     /// The state in which the caller last saw the key. The upload fails if that has changed.
-    pub(super) seen: &'a Seen,
+    pub(super) seen: &'a FileVersion,
     /// Prefix of error messages, such as "cannot store s3://bucket/key".
     pub(super) context: &'a str,
     /// The value of [`TOKEN_HEADER`].
@@ -89,7 +89,7 @@ impl<'a> S3Upload<'a> {
             client,
             key,
             headers: &[],
-            seen: &Seen::Unknown,
+            seen: &FileVersion::Unknown,
             context,
             token,
             bytes: None,
@@ -183,9 +183,9 @@ impl<'a> S3Upload<'a> {
 
     fn condition(&self) -> Precondition<'a> {
         match self.seen {
-            Seen::Unknown => None,
-            Seen::Absent => Some(("if-none-match", "*")),
-            Seen::Marked(tag) => Some(("if-match", tag.as_str())),
+            FileVersion::Unknown => None,
+            FileVersion::Absent => Some(("if-none-match", "*")),
+            FileVersion::Marked(tag) => Some(("if-match", tag.as_str())),
         }
     }
 
@@ -378,8 +378,10 @@ impl<'a> S3Upload<'a> {
             Ok(response) if response.header(TOKEN_HEADER) == Some(&self.token) => {
                 return ObjectState::Ours;
             }
-            Ok(response) => Seen::Marked(response.header("etag").unwrap_or_default().to_owned()),
-            Err(failure) if failure.kind == BucketErrorKind::Missing => Seen::Absent,
+            Ok(response) => {
+                FileVersion::Marked(response.header("etag").unwrap_or_default().to_owned())
+            }
+            Err(failure) if failure.kind == BucketErrorKind::Missing => FileVersion::Absent,
             Err(_) => return ObjectState::Unknown,
         };
         if now == *self.seen { ObjectState::Same } else { ObjectState::Other }

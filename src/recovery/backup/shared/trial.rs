@@ -28,7 +28,7 @@ use crate::recovery::backends::{
     check_mounted,
 };
 use crate::recovery::backup::spec::TargetSpec;
-use crate::recovery::backup::status::{Board, ReloadError};
+use crate::recovery::backup::status::{BackupHandle, ReloadError};
 use crate::recovery::backup::target::Context;
 use crate::replication::storage::copies;
 
@@ -109,7 +109,7 @@ impl TargetTrial {
     /// Runs one step. `names` holds the name of the trial and that of this node. Each target gets
     /// its own thread, because any call to it may hang.
     pub(crate) fn run(
-        board: &Board,
+        backups: &BackupHandle,
         targets: &[TargetSpec],
         step: &TrialStep,
         names: [&str; 2],
@@ -117,10 +117,10 @@ impl TargetTrial {
         let (deadline, stop) = (os::now() + step.time_max(), Stop::default());
         let begin = |position| {
             let (reply, answer) = oneshot::channel();
-            let (board, targets, stop) = (board.clone(), targets.to_vec(), stop.clone());
+            let (backups, targets, stop) = (backups.clone(), targets.to_vec(), stop.clone());
             let (step, names) = (step.clone(), names.map(str::to_owned));
             let work = move || {
-                drop(reply.send(take_step(&board, &targets, position, &step, &names, stop)));
+                drop(reply.send(take_step(&backups, &targets, position, &step, &names, stop)));
             };
             os::spawn("backup-trial", work).map(|_| answer)
         };
@@ -150,17 +150,17 @@ impl TargetTrial {
 
 /// Runs a step for one target. Returns the notices, and the nodes whose probe files were found.
 fn take_step(
-    board: &Board,
+    backups: &BackupHandle,
     targets: &[TargetSpec],
     position: usize,
     step: &TrialStep,
     [trial, node]: &[String; 2],
     stop: Stop,
 ) -> Result<(Vec<String>, String), TrialError> {
-    let (new, reloader) = (&targets[position], board.reloader().ok_or(ReloadError::Stopping)?);
+    let (new, reloader) = (&targets[position], backups.reloader().ok_or(ReloadError::Stopping)?);
     let (mut notices, mut seen) = (Vec::new(), Vec::new());
     if matches!(step, TrialStep::Write) {
-        notices = try_one(board, targets, position, stop)?;
+        notices = try_one(backups, targets, position, stop)?;
     }
     let plan = new.plan(reloader.data_directory())?;
     let TargetDestination::Directory { dir, .. } = TargetDestination::from_address(&plan.address)
@@ -189,12 +189,12 @@ fn take_step(
 
 /// Tests one target, and returns the notices for the user.
 fn try_one(
-    board: &Board,
+    backups: &BackupHandle,
     targets: &[TargetSpec],
     position: usize,
     stop: Stop,
 ) -> Result<Vec<String>, TrialError> {
-    let (new, reloader) = (&targets[position], board.reloader().ok_or(ReloadError::Stopping)?);
+    let (new, reloader) = (&targets[position], backups.reloader().ok_or(ReloadError::Stopping)?);
     let (data_dir, place) = (reloader.data_directory(), new.place());
     let plan = new.plan(data_dir)?;
     let mut notices = Vec::new();
