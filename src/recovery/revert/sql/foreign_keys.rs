@@ -114,7 +114,14 @@ impl RevertScript<'_> {
                 for stage in
                     [&rows.inserted].into_iter().chain(updated).filter(|stage| stage.rows > 0)
                 {
-                    let orphans = format!("{} WHERE {is_orphan}", stage.joined);
+                    let mut orphans = format!("{} WHERE {is_orphan}", stage.joined);
+                    if self.is_large_share(rows.table, stage.rows)? {
+                        // This scan can follow an index, and then reads the parents in order.
+                        let child = quote_name(child);
+                        orphans = format!(
+                            "(SELECT 1 FROM main.{child} l WHERE {is_orphan} LIMIT 1) CROSS JOIN {orphans}"
+                        );
+                    }
                     blame_reference(
                         (rows.number, Reason::NoParent),
                         (number, &value),

@@ -27,6 +27,7 @@
 //! | `restore_links` | what a restore cannot prove about parents and triggers |
 //! | `table` | reads the changed rows of a table in the three states |
 //! | `verdict` | decides what happens to one row |
+//! | `sums` | repeats later additions on an old value |
 //! | `ties` | finds the rows that must stay because another one does |
 //! | `findings` | collects the conflicting rows |
 //! | `conflicts_file` | writes them to the file of `--conflicts` |
@@ -58,6 +59,7 @@ mod rows;
 mod script;
 mod shared_entry;
 mod staging;
+mod sums;
 mod table;
 mod target;
 mod ties;

@@ -257,15 +257,22 @@ impl RevertScript<'_> {
             .map_or(Ok(()), |object| writeln!(out, "{};", object.sql))?)
     }
 
+    /// Whether one pass over a whole table is cheaper than a random access for each of these rows.
+    pub(super) fn is_large_share(
+        &self,
+        table: &ChangedTable<'_>,
+        rows: u64,
+    ) -> Result<bool, DiffError> {
+        let live_rows = || self.live.number(&count_sql(&table.name)).map(i64::unsigned_abs);
+        Ok(rows >= MANY_ROWS && (table.is_rebuilt || rows * SORTED_ROWS_PER_WRITE >= live_rows()?))
+    }
+
     /// Drops the indexes that are cheaper to rebuild than to maintain, and returns the statements
     /// that recreate them.
     fn drop_indexes(&self, rows: &TableRows<'_>, out: &mut dyn Write) -> Result<String, DiffError> {
         let (live, table, mut recreate_sql) = (self.live, rows.table, String::new());
         let written = rows.counts.total();
-        if written < MANY_ROWS
-            || written * SORTED_ROWS_PER_WRITE
-                < live.number(&count_sql(&table.name))?.unsigned_abs()
-        {
+        if !self.is_large_share(table, written)? {
             return Ok(recreate_sql);
         }
         let indexes = live

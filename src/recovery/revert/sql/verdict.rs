@@ -11,14 +11,9 @@ use rusqlite::types::ValueRef;
 
 use super::later::Marks;
 use super::options::{Resolution, RevertOptions};
+use super::sums::sum;
 use super::table::{ChangedTable, Slot, Values};
 use crate::engine::compare::rows::is_identical;
-
-/// Up to this size, a floating-point number keeps the millionths of an amount that is added to it.
-const PRECISE_MAX: f64 = 8_589_934_592.0;
-
-/// Sums of multiples of this fraction's inverse are exact below [`PRECISE_MAX`].
-const EXACT_FRACTION: f64 = 1024.0;
 
 pub(super) enum Verdict<'r> {
     /// The row stays as it is.
@@ -271,8 +266,12 @@ impl Judge<'_> {
                 let is_proved = !is_intact && column.bit & marks.added == 0;
                 is_proved.then_some(present).ok_or(Reason::SetAgain(number))
             } else if column.bit & marks.added != 0 {
-                sum([old, wrong, present], column.bit & marks.added_fraction == 0)
-                    .ok_or(Reason::Inexact(number))
+                // An R-tree rounds each sum to 32 bits.
+                let is_inexact = self.table.is_virtual || column.bit & marks.added_inexact != 0;
+                let has_unknown = column.bit & marks.added_unknown != 0;
+                let merged =
+                    if is_inexact { None } else { sum([old, wrong, present], has_unknown) };
+                merged.ok_or(Reason::Inexact(number))
             } else {
                 is_intact.then_some(old).ok_or(Reason::SetAgain(number))
             };
@@ -286,39 +285,5 @@ impl Judge<'_> {
         let is_same =
             merged.iter().zip(present).all(|(merged, present)| is_identical(*merged, *present));
         if is_same { Verdict::Keep } else { Verdict::Update(merged) }
-    }
-}
-
-/// Returns the old value plus what has been added to the wrong one, or `None` if rounding, an
-/// overflow or a value that is not a number may have hidden a part of the additions.
-fn sum<'r>(values: [ValueRef<'r>; 3], adds_integers: bool) -> Option<ValueRef<'r>> {
-    let small = |value: ValueRef<'_>| {
-        let number = match value {
-            #[expect(clippy::cast_precision_loss, reason = "a large number is rejected below")]
-            ValueRef::Integer(number) => number as f64,
-            ValueRef::Real(number) => number,
-            _ => return None,
-        };
-        (number.abs() < PRECISE_MAX).then_some(number)
-    };
-    let numbers = values.map(small);
-    match (values, numbers) {
-        ([ValueRef::Integer(old), ValueRef::Integer(wrong), ValueRef::Integer(present)], _)
-            if adds_integers || !numbers.contains(&None) =>
-        {
-            Some(ValueRef::Integer(old.checked_add(present.checked_sub(wrong)?)?))
-        }
-        ([old, wrong, present], [Some(_), Some(_), Some(_)]) if is_identical(wrong, present) => {
-            Some(old)
-        }
-        (
-            [ValueRef::Real(_), ValueRef::Real(_), ValueRef::Real(_)],
-            [Some(old), Some(wrong), Some(present)],
-        ) => {
-            let is_exact =
-                [old, wrong, present].iter().all(|number| (number * EXACT_FRACTION).fract() == 0.0);
-            is_exact.then_some(ValueRef::Real(old + (present - wrong)))
-        }
-        _ => None,
     }
 }

@@ -18,8 +18,9 @@ pub(in super::super) struct Marks {
     /// Set by a trigger, without reading the column itself.
     pub(in super::super) recomputed: u64,
     pub(in super::super) added: u64,
-    /// The part of `added` for which an amount is not known to be an integer.
-    pub(in super::super) added_fraction: u64,
+    /// The parts of `added` with an `Amount` that is not exact.
+    pub(in super::super) added_inexact: u64,
+    pub(in super::super) added_unknown: u64,
     /// The foreign key columns for which `is_orphaned` holds.
     pub(in super::super) orphaned: u64,
     /// Whether the row was deleted or moved to another key.
@@ -54,7 +55,8 @@ impl BitOrAssign for Marks {
         self.set |= other.set;
         self.recomputed |= other.recomputed;
         self.added |= other.added;
-        self.added_fraction |= other.added_fraction;
+        self.added_inexact |= other.added_inexact;
+        self.added_unknown |= other.added_unknown;
         self.orphaned |= other.orphaned;
         self.is_removed |= other.is_removed;
         self.is_needed |= other.is_needed;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use super::catalog::TableFacts;
 use super::mentions::Mentions;
-use super::values::{KnownRow, is_integer, is_literal, text_of};
+use super::values::{Amount, KnownRow, is_integer, is_literal, text_of};
 use super::written::WrittenColumns;
 use crate::engine::compare::schema::KeyPart;
 use crate::engine::export::dump::literal::quote_name;
@@ -50,8 +50,8 @@ pub(super) struct Step {
     /// Whether a trigger computes `sets` without their previous values. An application, in
     /// contrast, may have computed its values from the wrong ones.
     pub(super) recomputes: bool,
-    /// The columns that are added to, each with whether the amount is an integer.
-    pub(super) adds: Vec<(String, bool)>,
+    /// The columns that are added to, each with its amount.
+    pub(super) adds: Vec<(String, Amount)>,
     /// Whether the row loses its key.
     pub(super) removes: bool,
     /// Whether the row would exist afterwards even if it had not existed before, as after an
@@ -192,9 +192,9 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
                 (step.removes, step.needs_row) = (true, true);
                 step.reads.extend(self.table.types.keys().cloned());
             }
-            match terms.filter(|_| !reads_itself) {
-                Some(terms) => step.adds.push((column, is_integer(terms))),
-                None => step.sets.extend([column]),
+            match terms {
+                Some(terms) if !reads_itself => step.adds.push((column, Amount::from_terms(terms))),
+                _ => step.sets.extend([column]),
             }
         }
     }
@@ -205,6 +205,11 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
             let fits = |layout: &&Vec<String>| layout.len() == rows[0].len();
             let columns =
                 statement.columns().or_else(|| self.table.layouts.iter().find(fits).cloned())?;
+            // SQLite uses only one of the values for a column that is named twice.
+            let distinct = BTreeSet::from_iter(columns.iter().map(|own| self.table.canonical(own)));
+            if distinct.len() < columns.len() {
+                return None;
+            }
             let named = |row: Vec<_>| Vec::from_iter(columns.iter().cloned().zip(row));
             Some(Vec::from_iter(rows.into_iter().map(named)))
         });
@@ -247,7 +252,11 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
                         continue;
                     };
                     is_given = true;
-                    if is_literal(value) && self.is_stable_column(column) {
+                    // REPLACE stores the default of a NOT NULL column instead of NULL.
+                    let may_be_default = (self.statement.replaces || table.resolves_conflicts)
+                        && !(table.is_numbered && number == 0)
+                        && matches!(value, [token] if token.is_word("NULL"));
+                    if is_literal(value) && !may_be_default && self.is_stable_column(column) {
                         let name = if column == "rowid" { column } else { &quoted };
                         tests.push(format!("{name}={}{}", text_of(self.sql, value), part.collate));
                     }
@@ -268,8 +277,11 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
             let column = self.table.canonical(&column);
             let Some(declared) = self.table.types.get(column) else { continue };
             let is_text = matches!(value, [token] if token.kind == Kind::Text);
+            let is_real = ["REAL", "FLOAT", "DOUBLE"].contains(&declared.as_str());
             let fits = if declared.contains("INT") {
                 is_integer(value)
+            } else if is_real {
+                Amount::from_terms(value) == Amount::Exact
             } else if self.table.has_collation {
                 false
             } else if declared.contains("CHAR") || declared.contains("TEXT") {
@@ -277,7 +289,10 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
             } else {
                 declared.is_empty() && (is_text || is_integer(value))
             };
-            known.extend(fits.then(|| (column.to_owned(), text_of(self.sql, value).to_owned())));
+            if fits {
+                let fraction = if is_real && is_integer(value) { ".0" } else { "" };
+                known.insert(column.to_owned(), format!("{}{fraction}", text_of(self.sql, value)));
+            }
         }
         if let Some(id) = self.table.key.first().and_then(|key| known.get(key))
             && self.table.canonical("rowid") != "rowid"
@@ -289,6 +304,9 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
 
     /// Whether a condition has the same result for a row at all times since the mistake.
     fn is_stable(&mut self, condition: &[Token<'_>]) -> bool {
+        if self.is_in_trigger && self.compares_number_with_text(condition) {
+            return false;
+        }
         condition.iter().enumerate().all(|(at, token)| match token.kind {
             Kind::Value => !is_variable(*token),
             Kind::Blank | Kind::Sign | Kind::Text => true,
@@ -309,6 +327,19 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
         })
     }
 
+    /// In a trigger, a number may stand for `new.id`. Unlike a literal, that converts the text with
+    /// which it is compared, so it equals '01' (SQLite: datatype3.html, section 4.2).
+    fn compares_number_with_text(&self, condition: &[Token<'_>]) -> bool {
+        let may_be_text = |token: &Token<'_>| {
+            let declared = name_of(token).and_then(|name| self.table.types.get(&name));
+            token.kind == Kind::Text
+                || token.text.starts_with('|')
+                || is_any(token, &["lower", "upper"])
+                || declared.is_some_and(|declared| !has_numeric_affinity(declared))
+        };
+        condition.iter().any(|token| token.kind == Kind::Value) && condition.iter().any(may_be_text)
+    }
+
     fn is_stable_column(&mut self, column: &str) -> bool {
         let is_key = self.table.key.iter().any(|part| part == column) && column != "rowid";
         // In a state without the column, SQLite would read its quoted name as a string.
@@ -318,4 +349,12 @@ impl<'b, 'e> StepBuilder<'b, 'e> {
             || (is_everywhere || column == "rowid")
                 && self.written.is_stable(&self.statement.target, column)
     }
+}
+
+/// Whether a column with this upper-case type stores numeric text as a number (SQLite:
+/// datatype3.html, section 3.1).
+fn has_numeric_affinity(declared: &str) -> bool {
+    let others = ["CHAR", "CLOB", "TEXT", "BLOB", "ANY"];
+    declared.contains("INT")
+        || !declared.is_empty() && !others.iter().any(|word| declared.contains(word))
 }

@@ -11,7 +11,7 @@ use super::catalog::{Catalog, TableFacts};
 use super::marks::{MarkedRows, Marks};
 use super::mentions::Mentions;
 use super::step::{NO_ROW, Step, StepBuilder};
-use super::values::with_rows;
+use super::values::{Amount, with_rows};
 use super::written::WrittenColumns;
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::Trigger;
@@ -331,8 +331,9 @@ impl Tracer<'_, '_> {
             return Ok(());
         }
         let tested = table.mask(&step.tests);
-        let added = |is_exact: bool| {
-            table.mask(step.adds.iter().filter(|add| is_exact || !add.1).map(|(column, _)| column))
+        let added = |amounts: &[Amount]| {
+            let adds = step.adds.iter().filter(|(_, amount)| amounts.contains(amount));
+            table.mask(adds.map(|(column, _)| column))
         };
         let set = table.mask(&step.sets);
         let recomputed = if step.recomputes { set } else { 0 };
@@ -340,8 +341,9 @@ impl Tracer<'_, '_> {
             read: tested | table.mask(&step.reads),
             set: set & !recomputed,
             recomputed,
-            added: added(true),
-            added_fraction: added(false),
+            added: added(&[Amount::Exact, Amount::Inexact, Amount::Unknown]),
+            added_inexact: added(&[Amount::Inexact]),
+            added_unknown: added(&[Amount::Unknown]),
             is_removed: step.removes,
             is_needed: step.needs_row,
             ..Marks::default()

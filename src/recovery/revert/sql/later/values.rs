@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use rusqlite::types::ValueRef;
 use serde_json::json;
 
+use super::super::sums::is_exact;
 use crate::engine::export::dump::literal::literal_of;
 use crate::engine::history::LoggedStatement;
 use crate::engine::sql::lexer::{Kind, Token, Tokens};
@@ -20,6 +21,27 @@ const VALUE_BYTES_MAX: usize = 512;
 
 /// SQL literals by lower-case column name.
 pub(super) type KnownRow = BTreeMap<String, String>;
+
+/// What the text of a statement shows about an amount that it adds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Amount {
+    /// A literal whose sums are not rounded, such as 3 or 0.25.
+    Exact,
+    /// Any other literal, such as 19.99.
+    Inexact,
+    Unknown,
+}
+
+impl Amount {
+    pub(super) fn from_terms(terms: &[Token<'_>]) -> Self {
+        match terms {
+            [sign, rest @ ..] if sign.is_sign("-") => Self::from_terms(rest),
+            _ if !is_literal(terms) => Self::Unknown,
+            [number] if number.text.parse().is_ok_and(is_exact) => Self::Exact,
+            _ => Self::Inexact,
+        }
+    }
+}
 
 /// Returns the text of `change`, which must be one statement, with its parameters as literals.
 pub(super) fn with_parameters(change: &LoggedStatement) -> Option<String> {
