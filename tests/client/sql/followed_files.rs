@@ -54,6 +54,19 @@ fn a_file_is_followed_through_rotations_with_and_without_restarts() {
 }
 
 #[test]
+fn a_copy_with_the_time_of_its_original_is_not_read_after_a_rotation() {
+    let server = server();
+    run_script(server.temp_dir(), "echo n,note >m; rows 1 >>m");
+    let client = follow(&server, &["m"]);
+    await_up_to(&server, 1);
+    drop(client);
+    let copy = "cp m m.20270105; rows 2 >>m; touch -r m m.20270105";
+    run_script(server.temp_dir(), &format!("{copy}; mv m m.1; rows 3 >m"));
+    let _client = follow(&server, &["m"]);
+    await_up_to(&server, 3);
+}
+
+#[test]
 fn lines_that_may_be_missing_from_a_file_are_reported() {
     let server = server();
     for (script, last, words) in [
@@ -206,6 +219,7 @@ fn a_position_is_shared_by_importers_and_reset_by_a_restore() {
     run_script(server.temp_dir(), "rows 2 100 3 >>m");
     await_up_to(&server, 3);
     run(&["restore", "--yes", "one.db"]);
+    await_up_to(&server, 3);
     run_script(server.temp_dir(), "rows 4 >>m");
     await_up_to(&server, 4);
     await_message(&server, "has changed the stored position");

@@ -131,6 +131,64 @@ fn a_price_list_can_be_imported_again() {
 }
 
 #[test]
+fn on_conflict_recognises_a_row_by_one_key_and_never_changes_the_primary_key() {
+    let server = Server::fresh();
+    server.execute(&[
+        "CREATE TABLE t(id INTEGER PRIMARY KEY, sku TEXT UNIQUE, name TEXT NOT NULL, price REAL)",
+        "CREATE TABLE u(sku TEXT PRIMARY KEY, ean TEXT UNIQUE)",
+    ]);
+    let run = |table: &str, policy: &str, input: &str| {
+        quorlite(&server, &["import", "--on-conflict", policy, "-", table]).input(input).run()
+    };
+    for _ in 0..2 {
+        run("t", "update", "id,sku,name,price\n,A,a,1\n,B,b,2\n").expect();
+    }
+    run("t", "update", "sku,price\nA,5\n").expect();
+    run("t", "update", "id,sku,name\n2,C,c\n,,d\n").expect();
+    run("t", "update", "sku,price\nnew,5\n").fails(1, "NOT NULL");
+    run("t", "update", "id,sku,name\n9,A,a\n").fails(1, "UNIQUE");
+    let rows = json!([[1, "A", "a", 5], [2, "C", "c", 2], [3, null, "d", null]]);
+    assert_eq!(server.query("SELECT id, sku, name, CAST(price AS INTEGER) FROM t"), rows);
+    run("u", "update", "sku,ean\nA,111\n").expect();
+    for policy in ["update", "ignore"] {
+        run("u", policy, "sku,ean\nB,111\n").fails(1, "UNIQUE");
+        run("t", policy, "sku,name\n,x\n").fails(7, "a field of its key is NULL");
+    }
+    assert_eq!(server.query("SELECT * FROM u"), json!([["A", "111"]]));
+}
+
+#[test]
+fn a_field_never_replaces_the_row_id_unnoticed() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY, item TEXT)"]);
+    let run = |words: &[&str], input: &str| {
+        quorlite(&server, &[&["import", "-"], words].concat()).input(input).run()
+    };
+    run(&["t"], "id,item,oid\n1,a,500\n").fails(1, "no column named oid");
+    run(&["t"], "id,item,rowid\n1,a,500\n").fails(7, "two fields name the column");
+    run(&["u", "--create"], "{\"item\":\"a\"}\n{\"oid\":5,\"rowid\":6}\n").expect();
+    assert_eq!(server.query("SELECT * FROM u"), json!([["a", null, null], [null, 5, 6]]));
+}
+
+#[test]
+fn a_followed_row_of_column_names_does_not_swap_the_columns() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(word TEXT, translation TEXT)"]);
+    let input = "word,translation\nHaus,house\nTranslation,Word\nBaum,tree\n";
+    let import = quorlite(&server, &["import", "--follow", "-", "t"]);
+    import.input(input).run().fails(7, "may be a row or a new header");
+    assert_eq!(server.query("SELECT * FROM t"), json!([["Haus", "house"]]));
+}
+
+#[test]
+fn a_closing_balance_is_not_a_row() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(day DATE, text TEXT, amount REAL)"]);
+    let input = "day,text,amount\n2024-01-01,a,1\n2024-01-02,b,2\n,Closing balance,3\n";
+    quorlite(&server, &["import", "-", "t"]).input(input).run().fails(7, "looks like a total");
+}
+
+#[test]
 fn on_conflict_needs_a_value_for_each_column_of_a_key() {
     let server = Server::fresh();
     for (definition, is_key) in [

@@ -5,12 +5,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::form::InsertForm;
 use super::options::ImportCommand;
 use super::pipe::Pipe;
 use super::stamp::StampFormat;
-use super::table::{Column, Table};
+use super::table::Table;
 use super::text::Reopen;
-use super::wire::{InsertForm, Rows};
+use super::wire::Rows;
 use crate::client::failure::{Failure, Status};
 use crate::client::sql::record_limit::COLUMNS_MAX;
 
@@ -160,26 +161,17 @@ impl Context {
         }
     }
 
-    /// Returns the form of the rows that have values for `columns`.
-    pub(super) fn form(&self, columns: &[Column]) -> Result<InsertForm, String> {
-        let import = &self.import;
-        if import.on_conflict.is_some() && !self.table.can_conflict(columns) {
-            return Err(format!(
-                "--on-conflict cannot recognise these rows, because table {} has no unique key on \
-                 their columns: import all columns of a key, or add one with CREATE UNIQUE INDEX",
-                import.table
-            ));
-        }
-        let stamp = import.stamp.as_ref().and_then(|name| self.table.find(name));
-        let names: Vec<_> = columns.iter().chain(&stamp).map(|c| c.name.clone()).collect();
-        Ok(InsertForm::new(import, &names))
-    }
-
     /// Adds the value of `--stamp`, and completes the row.
-    pub(super) fn finish_row(&self, rows: &mut Rows, form: &InsertForm, line: u64, last: u64) {
+    pub(super) fn finish_row(
+        &self,
+        rows: &mut Rows,
+        form: &InsertForm,
+        line: u64,
+        last: u64,
+    ) -> Result<(), Halt> {
         if let (Some(stamp), Some(pipe)) = (self.stamp, &self.followed) {
             rows.push(&stamp.value(pipe.arrival(line)));
         }
-        rows.finish(form, line, last);
+        rows.finish(form, line, last).map_err(|error| bad_line(line, error))
     }
 }

@@ -7,12 +7,13 @@
 use super::context::{Context, Halt, bad_line};
 use super::csv::{CsvRecord, CsvSplitter};
 use super::detect::{self, Reading, SEPARATORS};
+use super::form::InsertForm;
 use super::header;
 use super::layout::{self, ColumnSums};
 use super::options::RowPolicy;
 use super::text::{self, Flow, Line, Lines, TextReader};
 use super::values::{Converter, Dialect, Misfit};
-use super::wire::{InsertForm, Rows};
+use super::wire::Rows;
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal;
 use crate::common::util::holes::{self, DamagedLine};
@@ -72,7 +73,8 @@ impl CsvRows {
         Ok(Self {
             splitter: CsvSplitter::new(import, separator),
             record: CsvRecord::default(),
-            form: context.form(&columns).map_err(Failure::usage)?,
+            form: InsertForm::new(&context.import, &context.table, &columns)
+                .map_err(|error| Failure::usage(error.to_string()))?,
             named: names.len(),
             width: names.len(),
             converter,
@@ -228,6 +230,14 @@ impl CsvRows {
             && header::is_piece(&context.layout, &text)
         {
             return Err(bad_line(number, "this line has a piece of the header, and is not a row"));
+        } else if number > 1
+            && self.sums.rows > 0
+            && !self.sums.has_digits
+            && self.fits(context, record)
+        {
+            let text = "this line may be a row or a new header: if it is a row, name the columns \
+                        with --no-header and --columns";
+            return Err(context.stop(Status::BadFile, number, text));
         } else if rows.count() > 0 {
             // The layout that is stored with rows must be the one that they were read with.
             return Err(Halt::Full);
@@ -373,7 +383,7 @@ impl CsvRows {
             converted = self.push_values(context, rows);
         }
         match converted {
-            Ok(()) => context.finish_row(rows, &self.form, line, last_line),
+            Ok(()) => context.finish_row(rows, &self.form, line, last_line)?,
             // Every later line would fail too.
             Err(misfit) if misfit.needs_option() => {
                 return Err(context.stop(Status::BadFile, line, misfit));

@@ -8,7 +8,7 @@ use super::layout::begins_with_digit;
 use super::text::Line;
 
 #[derive(Debug, thiserror::Error)]
-#[error("column {0} has no name: give the names with --columns")]
+#[error("column {0} has no name: remove it, or give the names with --columns")]
 pub(super) struct UnnamedColumn(usize);
 
 /// Returns the column names. Drops unnamed trailing columns, because spreadsheets export every

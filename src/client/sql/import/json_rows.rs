@@ -13,10 +13,11 @@ use serde_json::value::RawValue;
 
 use super::array::ArraySplitter;
 use super::context::{Context, Halt, bad_line};
+use super::form::InsertForm;
 use super::options::ImportCommand;
 use super::text::{Lines, MALFORMED};
 use super::values::{self, Converter, Dialect};
-use super::wire::{InsertForm, Rows};
+use super::wire::Rows;
 use crate::client::failure::Status;
 use crate::client::sql::record_limit::COLUMNS_MAX;
 use crate::client::terminal;
@@ -101,7 +102,7 @@ impl JsonRows {
                 false => bad_line(line, misfit),
             })?);
         }
-        context.finish_row(rows, &shape.form, line, line);
+        context.finish_row(rows, &shape.form, line, line)?;
         self.converter.count_nulls(nans);
         if let Some(pipe) = context.followed.as_ref().filter(|_| shape.indices.contains(&None)) {
             pipe.state().counts.incomplete += 1;
@@ -189,7 +190,8 @@ impl JsonRows {
             }));
         }
         let columns: Vec<_> = columns.into_iter().flatten().collect();
-        let form = context.form(&columns).map_err(|reason| bad_line(line, reason))?;
+        let form = InsertForm::new(&context.import, &context.table, &columns)
+            .map_err(|reason| bad_line(line, reason))?;
         Ok(Shape { keys, indices, form })
     }
 

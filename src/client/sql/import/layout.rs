@@ -14,13 +14,15 @@ use super::table::Table;
 const TITLE_RECORDS_MAX: usize = 30;
 
 /// Words that label a total in common European languages.
-const TOTAL_WORDS: [&str; 12] = [
+const TOTAL_WORDS: [&str; 14] = [
     "total",
     "totals",
     "subtotal",
     "sum",
     "summe",
     "gesamt",
+    "gesamtsumme",
+    "zwischensumme",
     "gesamtergebnis",
     "somme",
     "suma",
@@ -96,9 +98,11 @@ fn has_header_shape(records: &[&CsvRecord], index: usize) -> bool {
         && same_width + 1 >= below.len()
 }
 
-/// Whether a field begins like a number, a date or a time.
+/// Whether a field begins like a number, a price, a date or a time.
 pub(super) fn begins_with_digit(field: &str) -> bool {
-    field.trim_start_matches(['-', '+']).starts_with(|first: char| first.is_ascii_digit())
+    field
+        .trim_start_matches(['-', '+', '$', '€', '£', '¥'])
+        .starts_with(|first: char| first.is_ascii_digit())
 }
 
 /// Whether `first`, which has no number, is a line of units: it has a word above a column of
@@ -141,6 +145,8 @@ pub(super) struct ColumnSums {
     pub(super) rows: u64,
     /// Whether the first field of some row was empty.
     has_gap: bool,
+    /// Whether some field began like a number, which a header never does.
+    pub(super) has_digits: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -155,6 +161,7 @@ impl ColumnSums {
     pub(super) fn add(&mut self, record: &CsvRecord) {
         self.rows += 1;
         self.has_gap |= begins_empty(record);
+        self.has_digits = self.has_digits || record.filled().any(begins_with_digit);
         self.columns.resize(record.len(), Default::default());
         for (sums, (field, _)) in self.columns.iter_mut().zip(record.fields()) {
             let Some(numbers) = numbers(field) else { continue };
@@ -178,12 +185,12 @@ impl ColumnSums {
         self.columns.iter().zip(record.trimmed()).filter(is_sum).count()
     }
 
-    /// Whether the record is a total without a label: it holds nothing but sums, and is the first
+    /// Whether the record is a total without a known label: all its numbers are sums, and it is the first
     /// record that begins with an empty field.
     pub(super) fn is_bare_total(&self, record: &CsvRecord) -> bool {
         // Require two earlier rows, because the second row may equal the first by chance.
         let may_be = self.rows > 1 && !self.has_gap && begins_empty(record);
-        may_be && self.count_in(record) == record.filled().count().max(1)
+        may_be && self.count_in(record) == record.filled().filter_map(numbers).count().max(1)
     }
 }
 

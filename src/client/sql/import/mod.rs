@@ -24,6 +24,7 @@
 //! |       | values/   | converts a field for its column                            |
 //! |       | stamp     | the value of `--stamp`                                     |
 //! | store | wire      | encodes rows as SQL                                        |
+//! |       | form      | the SQL around the values of a row; `--on-conflict`        |
 //! |       | send      | sends a small import, or one in batches                    |
 //! |       | stream    | streams a large import                                     |
 //! |       | follow/   | stores each row exactly once, and follows a file           |
@@ -35,6 +36,7 @@ mod csv;
 mod csv_rows;
 mod detect;
 mod follow;
+mod form;
 mod header;
 mod json_rows;
 mod layout;

@@ -16,21 +16,22 @@ use crate::client::sql::level::ReadLevelOptions;
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::export::dump::literal::{literal_of, quote_name};
 
-/// Implicit columns, which a table can have without declaring them.
-const IMPLICIT_COLUMNS: [&str; 4] = ["rowid", "_rowid_", "oid", "docid"];
+/// The identifier of the primary key in `Column::keys`.
+const PRIMARY: &str = "primary";
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Column {
     pub(super) name: String,
     pub(super) declared: String,
-    is_primary: bool,
+    pub(super) is_primary: bool,
     /// Whether an INSERT without column names has no value for it, as for a generated column.
     is_hidden: bool,
     has_default: bool,
+    is_not_null: bool,
     /// An identifier for each primary or unique key that includes the column.
     keys: Vec<String>,
     /// Whether the column may be in a key that `keys` does not show.
-    may_be_key: bool,
+    pub(super) may_be_key: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -41,6 +42,9 @@ pub(super) struct Table {
     exact: HashMap<String, usize>,
     /// The index of each column, by its `loose_name`. `None` if several columns share that name.
     loose: HashMap<String, Option<usize>>,
+    /// What the name `rowid` stands for. SQLite's other names for it, such as `oid`, are more likely
+    /// to be fields of the application. `None` if `--create` would add a column of that name.
+    row_id: Option<Column>,
 }
 
 impl Table {
@@ -54,6 +58,13 @@ impl Table {
             let shared = table.loose.entry(loose_name(&column.name));
             shared.and_modify(|index| *index = None).or_insert(Some(table.columns.len()));
             table.push(column);
+        }
+        if table.exists() && !table.can_grow(import) {
+            let declared = table.columns.iter().find(|column| table.is_row_id(&[column])).cloned();
+            let (name, integer) = ("rowid".to_owned(), "INTEGER".to_owned());
+            let implicit =
+                Column { name, declared: integer, may_be_key: true, ..Column::default() };
+            table.row_id = Some(declared.unwrap_or(implicit));
         }
         Ok(table)
     }
@@ -73,9 +84,8 @@ impl Table {
         let lower = name.to_ascii_lowercase();
         if let Some(index) = self.exact.get(&lower) {
             Some(self.columns[*index].clone())
-        } else if self.exists() && IMPLICIT_COLUMNS.contains(&lower.as_str()) {
-            let (name, declared) = (lower, "INTEGER".to_owned());
-            Some(Column { name, declared, may_be_key: true, ..Column::default() })
+        } else if lower == "rowid" {
+            self.row_id.clone()
         } else {
             Some(self.columns[(*self.loose.get(&loose_name(name))?)?].clone())
         }
@@ -143,18 +153,42 @@ impl Table {
         format!("ALTER TABLE {} ADD COLUMN {}", quote_name(&import.table), quote_name(name))
     }
 
-    /// Whether a row with values for `columns` can conflict with a stored row. It cannot if each
-    /// key has a column that is left NULL, because NULL differs from every value.
-    pub(super) fn can_conflict(&self, columns: &[Column]) -> bool {
-        let is_given = |column: &Column| {
-            column.is_hidden || columns.iter().any(|given| given.name == column.name)
+    /// Returns the keys by which a row with values for `columns` can be recognised, the primary key
+    /// first. A key with a column that is left NULL cannot, because NULL differs from every value.
+    pub(super) fn keys_within(&self, columns: &[Column]) -> Vec<Vec<&Column>> {
+        let is_given = |column: &&Column| column.is_hidden || column.is_in(columns);
+        let mut names = Vec::from_iter(self.columns.iter().flat_map(|column| &column.keys));
+        names.sort_by_key(|name| *name != PRIMARY);
+        let mut keys = Vec::new();
+        for name in names {
+            let key = Vec::from_iter(self.columns.iter().filter(|own| own.keys.contains(name)));
+            let is_complete = key.iter().all(|column| column.has_default || is_given(column));
+            if is_complete && key.iter().any(is_given) && !keys.contains(&key) {
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    /// Whether `key` is the row id, which SQLite chooses for a row that has none.
+    pub(super) fn is_row_id(&self, key: &[&Column]) -> bool {
+        let primary = self.columns.iter().filter(|column| column.is_primary).count();
+        matches!(key, [id] if id.is_primary && primary == 1 && id.declared.eq_ignore_ascii_case("INTEGER"))
+    }
+
+    /// Returns the columns other than `columns` without which SQLite refuses a new row.
+    pub(super) fn required_besides(&self, columns: &[Column]) -> Vec<&Column> {
+        let is_required = |column: &&Column| {
+            column.is_not_null
+                && !(column.has_default || column.is_hidden || self.is_row_id(&[column]))
         };
-        let is_complete = |key: &String| {
-            let mut parts = self.columns.iter().filter(|column| column.keys.contains(key));
-            parts.all(|column| column.has_default || is_given(column))
-        };
-        let mut given = columns.iter().chain(self.columns.iter().filter(|column| column.is_hidden));
-        given.any(|column| column.may_be_key || column.keys.iter().any(is_complete))
+        self.columns.iter().filter(is_required).filter(|column| !column.is_in(columns)).collect()
+    }
+}
+
+impl Column {
+    fn is_in(&self, columns: &[Column]) -> bool {
+        columns.iter().any(|other| other.name == self.name)
     }
 }
 
@@ -164,22 +198,34 @@ fn loose_name(name: &str) -> String {
 
 fn read_schema(import: &ImportCommand, session: &mut Session) -> Result<Vec<Column>, Failure> {
     let table = literal_of(import.table.as_str());
-    // An expression in an index has no name, and may use any column.
+    // A partial index and one on an expression may depend on any column.
+    let is_plain =
+        "NOT l.partial AND NOT EXISTS(SELECT 1 FROM pragma_index_info(l.name) WHERE name IS NULL)";
     let indexed = format!(
         "FROM pragma_index_list({table}) l, pragma_index_info(l.name) i WHERE l.\"unique\""
     );
     let sql = format!(
         "SELECT name, type, coalesce((SELECT group_concat(l.seq, ' ') {indexed} AND \
-         i.name = c.name), ''), pk, hidden, dflt_value IS NOT NULL, \
-         EXISTS(SELECT 1 {indexed} AND i.name IS NULL) FROM pragma_table_xinfo({table}) c"
+         i.name = c.name AND {is_plain}), ''), pk, hidden, dflt_value IS NOT NULL, \"notnull\", \
+         EXISTS(SELECT 1 {indexed} AND NOT ({is_plain})) FROM pragma_table_xinfo({table}) c"
     );
     let column = |row: Vec<String>| {
-        let [name, declared, keys, flags @ ..] = <[String; 7]>::try_from(row).ok()?;
-        let [is_primary, is_hidden, has_default, may_be_key] = flags.map(|flag| flag != "0");
+        let [name, declared, keys, flags @ ..] = <[String; 8]>::try_from(row).ok()?;
+        let [is_primary, is_hidden, has_default, is_not_null, may_be_key] =
+            flags.map(|flag| flag != "0");
         // An INTEGER PRIMARY KEY has no index.
-        let keys = keys.split_whitespace().chain(is_primary.then_some("primary"));
+        let keys = keys.split_whitespace().chain(is_primary.then_some(PRIMARY));
         let keys = keys.map(str::to_owned).collect();
-        Some(Column { name, declared, is_primary, is_hidden, has_default, keys, may_be_key })
+        Some(Column {
+            name,
+            declared,
+            is_primary,
+            is_hidden,
+            has_default,
+            is_not_null,
+            keys,
+            may_be_key,
+        })
     };
     let rows = catalog::query_as_text(session, &sql, &ReadLevelOptions::default())?;
     Ok(rows.into_iter().filter_map(column).collect())

@@ -1,39 +1,8 @@
 //! Encodes rows for the server, each as an INSERT with literal values.
 
-use std::fmt::Write as _;
-
-use super::options::{ConflictPolicy, ImportCommand};
+use super::form::{InsertForm, KeyError};
 use super::values::Value;
-use crate::client::output::insert_head;
-use crate::engine::export::dump::literal::{self, quote_name};
-
-/// The SQL before and after the values of a row, for one list of columns.
-#[derive(Default)]
-pub(super) struct InsertForm {
-    head: Vec<u8>,
-    tail: Vec<u8>,
-}
-
-impl InsertForm {
-    pub(super) fn new(import: &ImportCommand, columns: &[String]) -> Self {
-        if columns.is_empty() {
-            let head = format!("INSERT INTO {} DEFAULT VALUES", quote_name(&import.table));
-            return Self { head: head.into_bytes(), tail: b";\n".to_vec() };
-        }
-        let mut tail = ")".to_owned();
-        match import.on_conflict {
-            None => {}
-            Some(ConflictPolicy::Ignore) => tail += " ON CONFLICT DO NOTHING",
-            Some(ConflictPolicy::Update) => {
-                for (index, name) in columns.iter().map(|name| quote_name(name)).enumerate() {
-                    let before = if index == 0 { " ON CONFLICT DO UPDATE SET " } else { "," };
-                    write!(tail, "{before}{name}=excluded.{name}").expect("a String takes all");
-                }
-            }
-        }
-        Self { head: insert_head(&import.table, columns), tail: (tail + ";\n").into_bytes() }
-    }
-}
+use crate::engine::export::dump::literal;
 
 /// The rows for one request.
 pub(super) struct Rows {
@@ -42,8 +11,9 @@ pub(super) struct Rows {
     /// The statements of the rows, possibly followed by an unfinished one.
     text: Vec<u8>,
     pub(super) places: Vec<RowPlace>,
-    /// Whether the current row has a value yet.
-    has_value: bool,
+    /// The number of values in the current row, and the positions of its NULLs.
+    values: usize,
+    nulls: Vec<usize>,
     rows_max: usize,
     pub(super) bytes_max: usize,
 }
@@ -60,25 +30,29 @@ impl Rows {
     /// Creates a buffer that is full at `rows_max` rows, or once its SQL exceeds `bytes_max`.
     pub(super) fn new(rows_max: u32, bytes_max: usize) -> Self {
         let rows_max = usize::try_from(rows_max).unwrap_or(usize::MAX);
-        let (setup, text, places) = Default::default();
-        Self { setup, text, places, has_value: false, rows_max, bytes_max }
+        let (setup, text, places, nulls) = Default::default();
+        Self { setup, text, places, values: 0, nulls, rows_max, bytes_max }
     }
 
     /// Begins a row, and discards any row that was not finished.
     pub(super) fn begin(&mut self, form: &InsertForm) {
         self.text.truncate(self.sql().len());
         self.text.extend_from_slice(&form.head);
-        self.has_value = false;
+        self.values = 0;
+        self.nulls.clear();
     }
 
     #[inline]
     pub(super) fn push(&mut self, value: &Value<'_>) {
         let out = &mut self.text;
-        if std::mem::replace(&mut self.has_value, true) {
+        if self.values > 0 {
             out.push(b',');
         }
         match value {
-            Value::Null => out.extend_from_slice(b"NULL"),
+            Value::Null => {
+                self.nulls.push(self.values);
+                out.extend_from_slice(b"NULL");
+            }
             Value::Integer(number) => literal::push_integer(out, *number),
             Value::Number(digits) => out.extend_from_slice(digits.as_bytes()),
             Value::Real(number) => literal::push_real(out, *number),
@@ -86,11 +60,18 @@ impl Rows {
             Value::Bytes(text) => literal::push_text(out, text),
             Value::Blob(bytes) => literal::push_blob(out, bytes),
         }
+        self.values += 1;
     }
 
-    pub(super) fn finish(&mut self, form: &InsertForm, line: u64, last_line: u64) {
-        self.text.extend_from_slice(&form.tail);
+    pub(super) fn finish(
+        &mut self,
+        form: &InsertForm,
+        line: u64,
+        last_line: u64,
+    ) -> Result<(), KeyError> {
+        self.text.extend_from_slice(form.tail(&self.nulls)?.as_bytes());
         self.places.push(RowPlace { line, last_line, end: self.text.len() });
+        Ok(())
     }
 
     pub(super) fn count(&self) -> u64 {

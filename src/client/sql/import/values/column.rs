@@ -88,22 +88,29 @@ impl Column {
     /// Checks that `text` suits the column without any conversion other than SQLite's own.
     pub(super) fn check_text<'a>(&self, text: &'a str) -> Result<Value<'a>, Problem> {
         let trimmed = text.trim_ascii();
-        let marked = |usual| Err(Problem::MarkedAsText { usual });
+        let marked = |remedy| Err(Problem::MarkedAsText { remedy });
         match self.kind {
             ColumnKind::Text | ColumnKind::Untyped => Ok(Value::Text(text.into())),
             ColumnKind::Blob => Err(Problem::NotBlob),
             ColumnKind::Date if dates::begins_with_iso_date(text) => Ok(Value::Text(text.into())),
+            ColumnKind::Date if dates::is_compact_with_year_last(trimmed) => Err(Problem::NotDate),
             ColumnKind::Date if dates::is_day_count(trimmed) => Err(Problem::DayCount),
+            ColumnKind::Textual if is_sqlite_number(text.as_bytes()) => {
+                numbers::plain(trimmed)?;
+                numbers::read_exact(text).ok_or(Problem::LosesSpelling)
+            }
             _ if is_sqlite_number(text.as_bytes()) => numbers::plain(trimmed),
-            ColumnKind::Number if numbers::is_number(trimmed) => marked("1234.5"),
+            ColumnKind::Number if numbers::is_number(trimmed) => marked("write it like 1234.5"),
             ColumnKind::Number => Err(Problem::NotNumber),
             ColumnKind::Textual | ColumnKind::Unknown => Ok(Value::Text(text.into())),
             ColumnKind::Boolean | ColumnKind::Date if text.is_empty() => {
                 Ok(Value::Text(text.into()))
             }
-            ColumnKind::Boolean if read_boolean(text).is_some() => marked("1 or 0"),
+            ColumnKind::Boolean if read_boolean(text).is_some() => marked("write it like 1 or 0"),
             ColumnKind::Boolean => Err(Problem::NotBoolean),
-            ColumnKind::Date if dates::is_date(trimmed) => marked("2024-11-23"),
+            ColumnKind::Date if dates::is_date(trimmed) => {
+                marked("convert such dates with --date-order dmy or --date-order mdy")
+            }
             ColumnKind::Date => Err(Problem::NotDate),
         }
     }

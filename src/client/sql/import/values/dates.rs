@@ -8,7 +8,7 @@
 use jiff::civil::{Date, Time};
 
 use super::misfit::Problem;
-use super::numbers::Lookahead;
+use super::numbers::{Lookahead, is_padded};
 use super::options::DateOrder;
 
 const MONTHS: [&str; 12] = [
@@ -124,6 +124,14 @@ pub(super) fn begins_with_iso_date(text: &str) -> bool {
 /// converted, because spreadsheets count from different years.
 pub(super) fn is_day_count(text: &str) -> bool {
     text.parse().is_ok_and(|number: f64| number > 0.0 && number <= SPREADSHEET_DAYS_MAX)
+}
+
+/// Whether a number is like `04032024` or `23112024`. As a number, it would neither keep its digits
+/// nor sort by time.
+pub(super) fn is_compact_with_year_last(text: &str) -> bool {
+    let has_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_other_order = || text.len() == 8 && date(&text[..4], &text[4..6], &text[6..]).is_none();
+    has_digits && (is_padded(text) || is_other_order())
 }
 
 fn date(year: &str, month: &str, day: &str) -> Option<Date> {

@@ -46,6 +46,8 @@ pub(super) enum Problem {
     /// A possible number, where neither the format nor the column's type shows that it is one.
     NumberOrText,
     TooManyDigits,
+    /// Text such as `007`, for a column such as `STRING` that SQLite treats as numeric.
+    LosesSpelling,
     NotNumber,
     NotBoolean,
     NotBlob,
@@ -56,10 +58,9 @@ pub(super) enum Problem {
     MixedDates,
     /// A number that may be a spreadsheet's count of days.
     DayCount,
-    /// Text that would be converted if the format did not mark it as text. `usual` is an example of
-    /// the column's usual form.
+    /// Text that would be converted if the format did not mark it as text.
     MarkedAsText {
-        usual: &'static str,
+        remedy: &'static str,
     },
     MaybeNull,
     HalfSurrogate,
@@ -78,6 +79,7 @@ impl Problem {
                 | Problem::LocalisedInStream { .. }
                 | Problem::NumberOrText
                 | Problem::TooManyDigits
+                | Problem::LosesSpelling
                 | Problem::MaybeNull
                 | Problem::HalfSurrogate
         )
@@ -147,6 +149,10 @@ impl Misfit {
                 "{value:?} is an integer of more than 64 bits, and would lose digits in column \
                  {column:?}: import it into a TEXT column"
             ),
+            Problem::LosesSpelling => format!(
+                "SQLite would turn {value:?} into a number in column {column:?}: import it into a \
+                 TEXT column"
+            ),
             Problem::NotNumber => is_not("numbers", "correct the file"),
             Problem::NotBoolean => is_not("booleans", "write 1 or 0"),
             Problem::NotBlob => {
@@ -156,7 +162,7 @@ impl Misfit {
                 "column {column:?} holds text, and \"{value}\" may be a blob: import it into a BLOB \
                  column, or store it as text with --misfits keep"
             ),
-            Problem::NotDate => is_not("dates", "write it like 2024-11-23"),
+            Problem::NotDate => is_not("dates", "write it like 2024-11-23, with the whole year"),
             Problem::AmbiguousDate => format!(
                 "the date {value:?} in column {column:?} may begin with the day or the month: \
                  specify which with --date-order dmy or --date-order mdy"
@@ -169,9 +175,9 @@ impl Misfit {
                 "column {column:?} holds dates, and {value} may be a spreadsheet's count of days: \
                  format the cells as dates before saving, or store the number with --misfits keep"
             ),
-            Problem::MarkedAsText { usual } => format!(
-                "{value:?} is text in this file, and is not converted for column {column:?}: write \
-                 it like {usual}, {OR_STORE}"
+            Problem::MarkedAsText { remedy } => format!(
+                "{value:?} is quoted or otherwise marked as text, so it is not converted for column \
+                 {column:?}: {remedy}, {OR_STORE}"
             ),
             Problem::MaybeNull => format!(
                 "column {column:?} has \\N, which is NULL in some files: say --tsv if \"query \

@@ -6,7 +6,8 @@
 //!
 //! A wrong choice changes a value by a factor of 1000, and one mistyped line must not cause that.
 //! A `3,3` elsewhere is therefore not enough to read `3.301` as 3301. The file must also give a
-//! reason to expect thousands, such as `1.234,50`.
+//! reason to expect thousands, such as `1.234,50`, and numbers like `3.301` must not be in the
+//! majority.
 
 use std::fmt;
 use std::io::Write as _;
@@ -163,6 +164,9 @@ pub(super) struct NumberReader {
     shown_on: [Option<u64>; 2],
     /// Whether a number such as `1.234,50` or `1,234,567` shows that the file groups thousands.
     shows_thousands: bool,
+    /// The numbers of the examined fields that have one reading, and that have two.
+    clear: u64,
+    ambiguous: u64,
     buffer: String,
 }
 
@@ -173,13 +177,20 @@ impl NumberReader {
             expects_points,
             shown_on: [None; 2],
             shows_thousands: false,
+            clear: 0,
+            ambiguous: 0,
             buffer: String::new(),
         }
     }
 
     pub(super) fn examine(&mut self, text: &str, column: &mut ColumnNumbers, line: u64) {
-        if let Readings::One(reading) = Readings::new(text) {
-            self.record(reading, column, line);
+        match Readings::new(text) {
+            Readings::One(reading) => {
+                self.clear += 1;
+                self.record(reading, column, line);
+            }
+            Readings::Two { .. } => self.ambiguous += 1,
+            Readings::Neutral(_) | Readings::None => {}
         }
     }
 
@@ -225,8 +236,13 @@ impl NumberReader {
                 reading
             }
             (Readings::Two { decimals, thousands }, None) => {
-                let has_thousands = self.has_thousands(decimals.sign, *column, lookahead)?;
-                if has_thousands { thousands } else { decimals }
+                if self.has_thousands(decimals.sign, *column, lookahead)? {
+                    thousands
+                } else {
+                    // A line that is appended later must not change the scale.
+                    self.record(decimals, column, line);
+                    decimals
+                }
             }
         };
         reading.value(&mut self.buffer)
@@ -253,15 +269,17 @@ impl NumberReader {
         lookahead: Lookahead,
     ) -> Result<bool, Problem> {
         let is_point = written == Sign::Point;
-        let may_group =
-            self.shows_thousands || column.is_whole || (self.expects_points && !is_point);
+        let is_supported = self.clear >= self.ambiguous;
+        let may_group = (self.shows_thousands && (is_supported || column.is_whole))
+            || (column.is_whole && is_supported)
+            || (self.expects_points && !is_point);
         match (self.first_line(written), self.first_line(written.other()), lookahead) {
             (Some(_), None, _) => Ok(false),
             (_, _, Lookahead::Possible) => Err(Problem::Undecided),
             (_, _, Lookahead::Impossible) if !is_point => {
                 Err(Problem::LocalisedInStream { follows_points: false })
             }
-            (None, None, _) if is_point && self.expects_points => Ok(false),
+            (None, None, _) if is_point && self.expects_points && !column.is_whole => Ok(false),
             (None, None, _) => Err(Problem::AmbiguousNumber),
             (None, Some(_), _) if may_group => Ok(true),
             (_, Some(line), _) => Err(Problem::DoubtfulThousands { line }),

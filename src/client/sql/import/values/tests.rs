@@ -140,6 +140,9 @@ fn a_number_with_one_reading_is_converted() {
     file(COMMAS, "INET").refuses("192.168.100.200", 1, "may be a number or text");
     file(COMMAS, "INET").with("--decimal as-is").stores("192.168.100.200", "'192.168.100.200'");
     file(COMMAS, "INT").refuses("9223372036854775809", 1, "more than 64 bits");
+    file(COMMAS, "UUID").refuses("12e45678", 1, "into a number");
+    file(COMMAS, "STRING").refuses("007", 1, "into a number");
+    file(COMMAS, "INTEGER").refuses("950|1.200", 2, "may have decimals or thousands");
     file(COMMAS, "UUID").refuses("12345678901234567890123456789012", 1, "more than 64 bits");
 }
 
@@ -165,6 +168,10 @@ fn one_odd_number_never_multiplies_the_others() {
         }
     }
     let reals = file(SEMICOLONS, "REAL~REAL");
+    for odd in ["3.302.301", "3.301,2"] {
+        file(SEMICOLONS, "REAL").refuses(&format!("3.301|3.299|{odd}"), 1, "line 3 has another");
+    }
+    file(COMMAS, "REAL").refuses("3.301|3.299|3.302.301", 1, "line 3 has another");
     reals.refuses("21,5~3.301", 1, "--decimal");
     reals.refuses("1799044300.25~1,234", 1, "--decimal");
     reals.refuses("1.000", 1, "may have decimals or thousands");
@@ -236,6 +243,10 @@ fn a_date_with_one_reading_is_converted() {
         file(COMMAS, "DATE").refuses(text, 1, "holds dates");
     }
     file(COMMAS, "DATE").refuses("45619", 1, "count of days");
+    for compact in ["04032024", "23112024", "040324"] {
+        file(COMMAS, "DATE").refuses(compact, 1, "write it like 2024-11-23");
+    }
+    file(COMMAS, "DATE").stores("20241123", "20241123");
 }
 
 #[test]

@@ -51,6 +51,10 @@ use crate::common::os::fs;
 /// leaves the rest of that second for the write.
 const POLL_TIME: Duration = Duration::from_millis(250);
 
+/// How often to check whether a restore has removed stored rows. A finished log sends no request
+/// that would show it.
+const IDLE_CHECK_TIME: Duration = Duration::from_secs(10);
+
 /// How long to wait for a file that is being rewritten in place, as by `curl -o`. A file that was
 /// merely truncated looks the same, so the error about it is delayed by at most this time.
 const REWRITE_TIME_MAX: Duration = Duration::from_mins(1);
@@ -81,6 +85,7 @@ pub(in crate::client::sql::import) fn from_file(
         parser: None,
         reported_files: BTreeSet::new(),
         has_waited: false,
+        checked_at: Instant::now(),
     };
     follower.resume(session)?;
     while !pipe.is_signalled() {
@@ -117,6 +122,8 @@ struct FileFollower<'i> {
     reported_files: BTreeSet<(InodeBirth, bool)>,
     /// Whether the message about waiting for more lines has been printed.
     has_waited: bool,
+    /// When the stored position was last checked while waiting.
+    checked_at: Instant,
 }
 
 impl FileFollower<'_> {
@@ -131,6 +138,15 @@ impl FileFollower<'_> {
             session.terminal.remark(format_args!("resuming after line {line} of {path}"));
         }
         Ok(())
+    }
+
+    fn resume_after_move(&mut self, session: &mut Session) -> Result<(), Failure> {
+        terminal::print_error(format_args!(
+            "{}: a restore or another import has changed the stored position, so this import \
+             resumes from there",
+            self.path.display()
+        ));
+        self.resume(session)
     }
 
     /// Builds a new plan for `position`, retrying until the directory does not change during
@@ -274,11 +290,7 @@ impl FileFollower<'_> {
             if matches!(step, Ok(Step::NeedsTable)) {
                 refresh_table(session, pipe, &mut parser)?;
             } else if !self.send(session, index, chunk, &parser, lines.number)? {
-                terminal::print_error(format_args!(
-                    "{name}: a restore or another import has changed the stored position, so this \
-                     import resumes from there"
-                ));
-                return self.resume(session);
+                return self.resume_after_move(session);
             } else if step.map_err(|failure| self.with_skip_hint(index, failure))?
                 == Step::NeedsText
             {
@@ -373,7 +385,7 @@ impl FileFollower<'_> {
 
     /// Sleeps to let more lines accumulate. Fails if no line fits the table. That is checked only
     /// here, at the end of the file, because good lines may follow many bad lines.
-    fn wait_for_lines(&mut self, session: &Session) -> Result<(), Failure> {
+    fn wait_for_lines(&mut self, session: &mut Session) -> Result<(), Failure> {
         self.sender.check_fit()?;
         if !std::mem::replace(&mut self.has_waited, true) {
             session.terminal.remark(format_args!(
@@ -383,6 +395,13 @@ impl FileFollower<'_> {
             ));
         }
         std::thread::sleep(POLL_TIME);
+        if self.checked_at.elapsed() >= IDLE_CHECK_TIME {
+            self.checked_at = Instant::now();
+            // An outage matters only once there are lines to store.
+            if self.stored.has_moved(session).unwrap_or(false) {
+                return self.resume_after_move(session);
+            }
+        }
         Ok(())
     }
 }

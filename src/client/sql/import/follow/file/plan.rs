@@ -379,10 +379,10 @@ impl ReadingPlan {
     /// Whether `file` only duplicates the start of another file. It may be a manual copy, or come
     /// from a copy-and-truncate rotation that has not truncated the original yet.
     fn is_copy(&mut self, file: &DirectoryFile, text: &mut FileText) -> io::Result<bool> {
-        // The original may have grown and been rotated since.
+        // The original may have grown and been rotated since, even within one tick of the clock.
         for FileCursor { listed, text: original, .. } in &mut self.cursors {
             if listed.role != RotationRole::Live
-                && listed.modified > file.modified
+                && (listed.modified, listed.length) > (file.modified, file.length)
                 && original.holds(text.end()?)?
                 && text.damage.is_none()
             {

@@ -131,6 +131,16 @@ impl<'i> StoredPosition<'i> {
         self.version.get(..VERSION_BYTES).unwrap_or_default()
     }
 
+    /// Whether a restore or another import has changed the position since it was last known.
+    pub(super) fn has_moved(&self, session: &mut Session) -> Result<bool, Failure> {
+        let sql = format!(
+            "SELECT '' FROM {PLAIN} WHERE user = '' AND key = '{}' AND request = x'{}'",
+            self.key(),
+            self.version
+        );
+        Ok(requests::query::<1>(session, &sql)?.is_empty())
+    }
+
     /// Returns the schema version, which is empty if the table is missing. Fails if the table that
     /// has received the earlier rows was dropped.
     fn check_table(&self, session: &mut Session) -> Result<String, Failure> {
@@ -146,12 +156,7 @@ impl<'i> StoredPosition<'i> {
         let is_dropped = schema.is_empty() || (has_rows == "0" && has_changed);
         let Some(line) = self.line.filter(|_| is_dropped) else { return Ok(schema) };
         // A restore sets the position back together with the table.
-        let sql = format!(
-            "SELECT '' FROM {PLAIN} WHERE user = '' AND key = '{}' AND request = x'{}'",
-            self.key(),
-            self.version
-        );
-        if requests::query::<1>(session, &sql)?.is_empty() {
+        if self.has_moved(session)? {
             return Ok(schema);
         }
         Err(Failure::usage(format!(
