@@ -3,6 +3,9 @@
 //! Flags, options, settings, files and parameters all share this code, so they accept the same
 //! syntax. In addition to Go's units, the parser accepts `d` for 24 hours, which [`print()`] never
 //! uses. Nothing here reads a clock.
+//!
+//! `jiff` refuses spellings that rqlite's flags accept, such as `0`, `.5s` and `1.5h30m`, and
+//! prints another notation.
 
 use std::fmt;
 use std::str::FromStr;
@@ -194,6 +197,7 @@ mod tests {
             ("-1.5h", Some(-5_400_000_000_000)),
             ("+5s", Some(5_000_000_000)),
             ("1m30s", Some(90_000_000_000)),
+            ("1.5h30m", Some(7_200_000_000_000)),
             ("2h45m", Some(9_900_000_000_000)),
             ("7us", Some(7_000)),
             ("7\u{b5}s", Some(7_000)),

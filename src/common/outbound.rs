@@ -80,10 +80,15 @@ pub(crate) fn web_url(text: &str) -> Option<Uri> {
 pub(crate) fn log_in<B>(request: RequestBuilder<B>, url: &Uri) -> RequestBuilder<B> {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     let Some((user, _)) = authority.rsplit_once('@') else { return request };
+    request.header("Authorization", authorization(user))
+}
+
+/// Converts the percent-encoded `user:password` of a URL to the value of an `Authorization` header.
+pub(crate) fn authorization(user: &str) -> String {
     let (name, password) = user.split_once(':').unwrap_or((user, ""));
     let [name, password] =
         [name, password].map(|text| percent_decode_str(text).decode_utf8_lossy());
-    request.header("Authorization", Credentials::header(&name, &password))
+    Credentials::header(&name, &password)
 }
 
 /// Connects directly or through a proxy.

@@ -9,6 +9,7 @@
 use std::env;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use ureq::http::Uri;
 use ureq::{Proxy, ProxyProtocol};
 
@@ -75,21 +76,10 @@ fn is_excepted(host: &str, port: u16, list: &str) -> bool {
 
 /// Whether an IP address is inside a network such as `10.0.0.0/8`.
 fn is_within(host: &str, network: &str) -> bool {
-    let Some((base, length)) = network.split_once('/') else { return false };
-    let (Ok(host), Ok(base), Ok(length)) = (host.parse(), base.parse(), length.parse::<u32>())
-    else {
+    let (Ok(host), Ok(network)) = (host.parse::<IpAddr>(), network.parse::<IpNet>()) else {
         return false;
     };
-    let shifted = |bits: u128, width: u32| bits.checked_shr(width.saturating_sub(length));
-    match (host, base) {
-        (IpAddr::V4(host), IpAddr::V4(base)) => {
-            shifted(host.to_bits().into(), 32) == shifted(base.to_bits().into(), 32)
-        }
-        (IpAddr::V6(host), IpAddr::V6(base)) => {
-            shifted(host.to_bits(), 128) == shifted(base.to_bits(), 128)
-        }
-        (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-    }
+    network.contains(&host)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! that a person may have saved through [`Utf8`], which yields plain UTF-8.
 //!
 //! UTF-16 is decoded by the standard library, which keeps 160 kB of `encoding_rs` out of the server.
+//! `encoding_rs_io` would also replace malformed input silently.
 
 use std::borrow::Cow;
 use std::fs::File;

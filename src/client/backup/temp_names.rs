@@ -3,6 +3,9 @@
 //! A predictable name is preferred, so that the next run can clean up after a crash. An existing
 //! file with that name is removed only if this user owns it; otherwise a random name is used. Files
 //! are created exclusively, so no other user has them open and no symlink is followed.
+//!
+//! `tempfile` offers only random names, which the next run could not tell from those of other
+//! files.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};

@@ -1,12 +1,12 @@
 //! Parses the address of the server to benchmark: `http://[user:password@]host[:port]`, or just
 //! `host:port`.
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use percent_encoding::percent_decode_str;
+//!
+//! The `url` crate drops an explicit port 80, which would then become the default port 4001.
 
 use crate::client::connection::{ConnectionSettings, PORT, Scheme, host_and_port, without_user};
 use crate::client::failure::Failure;
+use crate::common::auth::Credentials;
+use crate::common::outbound;
 
 /// A server's address and credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,8 @@ impl BenchUrl {
         }
         let authority =
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Ok(BenchUrl { host: host.to_owned(), port, authority, authorization: user.map(basic) })
+        let authorization = user.map(outbound::authorization);
+        Ok(BenchUrl { host: host.to_owned(), port, authority, authorization })
     }
 
     /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
@@ -57,20 +58,9 @@ impl BenchUrl {
             return Err(Failure::usage(text));
         }
         let url = BenchUrl::parse(&settings.nodes[0])?;
-        let encode = |(name, password): &(String, String)| {
-            format!("Basic {}", STANDARD.encode(format!("{name}:{password}")))
-        };
+        let encode = |(name, password): &(String, String)| Credentials::header(name, password);
         Ok(BenchUrl { authorization: settings.user_for(&settings.nodes[0]).map(encode), ..url })
     }
-}
-
-/// Converts a percent-encoded `user:password` to a Basic header value (RFC 7617).
-fn basic(user: &str) -> String {
-    let (name, password) = user.split_once(':').unwrap_or((user, ""));
-    let mut plain: Vec<u8> = percent_decode_str(name).collect();
-    plain.push(b':');
-    plain.extend(percent_decode_str(password));
-    format!("Basic {}", STANDARD.encode(plain))
 }
 
 #[cfg(test)]

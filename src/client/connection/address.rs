@@ -1,4 +1,6 @@
 //! Parses and validates hosts, `host:port` pairs and URLs without resolving them.
+//!
+//! The `url` crate drops an explicit port 80, which would then become the default port 4001.
 
 use std::net::Ipv6Addr;
 

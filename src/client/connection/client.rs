@@ -12,8 +12,6 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ureq::http::{self, Uri};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::Connector as _;
@@ -33,6 +31,7 @@ use crate::client::signals::cancel;
 use crate::client::signals::interrupt::InFlightWrite;
 use crate::client::temporary::spool::SpoolReader;
 use crate::client::terminal::warn;
+use crate::common::auth::Credentials;
 use crate::common::util::advice::advice;
 use crate::common::util::error_code::{TAG_HEADER, UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
 use crate::common::util::streams;
@@ -479,8 +478,7 @@ fn head(
     // Credentials are also sent after a redirect, which normally points to the leader. `redirect`
     // refuses a downgrade from https to http.
     if let Some((name, password)) = user {
-        let encoded = STANDARD.encode(format!("{name}:{password}"));
-        request = request.header("Authorization", format!("Basic {encoded}"));
+        request = request.header("Authorization", Credentials::header(name, password));
     }
     if call.uses_database() { request.header(TAG_HEADER, cancel::tag()) } else { request }
 }

@@ -2,6 +2,8 @@
 //!
 //! Every redirect keeps the method and body, as in rqlite's clients. A 301 from a follower means
 //! that the same request must go to the leader.
+//!
+//! `url::Url::join` refuses a host whose last label is a number, such as `node.1`.
 
 use ureq::http::Uri;
 
@@ -66,6 +68,7 @@ mod tests {
             ("http://a:1/db/query?q", "x", Some("http://a:1/db/x")),
             ("https://a:1/db/query?q", "//b/x", Some("https://b/x")),
             ("https://a:1/db/query?q", "http://b/x", None),
+            ("http://a:1/", "http://node.1:2/x", Some("http://node.1:2/x")),
             ("http://a:1/", "ftp://b/x", None),
             ("http://a:1/", "http://", None),
         ] {

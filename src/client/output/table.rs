@@ -2,6 +2,9 @@
 //!
 //! A table escapes control characters so that each row stays on one line. The rqlite-compatible
 //! style leaves newlines raw, as rqlite's shell does.
+//!
+//! `comfy-table` would wrap a value at such a newline, and prints a table only once it has all
+//! rows.
 
 use std::borrow::Cow;
 use std::io::{self, Write};

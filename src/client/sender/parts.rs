@@ -10,6 +10,9 @@
 //! {"results":[{"columns":["a"],"values":[[1]]}]}        part 1
 //! {"results":[{"columns":["a"],"values":[[2]]}]}        part 2
 //! ```
+//!
+//! A `serde_json` visitor reads a document to its end in one call, whereas the callers ask for one
+//! part at a time.
 
 use super::results::{PartEnd, PartPosition, ResponseBody};
 use crate::client::connection::{ServerResponse, SideEffect};

@@ -3,16 +3,18 @@
 //! The client uses it for request bodies, scripts and responses that may not fit in memory. If the
 //! file cannot be written, further bytes stay in memory, so work that fits in memory needs no disk.
 //! A caller that has no size limit of another kind must therefore call [`Spool::check_space`].
+//!
+//! `tempfile::SpooledTempFile` does not suit, because its writes fail when the disk does.
 
 use std::borrow::Borrow;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::client::failure::Failure;
 use crate::client::input::inspect::temp_file_dir;
 use crate::common::os;
-use crate::common::os::fs::{self, File};
+use crate::common::os::fs::File;
 
 /// The size at which a spool spills to disk. An ordinary request is smaller, and so causes no disk
 /// wear.
@@ -79,14 +81,9 @@ impl Spool {
         if os::free_bytes(&dir)? < needed {
             return Err(io::Error::other("it would take more than half of the free space"));
         }
-        let file = if let Some(file) = &self.file {
-            file
-        } else {
-            let path = dir.join(format!("quorlite-{}", os::random_name()));
-            let file =
-                File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-            fs::remove_file(&path)?;
-            self.file.insert(file)
+        let file = match &self.file {
+            Some(file) => file,
+            None => self.file.insert(tempfile::tempfile_in(dir)?.into()),
         };
         file.write_all_at(&self.tail[..count * BLOCK_BYTES], offset)?;
         self.tail = self.tail[count * BLOCK_BYTES..].to_vec();

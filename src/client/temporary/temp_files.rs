@@ -7,6 +7,8 @@
 //!
 //! Invariant: the owner file is created first and removed last, so an entry without one is a
 //! leftover too.
+//!
+//! The named files of `tempfile` are removed only by their destructor, which a kill skips.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};

@@ -1,4 +1,7 @@
 //! Parses `host:port` without resolving the host.
+//!
+//! The `url` crate refuses an empty host, and a name whose last label is a number, such as
+//! `node.1`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -129,5 +132,10 @@ mod tests {
             let address: Address = text.parse().unwrap();
             assert_eq!(address.is_unspecified(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn a_name_may_end_in_a_number() {
+        assert_eq!("node.1:4002".parse(), Ok(Address { host: "node.1".to_owned(), port: 4002 }));
     }
 }

@@ -6,7 +6,10 @@
 //! Fields that hold commands are special, because some variables, such as the name of the backup,
 //! are set only when the command runs. A command string is left to the shell, which has the same
 //! environment. In a command array, unset variables stay as they are.
+//!
+//! `shellexpand` would corrupt secrets, because it replaces `$$` with `$`.
 
+use regex_lite::{Captures, Regex};
 use serde_json::Value;
 
 use super::ConfigError;
@@ -16,6 +19,11 @@ pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Names of fields that hold commands, at any depth.
 const COMMANDS: [&str; 4] = ["command", "fetch", "list", "remove"];
+
+/// Matches `$NAME` and `${NAME}`.
+const VARIABLE: &str = r"\$[A-Za-z_]\w*|\$\{[A-Za-z_]\w*\}";
+
+const JSON_STRING: &str = r#""(?:[^"\\]|\\.)*""#;
 
 /// How to expand `${NAME}` when it is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,18 +62,11 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
 /// Expands variables outside strings only, because it is not known before parsing which strings are
 /// commands.
 fn expand_outside_strings(json: &str, lookup: EnvLookup<'_>) -> String {
-    let mut expanded = String::with_capacity(json.len());
-    let (mut from, mut is_text, mut is_escaped) = (0, false, false);
-    for (at, letter) in json.char_indices() {
-        if letter == '"' && !is_escaped {
-            let part = &json[from..at];
-            expanded +=
-                &if is_text { part.into() } else { expand(part, lookup, UnsetVariable::IsNothing) };
-            (from, is_text) = (at, !is_text);
-        }
-        is_escaped = is_text && letter == '\\' && !is_escaped;
-    }
-    expanded + &expand(&json[from..], lookup, UnsetVariable::IsNothing)
+    let value = |found: &Captures<'_>| match &found[0] {
+        string if string.starts_with('"') => string.to_owned(),
+        variable => expand(variable, lookup, UnsetVariable::IsNothing),
+    };
+    regex(&format!("{JSON_STRING}|{VARIABLE}")).replace_all(json, value).into_owned()
 }
 
 fn expand_strings(value: &mut Value, lookup: EnvLookup<'_>, unset: UnsetVariable) {
@@ -89,45 +90,16 @@ fn expand_strings(value: &mut Value, lookup: EnvLookup<'_>, unset: UnsetVariable
 }
 
 fn expand(text: &str, lookup: EnvLookup<'_>, unset: UnsetVariable) -> String {
-    let mut expanded = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        expanded.push_str(&rest[..at]);
-        rest = &rest[at + 1..];
-        let braced = rest.strip_prefix('{').and_then(|after| after.split_once('}'));
-        if let Some((name, after)) = braced
-            && name_length(name) == name.len()
-            && !name.is_empty()
-        {
-            match lookup(name) {
-                Some(value) => expanded.push_str(&value),
-                None if unset == UnsetVariable::Stays => expanded.push_str(&format!("${{{name}}}")),
-                None => {}
-            }
-            rest = after;
-            continue;
-        }
-        let (name, after) = rest.split_at(name_length(rest));
-        let value = if name.is_empty() { None } else { lookup(name) };
-        match value {
-            Some(value) => {
-                expanded.push_str(&value);
-                rest = after;
-            }
-            None => expanded.push('$'),
-        }
-    }
-    expanded.push_str(rest);
-    expanded
+    let value = |found: &Captures<'_>| match lookup(found[0].trim_matches(['$', '{', '}'])) {
+        Some(value) => value,
+        None if found[0].ends_with('}') && unset == UnsetVariable::IsNothing => String::new(),
+        None => found[0].to_owned(),
+    };
+    regex(VARIABLE).replace_all(text, value).into_owned()
 }
 
-/// The length in bytes of the variable name at the start of `text`.
-fn name_length(text: &str) -> usize {
-    let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    if text.starts_with(|letter: char| letter.is_ascii_digit()) {
-        return 0;
-    }
-    text.find(|letter| !is_part(letter)).unwrap_or(text.len())
+fn regex(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("the pattern is valid")
 }
 
 #[cfg(test)]
@@ -150,6 +122,7 @@ mod tests {
             ("x${NONE}y", "xy"),
             ("pa$NONE$word", "pa$NONE$word"),
             ("$", "$"),
+            ("pa$$word", "pa$$word"),
             ("$$FLAG", "$true"),
             ("${", "${"),
             ("${}", "${}"),

@@ -4,6 +4,9 @@
 //! Unknown fields are errors, so that a misspelling cannot silently disable a feature. Unambiguous
 //! values of another type are accepted, because environment variables turn numbers into strings,
 //! and some programs write `3.0` for 3.
+//!
+//! serde's derives would refuse files that rqlite accepts, because Go ignores the case of field
+//! names.
 
 pub(crate) mod expand;
 

@@ -3,6 +3,8 @@
 //!
 //! The limit is the smallest of physical memory, the cgroup limits, the resource limits and the
 //! address space. The program's size is computed from the file mappings in `/proc/self/maps`.
+//!
+//! `procfs` fails on a `/proc/meminfo` that lacks some of the usual lines, as an emulated one may.
 
 use std::fs;
 use std::path::Path;

@@ -5,6 +5,8 @@
 //! into it, but the namespace also has bind mounts of a directory onto itself, one for each path
 //! with its own permissions. Such a *self-bind* must not be mistaken for a mounted disk. It also
 //! keeps the underlying disk mounted in the namespace after the host has unmounted it.
+//!
+//! `procfs` does not decode the escapes in a mount point, such as `\040` for a space.
 
 use std::path::{Component, Path, PathBuf};
 

@@ -4,6 +4,9 @@
 //! Such a URL is accepted wherever the path of a targets file is. It must not contain secrets,
 //! because it appears in command lines and messages. No error quotes a parameter's value, which may
 //! be a secret that was given by mistake.
+//!
+//! The `url` crate does not suit, because it changes a location without an error: it resolves `..`,
+//! and reads a `+` in a query as a space.
 
 use std::path::Path;
 

@@ -133,27 +133,15 @@ impl Resolver {
         Self::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
     }
 
+    /// Skips invalid lines and unknown options, as the C library does.
     fn parse(text: &str) -> Self {
-        let (mut servers, mut search, mut dots_min) = (Vec::new(), Vec::new(), 1);
-        for line in text.lines() {
-            let mut words =
-                line.split_whitespace().take_while(|word| !word.starts_with(['#', ';']));
-            match words.next() {
-                Some("nameserver") => {
-                    servers.extend(words.find_map(|ip| ip.parse::<IpAddr>().ok()));
-                }
-                Some("search" | "domain") => search = words.map(str::to_owned).collect(),
-                Some("options") => {
-                    let given = words.find_map(|word| word.strip_prefix("ndots:")?.parse().ok());
-                    dots_min = given.unwrap_or(dots_min);
-                }
-                _ => {}
-            }
-        }
+        let (config, _errors) = resolv_conf::Config::parse_with_errors(text.as_bytes());
+        let mut servers: Vec<_> = config.nameservers.iter().map(IpAddr::from).collect();
         if servers.is_empty() {
             servers.push(Ipv4Addr::LOCALHOST.into());
         }
-        Self { servers, search, dots_min }
+        let search = config.get_last_search_or_domain().cloned().collect();
+        Self { servers, search, dots_min: config.ndots as usize }
     }
 
     pub(super) fn services(&self, name: &str) -> Result<SrvTargets, SrvLookupError> {
@@ -243,7 +231,7 @@ mod tests {
 
     #[test]
     fn search_order_follows_resolv_conf() {
-        let text = "#nameserver ::2\nnameserver ::1\nsearch x y # z\noptions rotate ndots:2";
+        let text = "#nameserver ::2\nnameserver ::1\nsearch x y # z\noptions new-one ndots:2";
         let resolver = Resolver::parse(text);
         assert_eq!(resolver.servers, [Ipv6Addr::LOCALHOST]);
         assert_eq!(resolver.candidates("a.b"), ["a.b.x", "a.b.y", "a.b"]);

@@ -1,6 +1,9 @@
 //! Parses the records of the dot-command `.import` as leniently as `sqlite3` does. Unlike the CSV
 //! parser of `quorlite import`, it rejects no input as malformed, and only warns about wrong
 //! quoting.
+//!
+//! `csv-core` reads such input differently: it turns `"a"b"` into `ab"` instead of `a"b`, ends a
+//! record at a lone carriage return, and skips empty lines.
 
 use std::io::{self, BufRead};
 

@@ -8,6 +8,10 @@
 //! `ignore_configured_endpoint_urls` turns off only the `services` section. Earlier releases used
 //! the other three sources despite that setting, and an upgrade must not redirect an existing
 //! target to Amazon.
+//!
+//! The INI parser `configparser` rejects the whole file because of one malformed line, even in
+//! another profile. When it ignores indentation, it also mixes up the endpoints of different
+//! services.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -126,6 +130,10 @@ endpoint_url = http://profile
 [profile other]
 services = queues
 endpoint_url = http://profile
+[malformed
+[profile nested]
+s3 =
+  endpoint_url = http://nested
 [profile ignoring]
 services = local
 ignore_configured_endpoint_urls = true
@@ -166,6 +174,7 @@ s3_control =
             (("AWS_ENDPOINT_URL", "http://variable"), Some("http://variable")),
             (("AWS_PROFILE", "other"), Some("http://profile")),
             (("AWS_PROFILE", "mistyped-with-endpoint"), Some("http://profile")),
+            (("AWS_PROFILE", "nested"), Some("http://nested")),
             (("AWS_PROFILE", "ignoring"), None),
         ] {
             assert_eq!(endpoint(&[variable]), Ok(expected.map(str::to_owned)), "{variable:?}");

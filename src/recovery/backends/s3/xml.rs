@@ -1,4 +1,7 @@
 //! A minimal XML tree for S3 responses: elements and their text.
+//!
+//! `quick-xml`'s serde support is not used, because it turns a carriage return in a key into a line
+//! feed, which names another object, and rejects a whole response in which an element is repeated.
 
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
@@ -97,5 +100,11 @@ mod tests {
             assert_eq!(XmlElement::parse(text), None, "{text}");
         }
         assert_eq!(XmlElement::parse(&"<a>".repeat(100_000)), None);
+    }
+
+    #[test]
+    fn a_key_is_read_exactly_and_the_first_of_two_counts() {
+        let object = XmlElement::parse("<Contents><Key> a\rb </Key><Key>c</Key></Contents>");
+        assert_eq!(object.unwrap().raw_value("Key"), Some(" a\rb "));
     }
 }
