@@ -56,16 +56,12 @@ pub(super) struct RouteCall<'a, 'c> {
 pub(super) type RouteResult = Result<Reply, EarlyReturn>;
 
 /// Lets a handler return early with `?`.
+#[derive(derive_more::From)]
 pub(super) enum EarlyReturn {
     /// A refusal, or the leader's response.
+    #[from]
     Reply(Reply),
     Failure(ApiError),
-}
-
-impl From<Reply> for EarlyReturn {
-    fn from(reply: Reply) -> Self {
-        Self::Reply(reply)
-    }
 }
 
 impl<E: Into<ApiError>> From<E> for EarlyReturn {

@@ -8,7 +8,6 @@
 //! Incoming transfers are tracked only so that the node can report their progress or refusal.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -42,7 +41,8 @@ pub(super) struct SnapshotTransfers {
 }
 
 /// Progress of a snapshot that this node is receiving.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{received} of {bytes} bytes of the database have come from node {from}")]
 pub struct IncomingCopy {
     /// The id of the node that sends it.
     pub from: String,
@@ -50,13 +50,6 @@ pub struct IncomingCopy {
     pub received: u64,
     /// Total size in bytes.
     pub bytes: u64,
-}
-
-impl fmt::Display for IncomingCopy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { from, received, bytes } = self;
-        write!(f, "{received} of {bytes} bytes of the database have come from node {from}")
-    }
 }
 
 /// The part of the log that is kept for one member.

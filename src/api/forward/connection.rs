@@ -14,7 +14,6 @@
 //! record cannot be decrypted. Records without application data, such as session tickets, are
 //! consumed and not mistaken for a response.
 
-use std::fmt;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -120,16 +119,12 @@ impl SendSignals {
 }
 
 /// Opens connections whose state is in `signals`.
+#[derive(derive_more::Debug)]
+#[debug("LeaderConnector")]
 pub(super) struct LeaderConnector {
     pub(super) signals: Arc<SendSignals>,
     /// TLS configuration; `None` for plain TCP.
     pub(super) caller: Option<Arc<Caller>>,
-}
-
-impl fmt::Debug for LeaderConnector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Dial")
-    }
 }
 
 impl Connector for LeaderConnector {
@@ -192,6 +187,8 @@ impl Resolver for NoResolver {
 }
 
 /// One connection.
+#[derive(derive_more::Debug)]
+#[debug("LeaderConnection({stream:?})")]
 pub(super) struct LeaderConnection {
     pub(super) stream: TcpStream,
     /// The TLS session; `None` for plain TCP.
@@ -200,12 +197,6 @@ pub(super) struct LeaderConnection {
     /// Limits how many bytes are handed to the kernel at a time.
     window: os::SendWindow,
     pub(super) signals: Arc<SendSignals>,
-}
-
-impl fmt::Debug for LeaderConnection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Line").field("stream", &self.stream).finish_non_exhaustive()
-    }
 }
 
 impl LeaderConnection {

@@ -26,7 +26,6 @@ mod headers;
 mod pool;
 mod retry;
 
-use std::fmt;
 use std::io::Read;
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
@@ -132,18 +131,13 @@ pub enum Passed {
 }
 
 /// The header that carries the cluster secret.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{name}")]
 pub struct SecretHeader {
     /// The header name.
     pub name: &'static str,
     /// The secret, as it is sent.
     pub value: String,
-}
-
-impl fmt::Debug for SecretHeader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name)
-    }
 }
 
 /// The JSON response to a node-to-node call, or the reason why the call failed.

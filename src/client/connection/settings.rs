@@ -5,7 +5,6 @@
 //! result of merging all sources, in this order of precedence: command line, environment,
 //! configuration file, defaults.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -73,7 +72,8 @@ pub(in crate::client) struct ConnectionArguments {
 }
 
 /// `name` or `name:password`. `Debug` hides the password.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("User({name:?}, ..)")]
 pub(super) struct UserAndPassword {
     pub(super) name: String,
     pub(super) password: Option<String>,
@@ -133,12 +133,6 @@ impl From<String> for UserAndPassword {
             name: name.unwrap_or(&text).to_owned(),
             password: password.map(str::to_owned),
         }
-    }
-}
-
-impl fmt::Debug for UserAndPassword {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("User").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Reads the `-disco-*` flags, which configure how a node discovers the other nodes.
 
-use std::fmt;
-
 use super::arguments::FlagValues;
 
 /// The default of `-bootstrap-expect` in the mode `lan`: the smallest cluster that survives the
@@ -9,7 +7,8 @@ use super::arguments::FlagValues;
 const LAN_NODES: i64 = 3;
 
 /// How a node finds the others.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("DiscoveryConfig({mode:?}, ..)")]
 pub struct DiscoveryConfig {
     /// The kind of service.
     pub mode: DiscoveryMode,
@@ -39,12 +38,6 @@ impl DiscoveryConfig {
         let (key, config) = (values.text("disco-key"), values.text("disco-config"));
         let mode = DiscoveryMode::from_name(values.text("disco-mode"))?;
         Some(Self { mode, key: key.to_owned(), config: config.to_owned() })
-    }
-}
-
-impl fmt::Debug for DiscoveryConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DiscoveryConfig").field("mode", &self.mode).finish_non_exhaustive()
     }
 }
 

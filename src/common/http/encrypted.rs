@@ -24,19 +24,15 @@ pub fn is_refusal_of_clear(status: u16, body: &[u8]) -> bool {
 }
 
 /// Why a handshake failed.
+#[derive(derive_more::From)]
 pub(super) enum TlsAcceptError {
     /// The client sent plain HTTP, so it can be sent an HTTP error.
     PlainHttp,
     /// The client closed without sending anything, as a port probe does.
     PortProbe,
     /// The client disconnected, timed out, was rejected or used another protocol.
+    #[from]
     Broken(io::Error),
-}
-
-impl From<io::Error> for TlsAcceptError {
-    fn from(error: io::Error) -> Self {
-        Self::Broken(error)
-    }
 }
 
 /// Completes the TLS handshake before `deadline`.

@@ -14,7 +14,6 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use serde::de::DeserializeOwned;
@@ -42,7 +41,9 @@ pub(crate) trait Record: Serialize + DeserializeOwned {
 }
 
 /// All records, each under `KIND/NAME`. They may hold secrets.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+// The records may hold secrets.
+#[debug("version {version} of {:?}", records.keys())]
 pub(crate) struct ClusterState {
     /// The number of changes so far.
     version: u64,
@@ -174,13 +175,6 @@ impl ClusterState {
 
     pub(crate) fn decode(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
-    }
-}
-
-/// Leaves out the records, because they may hold secrets.
-impl fmt::Debug for ClusterState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "version {} of {:?}", self.version, self.records.keys())
     }
 }
 

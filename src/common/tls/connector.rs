@@ -4,7 +4,6 @@
 //! certificate, it rejects a self-signed server certificate even if that is in the CA file, and
 //! enabling it would affect every other use of ureq.
 
-use std::fmt;
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
@@ -20,6 +19,8 @@ use super::outgoing::{Caller, Trust};
 use super::session;
 
 /// A ureq connector that adds TLS for https URLs.
+#[derive(derive_more::Debug)]
+#[debug("Layer")]
 pub struct Layer {
     caller: Arc<Caller>,
     /// The host name to verify, for URLs that hold only an IP address.
@@ -43,12 +44,6 @@ impl Layer {
     /// recognized by [`super::is_not_begun`].
     pub fn to(caller: Arc<Caller>, host: &str) -> Layer {
         Layer { caller, host: Some(host.to_owned()) }
-    }
-}
-
-impl fmt::Debug for Layer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Layer")
     }
 }
 
@@ -81,15 +76,11 @@ impl<In: Transport> Connector<In> for Layer {
 }
 
 /// An encrypted connection.
+#[derive(derive_more::Debug)]
+#[debug("Encrypted({:?})", stream.sock.inner())]
 pub struct Encrypted {
     buffers: LazyBuffers,
     stream: StreamOwned<ClientConnection, TransportAdapter>,
-}
-
-impl fmt::Debug for Encrypted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Encrypted").field("below", &self.stream.sock.inner()).finish()
-    }
 }
 
 impl Transport for Encrypted {

@@ -7,12 +7,12 @@
 //! If client certificates are required, they are checked for their issuer, validity period and
 //! common name.
 
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -61,6 +61,8 @@ pub struct Demands {
 }
 
 /// A TLS acceptor: creates sessions for incoming connections.
+#[derive(derive_more::Debug)]
+#[debug("Doorkeeper({demands:?})")]
 pub struct Doorkeeper {
     demands: Demands,
     config: Watched<ListenerConfig>,
@@ -73,12 +75,6 @@ struct ListenerConfig {
     /// The certificate chain from the flags, kept for the expiry check. Certificates issued by the
     /// cluster's own authority never expire.
     chain: Vec<CertificateDer<'static>>,
-}
-
-impl fmt::Debug for Doorkeeper {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Doorkeeper").field("demands", &self.demands).finish_non_exhaustive()
-    }
 }
 
 impl Doorkeeper {

@@ -4,7 +4,6 @@
 //! Configured files are loaded immediately, and reloaded when they change. If there are none, the
 //! configuration is built on first use, so that plain HTTP costs nothing.
 
-use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -40,16 +39,12 @@ pub struct Trust {
 }
 
 /// Creates TLS sessions for outgoing connections.
+#[derive(derive_more::Debug)]
+#[debug("Caller({trust:?})")]
 pub struct Caller {
     trust: Trust,
     /// Built immediately if files are configured, otherwise on first use.
     config: OnceLock<Watched<ClientConfig>>,
-}
-
-impl fmt::Debug for Caller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Caller").field("trust", &self.trust).finish_non_exhaustive()
-    }
 }
 
 impl Caller {

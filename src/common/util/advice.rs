@@ -12,7 +12,7 @@ use std::fmt;
 use std::path::Path;
 
 /// A command line, or some of its options, quoted for a shell.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, derive_more::Display)]
 pub(crate) struct Advice(String);
 
 /// Builds an [`Advice`]. Each `{}` is replaced with one quoted word:
@@ -43,12 +43,6 @@ impl Advice {
             self.0 += &option.0;
         }
         self
-    }
-}
-
-impl fmt::Display for Advice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The reasons for rejecting an uploaded or checked file, with their messages for the user.
 
-use std::{fmt, io};
+use std::io;
 
 use rusqlite::ErrorCode;
 
@@ -92,21 +92,13 @@ pub enum LoadError {
 }
 
 /// The compression format of an upload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Pack {
     /// RFC 1952.
     Gzip,
     /// RFC 8878.
     Zstd,
-}
-
-impl fmt::Display for Pack {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Gzip => "gzip",
-            Self::Zstd => "zstd",
-        })
-    }
 }
 
 impl From<rusqlite::Error> for LoadError {

@@ -4,7 +4,6 @@
 //! writes and opens no files. The caller stages the bytes that it reads from `Upload` in a file,
 //! and [`super::load::check`] then checks that file.
 
-use std::fmt;
 use std::io::{self, BufReader, Cursor, Read};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -67,6 +66,8 @@ pub struct Room {
 ///
 /// It sets a database's header to WAL mode, so the staged file can be installed unchanged. Read
 /// errors wrap a [`LoadError`]: see [`LoadError::from`].
+#[derive(derive_more::Debug)]
+#[debug("Upload({kind:?}, {bytes_read} bytes)")]
 pub struct Upload<'a> {
     source: Box<dyn Read + 'a>,
     /// The source's error, kept separately to distinguish it from a decoder error.
@@ -240,12 +241,6 @@ impl Read for Upload<'_> {
             LoadError::Read(error) => error,
             other => io::Error::new(io::ErrorKind::InvalidData, other),
         })
-    }
-}
-
-impl fmt::Debug for Upload<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Upload({:?}, {} bytes)", self.kind, self.bytes_read)
     }
 }
 

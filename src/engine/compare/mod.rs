@@ -42,7 +42,7 @@ pub(crate) enum DiffError {
     Unreadable(String),
     /// Writing the SQL failed.
     #[error("cannot write the SQL: {0}")]
-    Output(io::Error),
+    Output(#[from] io::Error),
 }
 
 impl DiffError {
@@ -56,11 +56,5 @@ impl DiffError {
 impl From<rusqlite::Error> for DiffError {
     fn from(error: rusqlite::Error) -> Self {
         Self::Unreadable(crate::engine::run::fault::message(&error))
-    }
-}
-
-impl From<io::Error> for DiffError {
-    fn from(error: io::Error) -> Self {
-        Self::Output(error)
     }
 }

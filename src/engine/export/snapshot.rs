@@ -10,11 +10,11 @@
 //! restart forever. Its sender aborts it if it stalls. This module aborts it only when disk space
 //! is low.
 
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, TryLockError, Weak};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
@@ -122,6 +122,8 @@ struct SnapshotRegistry {
 }
 
 /// The state of an open snapshot that is shared between its `Snapshot` and the registry.
+#[derive(derive_more::Debug)]
+#[debug("OpenSnapshot(since {since:?}, {:?})", breach.get())]
 struct OpenSnapshot {
     since: Instant,
     /// The last entry that the snapshot includes.
@@ -467,11 +469,5 @@ impl OpenSnapshot {
             Err(TryLockError::Poisoned(slot)) => *slot.into_inner() = None,
             Err(TryLockError::WouldBlock) => {}
         }
-    }
-}
-
-impl fmt::Debug for OpenSnapshot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Pin(since {:?}, {:?})", self.since, self.breach.get())
     }
 }

@@ -6,12 +6,12 @@
 //! fail.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use super::checksum::{self, PageId};
 use super::page_sums::{PageLocation, PageSums};
@@ -36,7 +36,8 @@ pub(crate) type PageSource =
 
 /// A node's source of intact pages, and its repair statistics. It is shared by successive database
 /// files.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Healer({} healed)", self.healed())]
 pub(crate) struct Healer(Arc<HealerState>);
 
 #[derive(Default)]
@@ -69,12 +70,6 @@ impl Healer {
     pub(in crate::engine) fn take_new_damage(&self) -> bool {
         self.0.has_new_damage.load(Ordering::Relaxed)
             && self.0.has_new_damage.swap(false, Ordering::Relaxed)
-    }
-}
-
-impl fmt::Debug for Healer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Healer({} healed)", self.healed())
     }
 }
 

@@ -88,7 +88,8 @@ pub(crate) struct Lineage {
 }
 
 /// The changes made in one term, up to the entry with index `last`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display("{term}:{id:x}:{last}")]
 pub(crate) struct TermRange {
     pub(crate) term: u64,
     /// The random id, or 0 if it is unknown.
@@ -361,12 +362,6 @@ impl Standing {
             lineage.ancestors.extend(files);
             lineage.add_ancestors(term_ranges);
         });
-    }
-}
-
-impl fmt::Display for TermRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{:x}:{}", self.term, self.id, self.last)
     }
 }
 

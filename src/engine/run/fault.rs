@@ -10,7 +10,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::error::Error as StdError;
-use std::fmt;
 
 use rusqlite::{Error, ffi};
 
@@ -27,7 +26,8 @@ const MMAP_FAILED: &str = "its WAL index cannot be mapped into memory (mmap). So
 const DISK_FULL_HINT: &str = "Free some space on that disk, or process fewer rows at a time";
 
 /// A failure local to this node. The operation has no outcome.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{kind}: {message}")]
 pub struct Fault {
     /// The kind of failure.
     pub kind: FaultKind,
@@ -41,34 +41,26 @@ pub struct Fault {
 }
 
 /// The kind of a [`Fault`], which determines the remedy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum FaultKind {
     /// The disk is full: try again when there is space.
+    #[display("the disk is full")]
     DiskFull,
     /// Reading or writing failed: try again, and if that fails too, stop.
+    #[display("the database cannot be read or written")]
     InputOutput,
     /// No memory: try again a little later.
+    #[display("no memory")]
     OutOfMemory,
     /// The file is corrupt: stop, and rejoin with an empty directory.
+    #[display("the database file is damaged or unreadable")]
     Damaged,
     /// This node is shutting down.
+    #[display("the node is shutting down")]
     Stopped,
     /// Another program has locked or removed the file, or made it read-only.
+    #[display("the database file is not available")]
     Unavailable,
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self.kind {
-            FaultKind::DiskFull => "the disk is full",
-            FaultKind::InputOutput => "the database cannot be read or written",
-            FaultKind::OutOfMemory => "no memory",
-            FaultKind::Damaged => "the database file is damaged or unreadable",
-            FaultKind::Stopped => "the node is shutting down",
-            FaultKind::Unavailable => "the database file is not available",
-        };
-        write!(f, "{what}: {}", self.message)
-    }
 }
 
 impl StdError for Fault {}

@@ -8,7 +8,6 @@
 #![allow(unsafe_code, reason = "a statement borrows the connection that owns it")]
 
 use std::cell::{Cell, RefCell};
-use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -19,11 +18,13 @@ use crate::engine::keys::{DumpProgress, hiding};
 use crate::engine::locks::LockView;
 
 /// Field order matters: the statements must drop before the connection.
+#[derive(derive_more::Deref)]
 pub(in crate::engine) struct CachingConnection {
     /// The cached statements with their SQL. The most recently used is last.
     statements: RefCell<Vec<(Box<str>, Statement<'static>)>>,
     statements_max: usize,
     /// The `Rc` is never cloned. It only gives the connection a stable address.
+    #[deref(forward)]
     connection: Rc<Connection>,
     pub(in crate::engine) locks: LockView,
     /// Tracks the table of idempotency keys while an SQL dump is loaded.
@@ -101,14 +102,6 @@ impl CachingConnection {
     pub(in crate::engine) fn exclusively(&mut self) -> &mut Connection {
         self.statements.get_mut().clear();
         Rc::get_mut(&mut self.connection).expect("it is never cloned")
-    }
-}
-
-impl Deref for CachingConnection {
-    type Target = Connection;
-
-    fn deref(&self) -> &Connection {
-        &self.connection
     }
 }
 

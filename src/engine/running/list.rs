@@ -8,7 +8,6 @@
 //! kills their retries too.
 
 use std::collections::VecDeque;
-use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -41,7 +40,9 @@ pub(crate) struct WorkList {
 }
 
 /// A guard that keeps an operation in the list until it is dropped.
+#[derive(derive_more::Deref)]
 pub(crate) struct ListedWork {
+    #[deref]
     work: Arc<RunningWork>,
     shard: ListShard,
 }
@@ -166,14 +167,6 @@ impl WriteBlocker {
 
     pub(crate) fn sentence(&self) -> String {
         format!("{}. To roll that back, run: {}", self.text(), self.advice())
-    }
-}
-
-impl Deref for ListedWork {
-    type Target = Arc<RunningWork>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.work
     }
 }
 

@@ -10,7 +10,6 @@
 //! OPEN -> OVER          finish; undone by resume
 //! ```
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, Weak};
 use std::time::Instant;
@@ -32,7 +31,8 @@ const IS_KILLED: u8 = 3;
 /// Precedes the statement number in the error of a killed request that has several statements.
 const AT_STATEMENT: &str = " at statement ";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{list:08x}-{number}")]
 pub(crate) struct WorkId {
     /// A random number, so that ids differ between nodes and between restarts of one node.
     pub(crate) list: u32,
@@ -116,6 +116,8 @@ pub(crate) struct WorkFacts {
     killed_at: Option<usize>,
 }
 
+#[derive(derive_more::Debug)]
+#[debug("{id}")]
 pub(crate) struct RunningWork {
     pub(crate) id: WorkId,
     pub(crate) began: Instant,
@@ -296,12 +298,6 @@ impl RunningWork {
     }
 }
 
-impl fmt::Debug for RunningWork {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.id)
-    }
-}
-
 /// Extracts [`RunningWork::killed_at`] from a [`RunningWork::refusal`] that the leader has sent.
 pub(crate) fn killed_position(refusal: &str) -> usize {
     let rest = refusal.split_once(AT_STATEMENT).unwrap_or_default().1;
@@ -331,12 +327,6 @@ impl WorkId {
         let (list, number) = text.split_once('-')?;
         let id = Self { list: u32::from_str_radix(list, 16).ok()?, number: number.parse().ok()? };
         (id.to_string() == text).then_some(id)
-    }
-}
-
-impl fmt::Display for WorkId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}-{}", self.list, self.number)
     }
 }
 

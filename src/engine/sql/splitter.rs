@@ -79,6 +79,8 @@ enum ParserState {
 }
 
 /// Finds the ends of statements in a stream of bytes.
+#[derive(derive_more::Debug)]
+#[debug("Splitter")]
 pub struct Splitter {
     lexical: LexicalState,
     phase: ParserState,
@@ -90,12 +92,6 @@ pub struct Splitter {
 impl Default for Splitter {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-impl fmt::Debug for Splitter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Splitter")
     }
 }
 
@@ -280,12 +276,6 @@ impl Splitter {
     }
 }
 
-impl fmt::Debug for Statements<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Statements")
-    }
-}
-
 /// Whether `sql` ends inside a quote, block comment or trigger body.
 pub fn is_open(sql: &str) -> bool {
     let mut splitter = Splitter::new();
@@ -297,6 +287,8 @@ pub fn is_open(sql: &str) -> bool {
 }
 
 /// Statements read from a stream.
+#[derive(derive_more::Debug)]
+#[debug("Statements")]
 pub struct Statements<'r> {
     source: Utf8<&'r mut dyn Read>,
     splitter: Splitter,

@@ -5,16 +5,11 @@ use std::fmt;
 use crate::common::util::utc;
 
 /// Identifies the state after an entry, with the leader's time at that entry in Unix milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("entry {entry} ({})", format_time(*time))]
 pub(crate) struct UndoPoint {
     pub(crate) entry: u64,
     pub(crate) time: i64,
-}
-
-impl fmt::Display for UndoPoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "entry {} ({})", self.entry, format_time(self.time))
-    }
 }
 
 pub(super) fn format_time(time: i64) -> String {

@@ -116,7 +116,7 @@ mod tests {
         let at = |index| Position { index, part: 0 };
         let gap = |last| Gap { after: at(1), last: at(last), is_loss: true };
         let resolve = |second| {
-            let first = Some(json!({ "gap": gap(6).to_json() }));
+            let first = Some(json!({ "gap": gap(6) }));
             resolve_gap(
                 at(2),
                 gap(9),

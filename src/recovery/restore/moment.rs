@@ -7,8 +7,6 @@
 //! `@1797586920`. It never guesses: input with two possible meanings, or a time in the future, is
 //! an error that suggests what to write instead.
 
-use std::fmt;
-
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp};
@@ -42,7 +40,8 @@ pub enum Moment {
 }
 
 /// The state of the database after one entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("entry {entry} of {}", local_time(*time))]
 pub struct Point {
     /// The last entry that is applied.
     pub entry: u64,
@@ -101,12 +100,6 @@ impl Point {
     pub(crate) fn from_header(value: &str) -> Option<Self> {
         let field = |name: &str| value.split(',').find_map(|part| part.trim().strip_prefix(name));
         Some(Self { entry: field("entry=")?.parse().ok()?, time: field("unix_ms=")?.parse().ok()? })
-    }
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "entry {} of {}", self.entry, local_time(self.time))
     }
 }
 

@@ -13,7 +13,6 @@
 //! policy, the loss of the catalogue, and a leader or a `prune` of an older release. For the same
 //! reason, a restore never chooses a pin unless the user names it.
 
-use std::fmt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -38,7 +37,7 @@ use crate::replication::storage::durable;
 const NAME_BYTES_MAX: usize = 64;
 
 /// The name of a pin. It is safe in a file name, a URL and a shell command.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(try_from = "String")]
 pub(crate) struct PinName(String);
 
@@ -128,12 +127,6 @@ impl TryFrom<String> for PinName {
 
     fn try_from(text: String) -> Result<Self, String> {
         Self::parse(&text)
-    }
-}
-
-impl fmt::Display for PinName {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
     }
 }
 

@@ -30,7 +30,8 @@ use crate::recovery::backends::{
 const NEW: &str = ".quorlite-new";
 
 /// A target that may have writes which a restore has not seen.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("target {label} was not read: {reason}")]
 pub(crate) struct UnreadTarget {
     pub(crate) label: String,
     pub(crate) reason: String,
@@ -39,12 +40,6 @@ pub(crate) struct UnreadTarget {
 impl UnreadTarget {
     pub(crate) fn new(location: &TargetLocation, reason: &dyn fmt::Display) -> Self {
         Self { label: location.label.clone(), reason: reason.to_string() }
-    }
-}
-
-impl fmt::Display for UnreadTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "target {} was not read: {}", self.label, self.reason)
     }
 }
 

@@ -5,7 +5,6 @@
 //! including the directory entry, before it returns. Errors include the path.
 
 use std::io::{self, Write as _};
-use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use crate::common::os::fs::{self, File};
@@ -16,7 +15,9 @@ use crate::common::stats::{self, Stat};
 pub const TEMPORARY: &str = "tmp";
 
 /// The path of a file that is removed on drop, so that a failure does not leave the disk full.
+#[derive(derive_more::Deref)]
 pub(crate) struct TemporaryPath {
+    #[deref(forward)]
     path: PathBuf,
     is_kept: bool,
     warning: Option<&'static str>,
@@ -35,14 +36,6 @@ impl TemporaryPath {
     /// Cancels the removal. Call this once the file has its final name.
     pub(crate) fn keep(mut self) {
         self.is_kept = true;
-    }
-}
-
-impl Deref for TemporaryPath {
-    type Target = Path;
-
-    fn deref(&self) -> &Path {
-        &self.path
     }
 }
 

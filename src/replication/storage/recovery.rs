@@ -84,13 +84,7 @@ pub enum OpenError {
     /// A file could not be read, created or synced. The error includes its path. A retry may
     /// succeed.
     #[error("cannot open the log: {0}")]
-    Io(io::Error),
-}
-
-impl From<io::Error> for OpenError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
+    Io(#[from] io::Error),
 }
 
 /// The recovered log and its write position.

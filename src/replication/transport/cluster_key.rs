@@ -12,7 +12,6 @@
 //! The key has the form `CLUSTER:RANDOM`. It is stored in a file of its own, which stays in place
 //! when the node's data is moved aside, so that the node can join the same cluster again.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -31,7 +30,8 @@ const FILE_NAME: &str = "cluster.key";
 const RANDOM_DIGITS: usize = 32;
 
 /// This node's copy of the cluster key. Clones share it. The default has no key and no file.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("ClusterKey")]
 pub struct ClusterKey(Arc<SharedKey>);
 
 #[derive(Default)]
@@ -110,12 +110,6 @@ impl ClusterKey {
                 Err(error) => log::debug!("the cluster key is not stored yet: {error}"),
             }
         }
-    }
-}
-
-impl fmt::Debug for ClusterKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterKey")
     }
 }
 

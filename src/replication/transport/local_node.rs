@@ -8,7 +8,6 @@
 //!
 //! The secret is never printed and is compared in constant time.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -221,7 +220,8 @@ fn is_due(last: &Mutex<Option<Instant>>) -> bool {
 }
 
 /// The shared secret that authenticates the nodes of a cluster.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Secret")]
 pub struct Secret {
     /// The SHA-256 of the secret in hexadecimal, so that the secret may contain any bytes.
     header: String,
@@ -260,12 +260,6 @@ impl Secret {
         let Some(header) = header else { return self.is_optional };
         let is_equal = |expected: &String| bool::from(expected.as_bytes().ct_eq(header.as_bytes()));
         is_equal(&self.header) | self.other.as_ref().is_some_and(is_equal)
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
     }
 }
 

@@ -75,6 +75,7 @@ impl SkippedLines {
 }
 
 /// Why the next line was not turned into a row.
+#[derive(derive_more::From)]
 pub(super) enum Halt {
     /// The line or its record is incomplete, or its meaning depends on later lines.
     NeedsText,
@@ -84,13 +85,8 @@ pub(super) enum Halt {
     Full,
     /// The line with this number is invalid for this reason. Only `--follow` continues after it.
     BadLine(u64, String),
+    #[from]
     Failed(Failure),
-}
-
-impl From<Failure> for Halt {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
 }
 
 pub(super) fn bad_line(line: u64, reason: impl fmt::Display) -> Halt {

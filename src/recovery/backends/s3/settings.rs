@@ -8,7 +8,6 @@
 //! URLs use path style (the bucket in the path instead of the host name) if `force_path_style` is
 //! set, if the host is an IP address or `localhost`, or if the bucket's name is not a DNS label.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -132,20 +131,15 @@ fn bucket(
 }
 
 /// S3 access keys.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+// The keys must stay out of logs.
+#[debug("Credentials")]
 pub(super) struct S3Credentials {
     /// The access key ID.
     pub(super) id: String,
     pub(super) secret: String,
     /// The session token of temporary credentials.
     pub(super) token: Option<String>,
-}
-
-/// Hides all fields to keep them out of logs.
-impl fmt::Debug for S3Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Credentials")
-    }
 }
 
 /// Looks for credentials in the standard AWS variables, then in the credentials file. The error

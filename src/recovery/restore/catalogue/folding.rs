@@ -13,7 +13,6 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
-use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{BackupRecord, Catalogue};
@@ -39,9 +38,10 @@ static FACTS: Interner<OutlineFacts> = Interner::new();
 static TIMELINES: Interner<String> = Interner::new();
 
 /// What retention and the archive need to know about a backup. See [`BackupRecord`] for the fields.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Deref)]
 pub(crate) struct BackupOutline {
     pub(crate) age_ms: Option<i64>,
+    #[deref(forward)]
     facts: Arc<OutlineFacts>,
 }
 
@@ -60,14 +60,6 @@ pub(crate) struct OutlineFacts {
     /// See [`BackupRecord::base`].
     pub(crate) base: Option<(Arc<String>, BaseBackup)>,
     term_range: TermRange,
-}
-
-impl Deref for BackupOutline {
-    type Target = OutlineFacts;
-
-    fn deref(&self) -> &OutlineFacts {
-        &self.facts
-    }
 }
 
 /// Consecutive backups of one run.

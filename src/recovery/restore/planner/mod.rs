@@ -116,21 +116,19 @@ pub(super) enum PlanWarning {
 }
 
 /// The reason why no restore can be planned.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(super) enum PlanRefusal<'a> {
     /// None of these timelines descends from all the others.
     Diverged(Vec<TimelineStates<'a>>),
     /// The latest state is wanted, and a backup is later than the end of the log.
-    BackupIsLater {
-        backup: &'a StoredState,
-        log_end: &'a StoredState,
-    },
+    BackupIsLater { backup: &'a StoredState, log_end: &'a StoredState },
     /// An entry was requested, but each of these archives numbers its entries independently.
     AmbiguousEntry(Vec<usize>),
     /// These archives were written at the same time by different clusters.
     Overlapping(Vec<usize>),
     /// The parent timeline of this archive has the entry's number, but perhaps for another entry.
     NotSharedWithParent(usize),
+    #[from]
     Archive(ArchiveError),
 }
 
@@ -186,12 +184,6 @@ impl ArchiveFacts<'_> {
 
     fn ends_with(&self, end: &StoredState) -> bool {
         end.timeline() == Some(self.index.timeline.as_str())
-    }
-}
-
-impl From<ArchiveError> for PlanRefusal<'_> {
-    fn from(error: ArchiveError) -> Self {
-        Self::Archive(error)
     }
 }
 

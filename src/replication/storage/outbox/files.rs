@@ -11,7 +11,6 @@
 //!   17.0.zst      a segment, named after its last group: lines of "POSITION JSON"
 //! ```
 
-use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
@@ -30,7 +29,8 @@ const VERSION: u64 = 1;
 const LEVEL: i32 = 3;
 
 /// A position in the stream of events. It is the same on all nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{index}.{part}")]
 pub struct Position {
     /// The log entry.
     pub index: Index,
@@ -51,12 +51,6 @@ impl Position {
     }
 }
 
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.index, self.part)
-    }
-}
-
 impl Serialize for Position {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
@@ -71,7 +65,8 @@ impl<'de> Deserialize<'de> for Position {
 }
 
 /// A range of the stream that this node does not have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::From)]
+#[serde(from = "(Position, Position, bool)", into = "(Position, Position, bool)")]
 pub struct Gap {
     /// The position before the gap.
     pub after: Position,
@@ -81,29 +76,9 @@ pub struct Gap {
     pub is_loss: bool,
 }
 
-impl Gap {
-    /// Encodes the gap for a file or for another node.
-    pub fn to_json(self) -> Value {
-        json!([self.after.to_string(), self.last.to_string(), self.is_loss])
-    }
-
-    /// Parses the output of [`Self::to_json`].
-    pub fn from_json(value: &Value) -> Option<Self> {
-        let position = |at: usize| Position::parse(value[at].as_str()?);
-        Some(Self { after: position(0)?, last: position(1)?, is_loss: value[2].as_bool()? })
-    }
-}
-
-impl Serialize for Gap {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.to_json().serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Gap {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::from_json(&Value::deserialize(deserializer)?)
-            .ok_or_else(|| D::Error::custom("not a gap"))
+impl From<Gap> for (Position, Position, bool) {
+    fn from(gap: Gap) -> Self {
+        (gap.after, gap.last, gap.is_loss)
     }
 }
 

@@ -28,7 +28,8 @@ const MINUS: char = '\u{2212}';
 const SHORT_DECIMAL_BYTES_MAX: usize = 16;
 
 /// A decimal separator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub(super) enum Sign {
     Point,
     Comma,
@@ -41,12 +42,6 @@ impl Sign {
 
     fn letter(self) -> char {
         if self == Sign::Point { '.' } else { ',' }
-    }
-}
-
-impl fmt::Display for Sign {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Sign::Point { "point" } else { "comma" })
     }
 }
 
