@@ -11,6 +11,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::common::util::words::counted;
+
 /// Units in nanoseconds, including both Unicode characters for "micro".
 const UNITS: &[(&str, u64)] = &[
     ("ns", 1),
@@ -118,8 +120,7 @@ pub(crate) fn in_words(length: Duration) -> String {
     let fits = |(_, unit): &(&str, u128)| matches!(rounded(unit / 10), 10 | 20..);
     let units = [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000)];
     let (name, unit) = units.into_iter().find(fits).unwrap_or(("second", 1_000));
-    let count = rounded(unit);
-    format!("{count} {name}{}", if count == 1 { "" } else { "s" })
+    counted(rounded(unit), name)
 }
 
 /// Parses one number with its unit, as in `1.5h`. Returns its nanoseconds and the remaining text.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use crate::common::os::network::address_group;
 use crate::common::{http, memory, os};
 
 /// The number of reserved connections, enough for a few operators and monitoring systems at the
@@ -82,7 +83,7 @@ impl DatabaseRequests {
         &self,
         client: Option<IpAddr>,
     ) -> Result<Option<RequestSlot>, TooManyRequests> {
-        let address = client.map(http::address_group);
+        let address = client.map(address_group);
         let mut counts = os::lock(&self.0);
         let Some(limits) = counts.limits else { return Ok(None) };
         if client.is_none() && !limits.counts_forwarded {

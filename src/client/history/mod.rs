@@ -22,6 +22,7 @@ use super::point_in_time::{ArchiveOptions, Predecessors};
 use super::session::Session;
 use super::terminal::warn;
 use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
+use crate::common::util::words::shortened;
 use crate::engine::history::{LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED};
 use crate::recovery::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
 
@@ -420,8 +421,5 @@ fn write_line(output: &mut dyn Write, [entry, time, user, rows, sql]: [&str; 5])
 /// Puts a statement on one line of limited length.
 fn shorten(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match line.char_indices().nth(SHOWN_MAX) {
-        Some((end, _)) => format!("{}...", &line[..end]),
-        None => line,
-    }
+    shortened(&line, SHOWN_MAX)
 }

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::common::duration;
+use crate::common::util::words::counted;
 
 /// A longer line would wrap on a terminal of the usual width.
 const WIDTH_MAX: usize = 80;
@@ -234,7 +235,7 @@ impl NodeStatus {
         }
         // Only the leader knows the times.
         if !self.is_leader() {
-            return vec![format!("{}; the leader takes them", count(targets.len(), "target"))];
+            return vec![format!("{}; the leader takes them", counted(targets.len(), "target"))];
         }
         let line = |target: &&Backups| {
             let label =
@@ -246,7 +247,7 @@ impl NodeStatus {
             format!("{label}{last}{next}")
         };
         let more = targets.len().saturating_sub(TARGETS_MAX);
-        let more = (more > 0).then(|| format!("and {}", count(more, "other target")));
+        let more = (more > 0).then(|| format!("and {}", counted(more, "other target")));
         targets.iter().take(TARGETS_MAX).map(line).chain(more).collect()
     }
 
@@ -277,13 +278,11 @@ impl NodeStatus {
 fn members(nodes: &[StoreMember]) -> String {
     let voters = nodes.iter().filter(|node| node.suffrage.eq_ignore_ascii_case("voter")).count();
     match nodes.len() - voters {
-        0 => count(voters, "voter"),
-        replicas => format!("{} and {}", count(voters, "voter"), count(replicas, "read replica")),
+        0 => counted(voters, "voter"),
+        replicas => {
+            format!("{} and {}", counted(voters, "voter"), counted(replicas, "read replica"))
+        }
     }
-}
-
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn shorten(line: &str) -> String {

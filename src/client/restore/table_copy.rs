@@ -16,6 +16,7 @@ use crate::client::input::inspect;
 use crate::client::input::local::LocalDatabase;
 use crate::client::sender::results::ResponseBody;
 use crate::client::session::{self, Session};
+use crate::common::util::words::counted;
 use crate::engine::export::dump::TableCopy;
 use crate::engine::export::snapshot::Snapshot;
 
@@ -65,8 +66,7 @@ impl RestoreCommand {
             let line = json!({ "table": table, "as": name, "sql": definition, "rows": rows });
             writeln!(session.output, "{line}")?;
         } else {
-            let plural = if rows == 1 { "" } else { "s" };
-            writeln!(session.output, "{definition};\n{rows} row{plural}")?;
+            writeln!(session.output, "{definition};\n{}", counted(rows, "row"))?;
         }
         session.output.flush()?;
         if self.dry_run {

@@ -16,6 +16,7 @@ use crate::client::runner::{Delivery, ErrorPlace, Frontend, RunError, RunResult,
 use crate::client::sender::results::{Rows, WriteCounts};
 use crate::client::sender::{InputStatement, OnceOptions, PendingStatement, SqlRoute};
 use crate::client::session::Session;
+use crate::common::util::words::counted;
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::splitter::Splitter;
 
@@ -228,9 +229,8 @@ fn changes(class: StatementClass, counts: WriteCounts) -> Option<(i64, Option<i6
 
 fn summary_text(class: StatementClass, counts: WriteCounts) -> String {
     let Some((rows, id)) = changes(class, counts) else { return "done".to_owned() };
-    let plural = if rows == 1 { "" } else { "s" };
     let id = id.map_or_else(String::new, |id| format!(", last insert ID {id}"));
-    format!("{rows} row{plural} affected{id}")
+    format!("{} affected{id}", counted(rows, "row"))
 }
 
 fn summary_json(class: StatementClass, counts: WriteCounts) -> String {

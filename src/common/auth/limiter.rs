@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use super::throttle::network;
 use crate::common::os;
+use crate::common::os::network::address_group;
 
 /// Limit on concurrent hashes. Each takes a CPU core and, by default, 19 MiB.
 const HASHES_MAX: usize = 2;
@@ -48,7 +48,7 @@ impl LoginLimiter {
 
     /// Waits until no other check from this address is running. Returns `None` on timeout.
     pub(super) fn take(&self, address: IpAddr) -> Option<AddressGuard<'_>> {
-        let network = network(address);
+        let network = address_group(address);
         let address_lock = {
             let mut locks = os::lock(&self.locks);
             let (count, address_lock) =

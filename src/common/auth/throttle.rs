@@ -6,8 +6,10 @@
 //! blocked. An IPv6 /64 counts as one address, because an attacker controls all of it.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
+
+use crate::common::os::network::address_group;
 
 /// Number of failures without a delay.
 const FREE_FAILURES: f64 = 5.0;
@@ -51,14 +53,14 @@ impl Penalty {
 impl LoginThrottle {
     /// Returns how much longer `address` is blocked, if it is.
     pub(super) fn blocked_for(&self, address: IpAddr, now: Instant) -> Option<Duration> {
-        let penalty = self.penalties.get(&network(address))?;
+        let penalty = self.penalties.get(&address_group(address))?;
         let backlog = penalty.answered_at.saturating_duration_since(now);
         backlog.checked_sub(BACKLOG_MAX).filter(|rest| !rest.is_zero())
     }
 
     /// Records a failure and returns how long to delay its response.
     pub(super) fn fail(&mut self, address: IpAddr, now: Instant) -> Duration {
-        let network = network(address);
+        let network = address_group(address);
         let known = self.penalties.get(&network).copied();
         if known.is_none() {
             self.evict(now);
@@ -91,14 +93,6 @@ fn delay(penalty: f64) -> Duration {
         return Duration::ZERO;
     }
     DELAY_MIN.mul_f64((penalty - FREE_FAILURES - 1.0).max(0.0).exp2().min(1000.0)).min(DELAY_MAX)
-}
-
-/// Returns the throttling key: an IPv4 address or an IPv6 /64.
-pub(super) fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => IpAddr::V4(address),
-        IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) & !u128::from(u64::MAX)).into(),
-    }
 }
 
 #[cfg(test)]
@@ -150,13 +144,6 @@ mod tests {
             }
         }
         assert!((25..=32).contains(&checked), "{checked} in a minute");
-    }
-
-    #[test]
-    fn an_ipv6_network_is_one_address_and_a_mapped_one_is_ipv4() {
-        assert_eq!(network(address("2001:db8::1:2:3:4")), network(address("2001:db8::9")));
-        assert_ne!(network(address("2001:db8::1")), network(address("2001:db8:0:1::1")));
-        assert_eq!(network(address("::ffff:10.0.0.1")), address("10.0.0.1"));
     }
 
     #[test]

@@ -60,5 +60,4 @@ pub use limits::Limits;
 pub use listener::{Listener, Server};
 pub use outlet::Outlet;
 pub(crate) use pool::limit_threads;
-pub(crate) use registry::address_group;
 pub use types::{Client, Content, Handler, Header, Method, Push, Reply, Request};

@@ -10,7 +10,7 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ use rustix::net::sockopt::set_socket_linger;
 use super::counters::{Count, Tally};
 use super::limits::Limits;
 use crate::common::os;
+use crate::common::os::network::address_group;
 
 /// The state of a socket is `BUSY`, `CLOSED`, or the millisecond at which it became idle.
 const BUSY: u64 = u64::MAX;
@@ -303,26 +304,5 @@ impl SocketRegistry {
     /// Milliseconds since the server started.
     fn now(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(CLOSED - 1)
-    }
-}
-
-/// Returns the key for per-address limits: an IPv4 address, or an IPv6 /64 (one subscriber).
-pub(crate) fn address_group(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => IpAddr::V4(address),
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn address_group_is_ipv4_address_or_ipv6_network() {
-        let group = |text: &str| address_group(text.parse().unwrap()).to_string();
-        assert_eq!(group("10.1.2.3"), "10.1.2.3");
-        assert_eq!(group("::ffff:10.1.2.3"), "10.1.2.3");
-        assert_eq!(group("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
     }
 }

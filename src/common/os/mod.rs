@@ -34,7 +34,7 @@ pub(crate) use disk_space::{
 };
 pub(crate) use files::{
     FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared,
-    margin, unlock, write_out,
+    margin, parent_dir, unlock, write_out,
 };
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use guest::Guest;

@@ -109,3 +109,24 @@ pub(crate) fn is_loopback(address: &str) -> bool {
             .parse::<SocketAddr>()
             .is_ok_and(|address| address.ip().to_canonical().is_loopback())
 }
+
+/// Returns the key for per-address limits: an IPv4 address, or an IPv6 /64 (one subscriber).
+pub(crate) fn address_group(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V4(address) => IpAddr::V4(address),
+        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from(u128::from(address) >> 64 << 64)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_group_is_ipv4_address_or_ipv6_network() {
+        let group = |text: &str| address_group(text.parse().unwrap()).to_string();
+        assert_eq!(group("10.1.2.3"), "10.1.2.3");
+        assert_eq!(group("::ffff:10.1.2.3"), "10.1.2.3");
+        assert_eq!(group("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
+    }
+}

@@ -18,3 +18,4 @@ pub(crate) mod stop;
 pub(crate) mod streams;
 pub(crate) mod target_url;
 pub(crate) mod utc;
+pub(crate) mod words;

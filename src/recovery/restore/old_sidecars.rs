@@ -17,6 +17,7 @@ use serde::Deserialize;
 
 use super::sidecar::{self, Sidecar, SidecarLocation};
 use crate::common::os::fs;
+use crate::common::os::parent_dir;
 use crate::engine::files::lineage::Lineage;
 
 const ATTRIBUTE: &str = "user.quorlite.sidecar";
@@ -108,8 +109,4 @@ fn hidden_file(backup: &Path) -> Option<PathBuf> {
 fn described_by(hidden: &Path) -> Option<FileIdentity> {
     let fields: HiddenFields = serde_json::from_slice(&sidecar::read(hidden)?).ok()?;
     Some(fields.identity)
-}
-
-fn parent_dir(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

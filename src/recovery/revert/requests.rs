@@ -12,6 +12,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde_json::{Value, json};
 
 use super::sql::RevertTarget;
+use crate::common::util::words::shortened;
 use crate::engine::history::LoggedStatement;
 use crate::engine::locks;
 use crate::engine::sql::lexer::{self, Kind};
@@ -193,10 +194,7 @@ pub(super) fn line_of(request: &[LoggedStatement]) -> String {
         }
     });
     let text = texts.collect::<Vec<_>>().join("; ");
-    let mut text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    if let Some((end, _)) = text.char_indices().nth(CHARACTERS_MAX) {
-        text.replace_range(end.., "...");
-    }
+    let text = shortened(&text.split_whitespace().collect::<Vec<_>>().join(" "), CHARACTERS_MAX);
     match request.first().and_then(|first| first.user.as_deref()) {
         Some(user) => format!("{text} (by {user})"),
         None => text,

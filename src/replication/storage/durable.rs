@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::common::os::fs::{self, File};
+use crate::common::os::parent_dir;
 use crate::common::stats::{self, Stat};
 
 /// The extension of a file that is still being written. At startup, any such file is left over from
@@ -164,11 +165,7 @@ pub(crate) fn sync_in_chunks(file: &File) -> io::Result<()> {
 
 /// Syncs the directory that contains `path`.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
-    let dir = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    sync_folder(dir)
+    sync_folder(parent_dir(path))
 }
 
 /// Syncs a directory's entries, but not the contents of its files.

@@ -5,12 +5,13 @@
 //! a suggested fix).
 
 use super::reports::{ArchiveReport, CdcReport, MemberReport, TargetReport, milliseconds};
-use super::{ClusterFacts, format_span, pluralise};
+use super::{ClusterFacts, format_span};
 use crate::api::monitoring::status::format_size;
 use crate::common::duration::Span;
 use crate::common::findings::check::HealthCheck;
 use crate::common::findings::{Finding, FindingKind, Tone};
 use crate::common::os;
+use crate::common::util::words::counted;
 use crate::recovery::backup::target_finding;
 
 /// The number of losses in the archive that are described, at one sentence each. `/status` lists
@@ -156,7 +157,7 @@ fn shortcoming(target: &TargetReport, late: Option<i64>) -> Option<(FindingKind,
 fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthCheck {
     let mut detail = vec![format!("Up to entry {}, {} to go.", log.last_entry, log.lag_entries)];
     if let gaps @ 1.. = log.gaps.len() {
-        detail.push(format!("It has {}.", pluralise(gaps as u64, "gap")));
+        detail.push(format!("It has {}.", counted(gaps, "gap")));
     }
     let losses = log.lost.iter().filter_map(|loss| loss.text.as_ref());
     detail.extend(losses.take(LOSSES_SHOWN_MAX).map(|text| format!("{text}.")));

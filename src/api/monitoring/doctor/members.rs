@@ -5,11 +5,12 @@
 //! the value that must stay unchanged for an operator's acceptance of a finding to remain valid.
 
 use super::reports::{MemberReport, ProbedMember};
-use super::{ClusterFacts, format_span, pluralise};
+use super::{ClusterFacts, format_span};
 use crate::api::monitoring::status::format_size;
 use crate::common::findings::check::HealthCheck;
 use crate::common::findings::{Finding, FindingKind, Tone};
 use crate::common::util::advice::advice;
+use crate::common::util::words::counted;
 use crate::node::{SET_SINCE, SKEW_MAX};
 
 /// The number of entries by which a member may lag. Members are probed at slightly different times,
@@ -158,9 +159,9 @@ fn check_disk(check: &mut HealthCheck, node: &ProbedMember) {
                quorlite scrub";
     let text = match (node.pages_healed, disk.read_faults) {
         (0, 0) => return,
-        (0, failed) => format!("its disk has failed {} since its start", pluralise(failed, "read")),
+        (0, failed) => format!("its disk has failed {} since its start", counted(failed, "read")),
         (healed, _) => {
-            format!("it has repaired {} since its start", pluralise(healed, "damaged page"))
+            format!("it has repaired {} since its start", counted(healed, "damaged page"))
         }
     };
     let errors = format!("{} {} {}", node.report.started, node.pages_healed, disk.read_faults);

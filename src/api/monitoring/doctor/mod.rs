@@ -27,6 +27,7 @@ use crate::common::findings::check::{
 };
 use crate::common::findings::{AcceptedFindings, Finding, FindingKind, Tone};
 use crate::common::util::advice::advice;
+use crate::common::util::words::counted;
 
 /// All the input for the diagnosis.
 pub(super) struct ClusterFacts<'a> {
@@ -150,7 +151,7 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
     let voters = facts.voters().count();
     let (up, needed) = (facts.voters().filter(|node| node.reachable).count(), voters / 2 + 1);
     let detail = format!("Voters that answer: {up} of {voters}. Writes need {needed}.");
-    let state = format!("survives {}", pluralise(up.saturating_sub(needed) as u64, "failure"));
+    let state = format!("survives {}", counted(up.saturating_sub(needed), "failure"));
     let mut check = HealthCheck::new("Majority", Tone::Good, &state, &detail);
     if facts.is_removed && facts.leader.is_none() {
         let fix = "ask a member; to let this node join again: quorlite help cluster";
@@ -271,9 +272,4 @@ fn releases(facts: &ClusterFacts<'_>) -> HealthCheck {
 /// Formats a duration in milliseconds as words.
 fn format_span(milliseconds: i64) -> String {
     duration::in_words(Duration::from_secs((milliseconds / 1000).max(1).unsigned_abs()))
-}
-
-/// Formats a number and a noun, which is put in the plural if needed.
-fn pluralise(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -63,6 +63,7 @@ use self::reader::{Input, RowSource};
 use self::table::Table;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
+use crate::common::util::words::counted;
 
 impl ImportCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
@@ -115,12 +116,12 @@ impl ImportCommand {
     }
 
     fn report_count(&self, session: &Session, count: u64) {
-        let (table, plural) = (&self.table, if count == 1 { "" } else { "s" });
+        let (table, rows) = (&self.table, counted(count, "row"));
         let other = match self.on_conflict {
             None => "",
             Some(ConflictPolicy::Update) => " or updated there",
             Some(ConflictPolicy::Ignore) => " or already there",
         };
-        session.terminal.remark(format_args!("{count} row{plural} imported into {table}{other}"));
+        session.terminal.remark(format_args!("{rows} imported into {table}{other}"));
     }
 }

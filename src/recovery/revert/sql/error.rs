@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::common::util::sql_cause::SqlCause;
+use crate::common::util::words::counted;
 use crate::engine::compare::DiffError;
 
 /// The prefix of a script's error if rows conflict. A JSON array of them follows.
@@ -94,10 +95,9 @@ impl ConflictCounts {
 impl fmt::Display for ConflictCounts {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { proved, in_doubt, statements } = *self;
-        let plural = |count| if count == 1 { "" } else { "s" };
-        write!(out, "{proved} row{} conflict-free, {in_doubt} conflicting", plural(proved))?;
+        write!(out, "{} conflict-free, {in_doubt} conflicting", counted(proved, "row"))?;
         if statements > 0 {
-            write!(out, ", and {statements} later statement{} to check", plural(statements))?;
+            write!(out, ", and {} to check", counted(statements, "later statement"))?;
         }
         Ok(())
     }

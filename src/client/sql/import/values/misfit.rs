@@ -1,6 +1,7 @@
 //! The reasons for refusing a field, and the messages that name the remedy.
 
 use super::numbers::Sign;
+use crate::common::util::words;
 
 /// The number of characters of a value that a message shows, which is enough to find the value in
 /// its line.
@@ -189,6 +190,5 @@ impl Misfit {
 }
 
 pub(in crate::client::sql::import) fn shortened(text: &str) -> String {
-    let end = text.char_indices().nth(SHOWN_CHARACTERS_MAX);
-    end.map_or_else(|| text.to_owned(), |(end, _)| format!("{}...", &text[..end]))
+    words::shortened(text, SHOWN_CHARACTERS_MAX)
 }

@@ -13,6 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::position::InodeBirth;
 use crate::common::os::fs::{self, Metadata};
+use crate::common::os::parent_dir;
 
 /// The extensions of compressed files.
 pub(super) const COMPRESSED_EXTENSIONS: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];
@@ -53,10 +54,6 @@ pub(super) fn family(live: &Path) -> io::Result<Vec<DirectoryFile>> {
 /// Lists the files in the directory that are neither the live file nor its rotated files.
 pub(super) fn neighbours(live: &Path) -> io::Result<Vec<DirectoryFile>> {
     list(live, |role| *role == RotationRole::Other)
-}
-
-pub(super) fn parent_dir(live: &Path) -> &Path {
-    live.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn list(live: &Path, is_wanted: fn(&RotationRole) -> bool) -> io::Result<Vec<DirectoryFile>> {

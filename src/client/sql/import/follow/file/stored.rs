@@ -35,6 +35,7 @@ use crate::client::sql::import::options::ImportCommand;
 use crate::client::sql::import::wire::RowPlace;
 use crate::client::terminal;
 use crate::common::os::fs;
+use crate::common::os::parent_dir;
 use crate::common::util::hex;
 use crate::engine::export::dump::literal::{literal_of, quote_name};
 use crate::engine::keys::PLAIN;
@@ -301,8 +302,7 @@ fn to_json(position: &FollowPosition) -> String {
 /// Returns the default source, `HOST-DIGEST:PATH`. The digest of the machine id is included because
 /// hosts often keep the host name of their disk image.
 fn default_source(path: &Path) -> io::Result<String> {
-    let path =
-        fs::canonicalize(directory::parent_dir(path))?.join(path.file_name().unwrap_or_default());
+    let path = fs::canonicalize(parent_dir(path))?.join(path.file_name().unwrap_or_default());
     let machine = crc32c::crc32c(&fs::read("/etc/machine-id").unwrap_or_default());
     let system = rustix::system::uname();
     Ok(format!("{}-{machine:08x}:{}", system.nodename().to_string_lossy(), path.display()))
