@@ -27,7 +27,9 @@ pub(super) fn source(
     Box::new(move || {
         let mut all = findings::start_warnings();
         all.extend(flag_findings.clone());
-        all.extend(open_raft.clone().filter(|_| access.is_open()));
+        if access.is_open() {
+            all.extend(open_raft.clone());
+        }
         all.extend(readable_directory(&dir));
         for finding in
             listeners.iter().flatten().flat_map(|acceptor| acceptor.findings(os::wall_clock()))

@@ -65,7 +65,9 @@ pub(in crate::client) fn record_unfinished() {
 
 /// Removes that record after the command has succeeded, unless the cluster has not heard of it.
 pub(in crate::client) fn record_success() {
-    if let Some(file) = unfinished_file().filter(|_| os::lock(&COMMAND).1) {
+    if let Some(file) = unfinished_file()
+        && os::lock(&COMMAND).1
+    {
         fs::remove_file(file).ok();
     }
 }

@@ -81,7 +81,8 @@ impl ServerResponse {
     /// Prints the server's reason for a status 401, for callers whose own message imitates rqlite's
     /// and so has no reason.
     pub(in crate::client) fn warn_of_denial(&self) {
-        if let Some(reason) = self.denial.as_ref().filter(|_| self.header(Denial::HEADER).is_some())
+        if let Some(reason) = self.denial.as_ref()
+            && self.header(Denial::HEADER).is_some()
         {
             print_error(reason);
         }

@@ -121,7 +121,9 @@ impl WaysOn<'_> {
             let purpose = "To change only the conflict-free rows, and write the rest to a file";
             ways.push((purpose.to_owned(), with_file(self.command, self.options)));
         }
-        if let Some((restore, table)) = self.old_table.filter(|_| !self.has_free_rows) {
+        if let Some((restore, table)) = self.old_table
+            && !self.has_free_rows
+        {
             let purpose = "To put the old rows into a new table, from which you can copy them";
             ways.push((
                 purpose.to_owned(),

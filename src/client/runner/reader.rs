@@ -140,7 +140,9 @@ impl InputReader {
                 if lines::begins_item(&line) {
                     return self.finish_lines().map(Some);
                 }
-                self.possible_end = self.possible_end.filter(|_| lines::is_blank(&line));
+                if self.possible_end.is_some() && !lines::is_blank(&line) {
+                    self.possible_end = None;
+                }
             }
             let rest = &self.line[at..];
             if rest.is_empty() && self.has_ended {

@@ -170,7 +170,9 @@ impl HranaStream {
             reply.results;
         // A null baton would make the next statement silently begin a new session.
         self.baton = Some(reply.baton.ok_or_else(malformed)?);
-        self.foreign_keys = keys.filter(|_| !self.is_open).or(self.foreign_keys);
+        if !self.is_open {
+            self.foreign_keys = keys.or(self.foreign_keys);
+        }
         self.is_open = !autocommit.is_autocommit;
         cancel::set_transaction_open(self.is_open);
         self.has_state |= statements.iter().any(|next| next.kind == StatementKind::CreatesState);

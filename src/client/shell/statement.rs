@@ -230,7 +230,9 @@ impl Frontend for ShellState {
         mut counts: WriteCounts,
     ) -> Result<(), Failure> {
         // For other statements, the server repeats the count of the previous write.
-        counts.rows_affected = counts.rows_affected.filter(|_| statement.class.changes_rows());
+        if !statement.class.changes_rows() {
+            counts.rows_affected = None;
+        }
         print_done(shell, counts)
     }
 

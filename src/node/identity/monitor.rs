@@ -142,7 +142,7 @@ impl IdentityMonitor {
         let answers = self.ask_others_and_callers(&facts);
         let stalemate = facts.stalemate(&answers);
         let is_waiting = !self.has_leader() && !*lock(&self.is_recovery_pending);
-        if let Some(reason) = stalemate.as_ref().filter(|_| is_waiting) {
+        if is_waiting && let Some(reason) = stalemate.as_ref() {
             poll_state.stalemates.log(reason.clone());
         }
         *lock(&self.stalemate) = stalemate;

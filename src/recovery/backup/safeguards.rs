@@ -101,7 +101,9 @@ impl Safeguards {
         let mut lapses = Vec::new();
         lapses.extend(is_dropped(old.append_only, self.append_only).then_some(Lapse::AppendOnly));
         lapses.extend(is_dropped(old.encrypts, self.encrypts).then_some(Lapse::Encryption));
-        lapses.extend(self.doubt.filter(|_| self.shortens(old)));
+        if self.shortens(old) {
+            lapses.extend(self.doubt);
+        }
         lapses
     }
 

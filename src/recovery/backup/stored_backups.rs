@@ -95,7 +95,9 @@ impl BackupRunner {
             saved = self.update(catalogue, |latest| {
                 latest.edit_all(|backup, _| {
                     backup.is_broken |= broken.contains(backup);
-                    if let Some(version) = new_version(backup).filter(|_| backup.is_taken) {
+                    if let Some(version) = new_version(backup)
+                        && backup.is_taken
+                    {
                         // Up to release 0.7.0, a new ETag alone made a backup count as broken.
                         (backup.version, backup.is_broken) = (Some(version), false);
                         recorded.push(backup.name.clone());
@@ -103,8 +105,10 @@ impl BackupRunner {
                     true
                 });
             });
-            for name in recorded.iter().filter(|_| saved.is_ok()) {
-                compared.remove(name);
+            if saved.is_ok() {
+                for name in &recorded {
+                    compared.remove(name);
+                }
             }
         }
         self.compared = compared;

@@ -210,7 +210,9 @@ impl BackupCandidates {
             let is_bucket = listing.is_some_and(|it| it.backend.kind() == BackendKind::Bucket);
             // The newest backup may well be intact, and only its target has stopped responding.
             if fault.is_none() || fault == Some(UnusableCause::Reading) && is_bucket {
-                if let Some(listing) = listing.filter(|_| self.listings.len() > 1) {
+                if let Some(listing) = listing
+                    && self.listings.len() > 1
+                {
                     self.options.require_read(&[UnreadTarget::new(&listing.location, &error)])?;
                 }
                 return Err(first_error.unwrap_or(error));

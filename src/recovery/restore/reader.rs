@@ -479,7 +479,9 @@ impl LogCursor<'_> {
                 }
             }
         }
-        if let Some(error) = self.cold.as_ref().filter(|_| !index.is_covered_at(self.last)) {
+        if let Some(error) = self.cold.as_ref()
+            && !index.is_covered_at(self.last)
+        {
             return Err(error.clone());
         }
         let is_cut = self.damage.is_some() && !index.is_covered_at(self.last)

@@ -144,8 +144,11 @@ impl StoredSettings {
         cluster: &str,
         stop: &Stop,
     ) -> Result<Option<Self>, ArchiveError> {
+        if !is_name(cluster) {
+            return Ok(None);
+        }
         let (mut candidates, mut failures) = (Vec::new(), Vec::new());
-        for location in locations.iter().filter(|_| is_name(cluster)) {
+        for location in locations {
             match Self::read_at(location, cluster, stop) {
                 Ok(settings) => candidates.extend(settings),
                 Err(error) => failures.push(error),

@@ -243,7 +243,9 @@ impl LastWrite {
         }
         let is_listed_write = !(is_idle(request, true) || is_lock && first.is_unchanged);
         let Some(position) = position else {
-            self.open = self.open.filter(|_| !is_listed_write);
+            if is_listed_write {
+                self.open = None;
+            }
             return;
         };
         let command = &mut self.commands[position];
@@ -251,7 +253,7 @@ impl LastWrite {
         // A VACUUM at the end of a command is not part of what is reverted.
         let is_write = request.iter().any(|text| text.has_outcome(StatementOutcome::is_write));
         if is_listed_write && (is_write || !command.kinds.is_empty() || may_have_changed(request)) {
-            let whole_entry = Some(position).filter(|_| target.request.is_none());
+            let whole_entry = target.request.is_none().then_some(position);
             command.add(request, target, whole_entry.is_some() && self.open == whole_entry);
             self.open = whole_entry;
         } else if is_listed_write {

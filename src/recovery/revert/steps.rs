@@ -133,7 +133,8 @@ impl PlannedRevert {
         host.begin_step("reading the later writes")?;
         self.read_later(source, host, None)?;
         // The response to the earlier revert may have been lost, along with its conflicts file.
-        if let Some(earlier) = self.plan.reverted_with_file().filter(|_| self.options.conflicts)
+        if let Some(earlier) = self.plan.reverted_with_file()
+            && self.options.conflicts
             && source.end_before(earlier)
         {
             report.reverted_by = Some(earlier);

@@ -104,7 +104,9 @@ impl JsonRows {
         }
         context.finish_row(rows, &shape.form, line, line)?;
         self.converter.count_nulls(nans);
-        if let Some(pipe) = context.followed.as_ref().filter(|_| shape.indices.contains(&None)) {
+        if let Some(pipe) = context.followed.as_ref()
+            && shape.indices.contains(&None)
+        {
             pipe.state().counts.incomplete += 1;
         }
         Ok(())

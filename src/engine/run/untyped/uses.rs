@@ -302,7 +302,7 @@ impl UseFinder {
     fn compare(&mut self, left: &Operand, right: &Operand, is_ordered: bool) {
         for (value, other) in [(left, right), (right, left)] {
             let is_null = other.kind == Type::Open && other.parameters.is_empty();
-            if let Some(word) = other.word.as_ref().filter(|_| !is_ordered) {
+            if !is_ordered && let Some(word) = other.word.as_ref() {
                 // No number equals a word, whatever type the number gets.
                 for key in &value.parameters {
                     self.uses.entry(key.clone()).or_default().special_values.insert(word.clone());

@@ -66,7 +66,9 @@ impl LearnedService {
         let ahead = service_time - local_seconds();
         self.seconds_ahead.store(ahead, Relaxed);
         let is_new = WARNED_SECONDS.swap(ahead, Relaxed).abs_diff(ahead) >= SKEW_SECONDS_MIN;
-        if let Some(warning) = clock_skew_warning(service_time).filter(|_| is_new) {
+        if let Some(warning) = clock_skew_warning(service_time)
+            && is_new
+        {
             log::warn!(
                 "requests to {bucket} are signed with the service's time, because {warning}"
             );

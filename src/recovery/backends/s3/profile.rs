@@ -70,7 +70,10 @@ impl<'e> AwsProfile<'e> {
         let is_ignored = (self.variable)("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS")
             .or_else(|| self.setting("ignore_configured_endpoint_urls"))
             .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        let Some(services) = self.setting("services").filter(|_| !is_ignored) else {
+        if is_ignored {
+            return Ok(None);
+        }
+        let Some(services) = self.setting("services") else {
             return Ok(None);
         };
         let broken = |problem: &str| {

@@ -85,8 +85,10 @@ pub(in crate::recovery::backup) fn parse(
         has_log |= fields.peek("log").is_some();
         let has_encrypt = fields.take("encrypt").is_some();
         fields.take("identity_file");
-        for name in BACKUP_ONLY_FIELDS.into_iter().filter(|_| is_backup_config) {
-            fields.take(name);
+        if is_backup_config {
+            for name in BACKUP_ONLY_FIELDS {
+                fields.take(name);
+            }
         }
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
         let timeout = fields.duration("timeout")?;

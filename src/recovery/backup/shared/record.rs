@@ -182,7 +182,7 @@ impl TargetSpec {
         let stored = Self::all_in(state).into_iter().find(|stored| stored.id() == self.id());
         let stored = stored.and_then(|stored| stored.safeguards().ok());
         let longer = stored.into_iter().chain(old).find(|old| plan.stated.shortens(old));
-        if let Some(longer) = longer.filter(|_| !is_forced) {
+        if !is_forced && let Some(longer) = longer {
             return Err(TargetError::Shortened(place, longer.describe_keep()));
         }
         let mut warnings = plan.stated.warnings(longer.as_ref(), &place);

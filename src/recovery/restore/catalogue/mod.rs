@@ -189,7 +189,9 @@ impl BackupRecord {
     fn to_json(&self) -> Value {
         let mut value = json!(self);
         // Without an archive, the key `extra` is only written when it is true.
-        if let Some(fields) = value.as_object_mut().filter(|_| self.log.is_none() && !self.is_extra)
+        if let Some(fields) = value.as_object_mut()
+            && self.log.is_none()
+            && !self.is_extra
         {
             fields.remove("extra");
         }

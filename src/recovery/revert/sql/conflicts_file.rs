@@ -43,9 +43,11 @@ impl RevertPlan {
         compare::limit_cache(&file, "main")?;
         file.execute_batch(SETUP_SQL)?;
         let unproved = self.later.unproved(!rehearsed.new_ids.is_empty());
-        for statement in unproved.filter(|_| rehearsed.counts.statements > 0) {
-            let values = (statement.entry.cast_signed(), &statement.sql, &statement.parameters);
-            file.execute("INSERT INTO statements VALUES(?,?,nullif(?,''))", values)?;
+        if rehearsed.counts.statements > 0 {
+            for statement in unproved {
+                let values = (statement.entry.cast_signed(), &statement.sql, &statement.parameters);
+                file.execute("INSERT INTO statements VALUES(?,?,nullif(?,''))", values)?;
+            }
         }
         let live = self.open_live(live)?;
         for (number, table) in ChangedTable::all(&self.preview, &live)?

@@ -105,12 +105,14 @@ impl RevertPlan {
             return Err(RevertError::AlreadyReverted(entry));
         }
         let mut conflicts = self.restore.obstacles.clone();
-        for difference in self.preview.differences.iter().filter(|_| self.entry.is_some()) {
-            if let Some(reason) = script.obstacle(difference)? {
-                conflicts.push(RevertConflict::for_object(
-                    &difference.name,
-                    format!("the {} {reason}", difference.kind),
-                ));
+        if self.entry.is_some() {
+            for difference in &self.preview.differences {
+                if let Some(reason) = script.obstacle(difference)? {
+                    conflicts.push(RevertConflict::for_object(
+                        &difference.name,
+                        format!("the {} {reason}", difference.kind),
+                    ));
+                }
             }
         }
         for (_, object) in

@@ -110,7 +110,7 @@ impl RevertScript<'_> {
                 tolerated.join(",")
             );
             if let Some(rows) = find(child).filter(|rows| !rows.table.key.is_empty()) {
-                let updated = Some(&rows.updated).filter(|_| writes(rows, &link.from));
+                let updated = writes(rows, &link.from).then_some(&rows.updated);
                 for stage in
                     [&rows.inserted].into_iter().chain(updated).filter(|stage| stage.rows > 0)
                 {
@@ -133,7 +133,7 @@ impl RevertScript<'_> {
             let (Some(rows), Some(key)) = (find(&link.parent), self.live.key_of(link)?) else {
                 continue;
             };
-            let outdated = Some(&rows.outdated).filter(|_| writes(rows, &key));
+            let outdated = writes(rows, &key).then_some(&rows.outdated);
             let stages = [&rows.deleted].into_iter().chain(outdated).filter(|stage| stage.rows > 0);
             let mut sources: Vec<_> =
                 stages.map(|stage| ("s.slot", stage.joined.clone())).collect();

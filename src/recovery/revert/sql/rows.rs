@@ -169,7 +169,9 @@ impl<'t> TableRows<'t> {
     fn insert(&self, out: &mut dyn Write) -> io::Result<()> {
         let (table, name, Stage { name: stage, columns, .. }) =
             (self.table, self.table.quoted(), &self.inserted);
-        if let Some(id) = table.rowid.filter(|_| !table.is_virtual) {
+        if let Some(id) = table.rowid
+            && !table.is_virtual
+        {
             // Other tables may refer to the row id, so the row keeps it unless it is taken.
             let own = format!("c{}", table.columns.len());
             // A reinserted row may want the id of a live row that is staged too.

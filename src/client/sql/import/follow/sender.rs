@@ -139,7 +139,10 @@ impl<'i> OnceSender<'i> {
 
     /// Runs the CREATE TABLE of `--create`, if no row has done that.
     pub(super) fn create_table(&self, session: &mut Session) -> Result<(), Failure> {
-        let Some(sql) = self.rows.setup.first().filter(|_| self.setup_done == 0) else {
+        if self.setup_done > 0 {
+            return Ok(());
+        }
+        let Some(sql) = self.rows.setup.first() else {
             return Ok(());
         };
         match post(session, &[sql], None)? {

@@ -131,7 +131,10 @@ impl Converter {
     /// Records what a field shows about the other fields, without converting it.
     pub(super) fn examine(&mut self, index: usize, field: &str, is_quoted: bool, line: u64) {
         let is_ignored = self.is_null(field, is_quoted) || self.is_marked(index, field, is_quoted);
-        let Some(column) = self.columns.get_mut(index).filter(|_| !is_ignored) else { return };
+        if is_ignored {
+            return;
+        }
+        let Some(column) = self.columns.get_mut(index) else { return };
         match column.kind {
             ColumnKind::Number => {
                 self.numbers.examine(field.trim_ascii(), &mut column.numbers, line);

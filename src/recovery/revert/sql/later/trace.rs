@@ -122,7 +122,9 @@ impl Tracer<'_, '_> {
         let inherited =
             Firing { same_row: None, replaces: statement.replaces, ignores: statement.ignores };
         for mut step in steps {
-            if let Some(outer) = firing.same_row.filter(|_| step.event.is_some()) {
+            if let Some(outer) = firing.same_row
+                && step.event.is_some()
+            {
                 (step.filter, step.is_keyed) = (outer.filter.clone(), outer.is_keyed);
                 (step.is_matched, step.is_own_row) = (outer.is_matched, true);
             } else {
