@@ -1,5 +1,7 @@
 //! Tests the command backend, which pipes each backup to a user's command. A backup succeeds only
 //! if the command reads all of its input and exits successfully within the timeout.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::path::Path;

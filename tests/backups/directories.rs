@@ -1,5 +1,7 @@
 //! Tests scheduled backups to the directory backend: their contents, file names, retention and
 //! monitoring.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,5 +1,7 @@
 //! Tests `-auto-restore` on a single node. It loads a backup into a new node atomically, and never
 //! overwrites existing data.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};

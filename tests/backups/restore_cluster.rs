@@ -1,5 +1,7 @@
 //! Tests `-auto-restore` while a cluster bootstraps: only one node loads the backup, and never over
 //! existing data.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::time::Duration;

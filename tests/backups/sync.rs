@@ -1,5 +1,7 @@
 //! Tests `backups add`, which checks a new target and waits until it can read the first backup
 //! back, and `backups sync`, which waits until every target has all acknowledged writes.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

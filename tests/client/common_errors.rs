@@ -1,4 +1,6 @@
 //! Tests that the most common errors report their cause and the command to run next.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! Tests of `quorlite doctor`: the commands that it advises fix the problems that it reports, and
 //! it detects members whose configuration files differ.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //! lock.
 //!
 //! The *fence* is a lock's fencing token, a number that increases with each acquisition.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::path::Path;

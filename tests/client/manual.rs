@@ -4,6 +4,8 @@
 //! In a `console` block, `$ ` starts a command, and the lines up to the next command are its full
 //! output. The blocks of a page run in order in one directory, against one server that replaces
 //! `localhost:4001`. `UPDATE_GOLDEN=1` writes the actual output into the pages.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,7 @@
 //! Tests of `quorlite mirror`, which keeps a local SQLite file up to date. The file is checked
 //! through plain SQLite connections.
+//!
+//! These are quick tests.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};

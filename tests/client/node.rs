@@ -210,6 +210,7 @@ fn waiting_ends_on_timeout_or_on_a_permanent_error() {
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
 }
 
+/// This is a quick test.
 #[test]
 fn only_a_terminal_gets_the_short_status() {
     let server = Server::fresh();

@@ -1,5 +1,7 @@
 //! Tests of `revert` on a node without an archive: `revert last`, ranges of entries, and the
 //! requests that the client sends.
+//!
+//! These are quick tests.
 
 use serde_json::{Value, json};
 

@@ -8,6 +8,8 @@
 //! later write has changed.
 //!
 //! `REPLAY_FIRST` and `REPLAY_SEEDS` choose other seeds, and `REPLAY_SHOW` prints each refusal.
+//!
+//! These are quick tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

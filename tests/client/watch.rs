@@ -1,5 +1,7 @@
 //! Tests of `quorlite watch`, against a real server and against an older one that cannot wait for
 //! changes.
+//!
+//! These are quick tests.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;

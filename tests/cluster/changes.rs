@@ -1,4 +1,6 @@
 //! Tests change data capture (CDC) on real nodes, with failing endpoints and failing leaders.
+//!
+//! These are quick tests.
 
 use std::collections::BTreeSet;
 use std::fs;

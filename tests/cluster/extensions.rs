@@ -1,5 +1,7 @@
 //! Tests SQLite extensions: loading from files, directories and archives, invalid files, and a node
 //! that does not have an extension.
+//!
+//! These are quick tests.
 
 use std::fs::{self, File};
 use std::io::Write as _;

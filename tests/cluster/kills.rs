@@ -1,5 +1,7 @@
 //! Tests a cluster under load while one node, a minority or all nodes are killed at random times,
 //! or paused.
+//!
+//! These are quick tests.
 
 use std::time::{Duration, Instant};
 

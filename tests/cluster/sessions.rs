@@ -1,4 +1,6 @@
 //! Tests sessions (a client's connection state and open transaction) across leader changes.
+//!
+//! These are quick tests.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Tests the HTTP routes that the web console uses, without a browser.
+//!
+//! These are quick tests.
 
 use std::net::Shutdown;
 

@@ -60,6 +60,7 @@ fn one_node_writes_reads_backs_up_and_restores_as_plain_sqlite_does() {
     on_servers(1);
 }
 
+/// This is a quick test.
 #[test]
 fn three_nodes_write_read_back_up_and_restore_as_plain_sqlite_does() {
     on_servers(3);

@@ -1,6 +1,8 @@
 //! Checks that `table.txt`, which has a row for each entry point and a column for each promise, is
 //! complete. Its rows must match the commands and routes that the programs themselves list, and
 //! each cell must have a test or give a reason why it needs none.
+//!
+//! These are quick tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;

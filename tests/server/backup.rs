@@ -1,4 +1,6 @@
 //! Tests that backups and dumps are consistent snapshots and load back without loss.
+//!
+//! These are quick tests.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

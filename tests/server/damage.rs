@@ -1,5 +1,7 @@
 //! Corrupts a stopped node's files. The node must either start with all acknowledged data, or
 //! refuse to start and report which file is damaged and what to do.
+//!
+//! These are quick tests.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;

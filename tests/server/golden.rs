@@ -1,5 +1,7 @@
 //! Runs the golden files in the `scripts` directory next to this file. Each tests one behaviour of
 //! the HTTP API.
+//!
+//! These are quick tests.
 
 use std::path::Path;
 use std::sync::Mutex;

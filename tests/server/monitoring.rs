@@ -1,5 +1,7 @@
 //! Tests that `/metrics` provides what the alert rules need. `scripts/testing/check-alerts` runs the rules
 //! themselves in Prometheus.
+//!
+//! These are quick tests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

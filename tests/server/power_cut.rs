@@ -1,5 +1,7 @@
 //! Tests the power cut simulator on the sqlite3 shell: synced data always survives, and unsynced
 //! data is sometimes lost. Otherwise the crash loop could pass because nothing was damaged.
+//!
+//! These are quick tests.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

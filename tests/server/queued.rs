@@ -1,5 +1,7 @@
 //! Tests queued writes (`?queue`), including ones that together exceed the request size limit,
 //! never end, fail, or could affect other writes in their batch.
+//!
+//! These are quick tests.
 
 use std::time::{Duration, Instant};
 

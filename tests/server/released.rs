@@ -1,5 +1,7 @@
 //! Tests compatibility with earlier releases: their data directories, backups and archives must
 //! open without loss. `scripts/testing/store-release` has packed each release's data into `tests/releases`.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! Tests the scrub, a node's check of its whole database for corruption. It finds flipped bits,
 //! reports them until the database is repaired or replaced, and never flags a healthy database.
+//!
+//! These are quick tests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

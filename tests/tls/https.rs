@@ -1,4 +1,6 @@
 //! Tests the API over HTTPS, with curl, the `quorlite` client and raw TLS connections.
+//!
+//! These are quick tests.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Output, Stdio};

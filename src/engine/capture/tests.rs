@@ -206,7 +206,7 @@ fn random_batch(random: &mut Random) -> Batch {
 }
 
 #[test]
-fn the_events_of_random_requests_rebuild_the_tables() {
+fn the_events_of_random_requests_rebuild_the_tables_in_many_seeds() {
     let (mut leader, mut random) = (Leader::with(SCHEMA, false), Random::new(1));
     let (mut mirror, mut count) = (BTreeMap::new(), 0);
     for _ in 0..2000 {

@@ -229,7 +229,7 @@ fn assert_main_file_is_complete(world: &mut World, seed: u64) {
 }
 
 #[test]
-fn reads_and_files_agree_with_plain_sqlite() {
+fn reads_and_files_agree_with_plain_sqlite_in_many_seeds() {
     let mut seen = BTreeMap::new();
     for seed in 1..=10 {
         run_scenario(seed, &mut seen);
@@ -446,7 +446,7 @@ fn run_snapshot_scenario(seed: u64) {
 }
 
 #[test]
-fn snapshots_keep_their_bytes() {
+fn snapshots_keep_their_bytes_in_many_seeds() {
     (1..=3).for_each(run_snapshot_scenario);
 }
 

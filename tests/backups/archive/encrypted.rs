@@ -1,5 +1,7 @@
 //! Tests encrypted backup targets: no data is stored unencrypted, the stock `age` program can
 //! decrypt the backups, and a node needs only the public key.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! Tests restores, queries at a point in time, and `history` on an intact archive, at each kind of
 //! backend.
+//!
+//! These are quick tests.
 
 use std::fs;
 

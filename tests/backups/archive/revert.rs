@@ -1,5 +1,7 @@
 //! Tests the client's `revert` command, which undoes an entry or a range of entries and keeps all
 //! later writes, on a node that has an archive.
+//!
+//! These are quick tests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,5 +1,7 @@
 //! Tests the Google Cloud Storage backend (type `gcs`) against a local mock. Every configuration
 //! points both `endpoint` and `token_uri` at the mock, so no test contacts Google.
+//!
+//! These are quick tests.
 
 mod accounts;
 pub(super) mod google;

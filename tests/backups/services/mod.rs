@@ -1,5 +1,7 @@
 //! Tests the server and the client against a model of S3-compatible services with their quirks: a
 //! skewed clock, denied requests, missing features, rate limits and lifecycle rules.
+//!
+//! These are quick tests.
 
 #[cfg(test)]
 mod cold_storage;

@@ -1,5 +1,7 @@
 //! Tests of `backup --delta` and `restore --delta`, which transfer only the pages that differ: the
 //! transfer is small, the result is exact, and both fall back to a full transfer.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::io::Read as _;

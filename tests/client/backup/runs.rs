@@ -1,4 +1,6 @@
 //! Backup runs that overlap, are interrupted, or find leftovers of an earlier run.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};

@@ -273,6 +273,7 @@ fn a_benchmark_measures_the_server_of_its_url_or_of_the_connection() {
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0, "its table is gone");
 }
 
+/// This is a quick test.
 #[test]
 fn the_startup_log_and_a_benchmark_report_an_unoptimised_server() {
     const NOTICE: &str = "server is an unoptimised build";

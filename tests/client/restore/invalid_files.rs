@@ -1,5 +1,7 @@
 //! Tests that both client and server reject invalid files with a reason and leave the data
 //! unchanged.
+//!
+//! These are quick tests.
 
 use super::{SCHEMA, digest, file_names, gzip, leave_open, put, put_database, restore, server};
 use crate::client::fake::{Fake, reply};

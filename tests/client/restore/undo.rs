@@ -1,5 +1,7 @@
 //! Tests that `undo` reverses the latest restore of any kind, and discards only what its user has
 //! been shown.
+//!
+//! These are quick tests.
 
 use std::fs;
 

@@ -1,4 +1,6 @@
 //! The exit status of SQL commands for each kind of failure.
+//!
+//! These are quick tests.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};

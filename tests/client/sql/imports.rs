@@ -1,5 +1,7 @@
 //! Tests of imports that are too large for one request, and of users without the permission to run
 //! them.
+//!
+//! These are quick tests.
 
 use std::fmt::Write as _;
 use std::fs;

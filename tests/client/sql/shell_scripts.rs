@@ -3,6 +3,8 @@
 //!
 //! A *placeholder* is a file that is configured to stand for the cluster. A *sidecar* describes a
 //! backup.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::os::unix::fs::symlink;

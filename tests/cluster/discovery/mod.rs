@@ -1,5 +1,7 @@
 //! Tests how nodes find their cluster: after leaving it, through DNS, through multicast DNS, and
 //! through etcd or Consul.
+//!
+//! These are quick tests.
 
 mod networks;
 mod stores;

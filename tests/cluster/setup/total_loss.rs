@@ -1,5 +1,7 @@
 //! Tests recovery after the loss of all nodes. A backup target also stores the settings, and an
 //! encrypted one the users, so that a restore brings them to the new cluster.
+//!
+//! These are quick tests.
 
 use std::cell::OnceCell;
 use std::fs;

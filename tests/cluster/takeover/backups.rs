@@ -1,5 +1,7 @@
 //! Tests backups and the archive after a takeover, when the survivor and the old voter share a
 //! target but write diverging timelines.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::thread::sleep;

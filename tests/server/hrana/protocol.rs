@@ -1,5 +1,7 @@
 //! Tests the Hrana protocol: the formats of requests and responses, batons (the tokens that
 //! continue a session) and permissions.
+//!
+//! These are quick tests.
 
 use serde_json::{Value, json};
 

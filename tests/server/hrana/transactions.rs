@@ -1,5 +1,7 @@
 //! Tests transactions in Hrana sessions: what they see, which requests they block, and how they
 //! end.
+//!
+//! These are quick tests.
 
 use std::thread::scope;
 

@@ -1,5 +1,7 @@
 //! Tests the command `quorlite users`. The second node is a read replica, so the first node always
 //! leads.
+//!
+//! These are quick tests.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
