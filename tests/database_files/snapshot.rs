@@ -62,7 +62,9 @@ fn backups_are_consistent_despite_concurrent_writes() {
     for round in 0..100 {
         let journal = if round % 2 == 0 { Journal::Wal } else { Journal::Delete };
         let rows = node.index - 1;
-        let mut pages = Pages::new(node.snapshot(&pins), journal).unwrap();
+        let snapshot = node.snapshot(&pins);
+        let length = snapshot.bytes();
+        let mut pages = Pages::new(snapshot, journal).unwrap();
         let mut bytes = vec![0; 100];
         pages.read_exact(&mut bytes).unwrap();
         write(&mut node, 3);
@@ -71,7 +73,6 @@ fn backups_are_consistent_despite_concurrent_writes() {
         if round % 7 == 0 {
             node.checkpoint();
         }
-        let length = pages.length();
         pages.read_to_end(&mut bytes).unwrap();
         assert_eq!(bytes.len() as u64, length);
         assert_eq!(bytes[18], if round % 2 == 0 { 2 } else { 1 });

@@ -77,7 +77,7 @@ fn describe_script(
     let free = os::free_bytes(&temp_space.folder).map_err(temp_db::failed)?;
     let (path, bytes_max) =
         (temp_space.folder.join("database"), free.saturating_sub(temp_space.reserve));
-    match rehearse::rehearse_within(&mut script, &path, Some(bytes_max), interrupter) {
+    match rehearse::rehearse(&mut script, &path, Some(bytes_max), interrupter) {
         Ok(()) => describe_upload(&path),
         Err(error) if error.is_full() => Err(temp_db::too_large(temp_space.reserve)),
         Err(RehearsalError::Failed(error)) => {

@@ -414,7 +414,7 @@ mod tests {
         let path = dir.path().join("file");
         let temp_dir = dir.path().join("scratch");
         fs::create_dir(&temp_dir).unwrap();
-        rehearse::rehearse(&mut &TEXT[..], &path).unwrap();
+        rehearse::rehearse(&mut &TEXT[..], &path, None, Default::default()).unwrap();
         let database = fs::read(&path).unwrap();
         for (bytes, kind, is_packed) in [
             (database.clone(), Kind::Database, false),
@@ -440,7 +440,7 @@ mod tests {
     fn invalid_files_are_rejected_and_leave_no_temp_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        rehearse::rehearse(&mut &TEXT[..], &path).unwrap();
+        rehearse::rehearse(&mut &TEXT[..], &path, None, Default::default()).unwrap();
         let database = fs::read(&path).unwrap();
         let half = &database[..database.len() / 2];
         let cut = packed(&database);

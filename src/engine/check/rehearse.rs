@@ -51,13 +51,9 @@ pub fn files(path: &Path) -> [PathBuf; 4] {
 }
 
 /// Runs a script in one transaction in a new database at `path`. Leaves a single unsynced file
-/// without a WAL. On error, discard the file.
-pub fn rehearse(source: &mut dyn Read, path: &Path) -> Result<(), RehearsalError> {
-    rehearse_within(source, path, None, Interrupter::default())
-}
-
-/// Like [`rehearse`], but fails if the database outgrows `bytes_max` or the caller interrupts.
-pub fn rehearse_within(
+/// without a WAL. Fails if the database outgrows `bytes_max` or the caller interrupts. On error,
+/// discard the file.
+pub fn rehearse(
     source: &mut dyn Read,
     path: &Path,
     bytes_max: Option<u64>,

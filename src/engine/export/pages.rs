@@ -70,11 +70,6 @@ impl Pages {
         Ok(pages)
     }
 
-    /// Length of the whole database.
-    pub fn length(&self) -> u64 {
-        self.snapshot.bytes()
-    }
-
     /// Reads the next chunk. The chunk is empty at the end of the database.
     fn fill(&mut self) -> io::Result<()> {
         let mut chunk = std::mem::take(&mut self.chunk).into_inner();

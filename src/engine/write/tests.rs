@@ -125,7 +125,8 @@ fn temporary_tables_and_settings_end_with_the_script() {
 fn a_dry_run_with_a_temporary_table_leaves_one_file() {
     let dir = tempfile::tempdir().unwrap();
     let script = "CREATE TEMP TABLE u(a); CREATE TABLE t(a);";
-    rehearse::rehearse(&mut script.as_bytes(), &dir.path().join("db")).unwrap();
+    rehearse::rehearse(&mut script.as_bytes(), &dir.path().join("db"), None, Default::default())
+        .unwrap();
     assert_eq!(dir.path().read_dir().unwrap().count(), 1);
 }
 

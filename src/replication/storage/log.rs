@@ -128,7 +128,6 @@ impl Log {
             hard_state: replayed.hard_state.clone(),
             start: replayed.log_index.start,
             last: replayed.log_index.last,
-            terms: replayed.log_index.terms.iter().copied().collect(),
             memberships: replayed.memberships,
             cut: replayed.cut,
         };

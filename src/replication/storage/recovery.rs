@@ -34,8 +34,6 @@ pub struct Recovered {
     pub start: EntryId,
     /// The last entry; `start` when there is none.
     pub last: EntryId,
-    /// The first entry of each term, in order, which may lie before `start`.
-    pub terms: Vec<EntryId>,
     /// The entries of kind `Membership`, in order.
     pub memberships: Vec<Entry>,
     /// The torn write that was truncated, if any. It had never been acknowledged.
