@@ -41,6 +41,8 @@ mod world;
 
 use world::World;
 
+use crate::chance::env_number;
+
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
@@ -91,10 +93,6 @@ fn run_with_span(seed: u64, days: u32, events: &[&str]) {
         days_run += 1;
     }
     println!("year {seed} with a span: {:?}", span.year.counts);
-}
-
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
 #[test]

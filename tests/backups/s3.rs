@@ -14,7 +14,7 @@ use quorlite::recovery::restore::{
 use serde_json::{Value, json};
 
 use crate::backups::bucket::{Bucket, Fault, error};
-use crate::support::Random;
+use crate::support::files::noise;
 
 /// An object size slightly above two upload parts.
 const LARGE: usize = (16 << 20) + 12_345;
@@ -73,12 +73,6 @@ pub(crate) fn copy(name: &str, bytes: Option<usize>) -> Copy {
         taken_at: 0,
         sha256: None,
     }
-}
-
-/// Returns pseudo-random bytes.
-pub(crate) fn noise(bytes: usize) -> Vec<u8> {
-    let mut random = Random(7);
-    (0..bytes.div_ceil(8)).flat_map(|_| random.next().to_le_bytes()).take(bytes).collect()
 }
 
 pub(crate) fn put(sub: &Value, copy: &Copy, bytes: &[u8]) -> Result<(), String> {

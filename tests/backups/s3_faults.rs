@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use crate::backups::bucket::{Bucket, Fault, error};
-use crate::backups::s3::{copy, noise, put, read};
+use crate::backups::s3::{copy, put, read};
+use crate::support::files::noise;
 
 /// An object size slightly above two upload parts.
 const LARGE: usize = (16 << 20) + 12_345;

@@ -12,6 +12,7 @@ use crate::backups::s3::{copy, put, read};
 use crate::backups::s3_backups::{fill, restored, server};
 use crate::backups::test_target::{await_backup, counter, status};
 use crate::support::eventually;
+use crate::support::files::noise;
 use crate::support::server::Server;
 
 /// Returns a server whose upload is stuck at its second part, because the proxy keeps cutting that
@@ -60,7 +61,7 @@ fn the_log_and_the_backups_share_one_limit() {
     let source = server(&bucket.sub("db"), &more);
     source.execute(&["CREATE TABLE t(a)"]);
     source.post_bytes("/backups", b"");
-    let noise = crate::backups::s3::noise(1_500_000);
+    let noise = noise(1_500_000);
     let text: String = noise.iter().map(|byte| char::from(b'0' + byte % 64)).collect();
     let began = Instant::now();
     source.execute(&[&format!("INSERT INTO t VALUES('{text}')")]);

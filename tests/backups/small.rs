@@ -7,12 +7,12 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, counter, server, status};
-use crate::client::backup::crashes::has_strace;
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::faults::{Fault, Faults};
 use crate::support::programs::client_program;
 use crate::support::server::Options;
+use crate::support::skipping::has_strace;
 use crate::support::{database, eventually};
 
 /// The number of rows of table `t` in the newest backup.

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorlite::engine::files::mark::Mark;
@@ -15,6 +14,7 @@ use quorlite::engine::files::mark::Mark;
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::links::Rule;
+use crate::support::files::copy_dir;
 use crate::support::golden::print_stderr;
 use crate::support::{Random, environment_number, eventually};
 
@@ -68,10 +68,6 @@ fn names_in(file: &Path) -> Names {
     let connection = rusqlite::Connection::open(file).unwrap();
     let mut query = connection.prepare(NAMES).unwrap();
     query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 /// Kills a node and copies its data directory. Does not restart the node.

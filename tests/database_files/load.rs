@@ -2,16 +2,15 @@
 //! an invalid file fails with an error that states the reason.
 
 use std::fs;
-use std::io::{self, Read, Write as _};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use quorlite::engine::check::load::{self, LoadError};
 use quorlite::engine::check::upload::{Kind, Room, Upload};
 use rusqlite::Connection;
 
 use crate::database_files::support::{assert_intact, query, temp_dir};
+use crate::support::files::gzip;
 
 fn create_database(dir: &Path, sql: &str) -> PathBuf {
     let path = dir.join("original");
@@ -40,12 +39,6 @@ fn load(dir: &Path, source: impl Read) -> Result<(Kind, PathBuf), LoadError> {
 
 fn load_error(bytes: &[u8]) -> String {
     load(temp_dir().path(), bytes).expect_err("the file is bad").to_string()
-}
-
-fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(bytes).expect("the test is right");
-    encoder.finish().expect("the test is right")
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::cluster_state::StateClients;
 use super::images::ImageRun;
 use super::world::World;
+use crate::chance::env_number;
 use crate::common::os::lock;
 use crate::common::util::injected_bug::{InjectedBug, plant, planted};
 
@@ -196,10 +197,6 @@ fn assert_bug_is_found(bug: InjectedBug, first: u64, message: &str) {
     plant(None);
     let (seed, text) = failure.unwrap_or_else(|| panic!("{bug:?} is not found"));
     println!("{bug:?}: by seed {seed}: {}", text.lines().next().unwrap_or_default());
-}
-
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
 #[test]

@@ -50,3 +50,8 @@ pub(super) fn chain(before: u64, number: u64) -> u64 {
 pub(super) fn to_usize(number: u64) -> usize {
     usize::try_from(number).expect("it is small")
 }
+
+/// Reads a number that selects the seeds or the length of a simulation.
+pub(super) fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
+}

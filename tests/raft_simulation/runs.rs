@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::plan::IMAGES_FROM;
 use super::world::{EventLog, World};
+use crate::chance::env_number;
 
 /// The numbers of seeds for `cargo test` and for `scripts/check --release`. Each is enough for
 /// every fault to occur.
@@ -148,10 +149,6 @@ fn run_many(first: u64, count: u64, time: Duration) -> u64 {
     let missing: Vec<_> = expected.iter().filter(|fault| !total.contains_key(**fault)).collect();
     assert!(seeds < SHORT_SEEDS || missing.is_empty(), "never tried: {missing:?}");
     seeds
-}
-
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
 /// Always starts at seed 1, so that failures are reproducible.

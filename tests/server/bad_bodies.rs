@@ -12,12 +12,6 @@ use crate::support::server::Server;
 /// Maximum memory growth caused by a rejected request.
 const GROWTH_MAX: u64 = 64 << 20;
 
-fn server() -> Server {
-    let server = Server::fresh();
-    server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('kept')"]);
-    server
-}
-
 /// Asserts that the node is healthy and has the data from [`server`], before and after a restart.
 fn assert_untouched(server: &mut Server) {
     server.assert_responsive("bad bodies");
@@ -30,7 +24,7 @@ const ENDPOINTS: [&str; 3] = ["/db/execute", "/db/query", "/db/request"];
 
 #[test]
 fn a_body_that_is_not_a_valid_json_array_is_refused() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let bodies: [&[u8]; 12] = [
         b"not json",
         b"[",
@@ -59,7 +53,7 @@ fn a_body_that_is_not_a_valid_json_array_is_refused() {
 
 #[test]
 fn nesting_ten_thousand_levels_deep_is_refused() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     for (open, close) in [("[", "]"), ("[\"SELECT 1\",", "]"), ("{\"a\":", "}")] {
         let body = format!("{}1{}", open.repeat(10_000), close.repeat(10_000));
         for endpoint in ENDPOINTS {
@@ -76,7 +70,7 @@ fn nesting_ten_thousand_levels_deep_is_refused() {
 
 #[test]
 fn numbers_out_of_range_are_refused() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     for number in ["1e400", "-1e400", "1e99999999999999999999"] {
         let body = format!("[[\"INSERT INTO t VALUES(?)\", {number}]]");
         let reply = server.post_bytes("/db/execute", body.as_bytes());
@@ -97,7 +91,7 @@ fn numbers_out_of_range_are_refused() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_string_of_100_megabytes_is_accepted_or_refused_cleanly() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let text = "x".repeat(100 << 20);
     let reply = server.post("/db/execute", &json!([["INSERT INTO t VALUES(length(?))", text]]));
     drop(text);
@@ -113,7 +107,7 @@ fn a_string_of_100_megabytes_is_accepted_or_refused_cleanly() {
 
 #[test]
 fn an_endless_chunked_body_is_cut_off() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let before = server.resident();
     let mut client = server.client();
     let head = "POST /db/execute HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -135,7 +129,7 @@ fn an_endless_chunked_body_is_cut_off() {
 
 #[test]
 fn a_client_that_disconnects_mid_body_executes_nothing() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let body = b"[\"INSERT INTO t VALUES('never')\"]";
     for cut in 0..body.len() {
         for framing in
@@ -169,7 +163,7 @@ fn a_client_that_disconnects_mid_body_executes_nothing() {
 
 #[test]
 fn declared_lengths_cost_no_memory() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let before = server.resident();
     for target in ["/db/execute", "/no/such/path", "/db/load", "/boot", "/db/backup"] {
         for length in ["1000000000", "60000000000", "4611686018427387904", "9223372036854775807"] {

@@ -5,11 +5,10 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::path::Path;
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
+use crate::support::files::{gzip, noise, patched};
 use crate::support::server::Server;
 use crate::support::{Random, database};
 
@@ -19,36 +18,13 @@ const SCHEMA: &str = "
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000)
         INSERT INTO new SELECT i, hex(randomblob(50)) FROM n;";
 
-fn server() -> Server {
-    let server = Server::fresh();
-    server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('kept')"]);
-    server
-}
-
 fn original_rows(server: &Server) -> Value {
     server.query("SELECT a FROM t")
-}
-
-fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(bytes).expect("memory takes it");
-    encoder.finish().expect("memory takes it")
-}
-
-fn noise(length: usize) -> Vec<u8> {
-    let mut random = Random(7);
-    (0..length).map(|_| random.next().to_le_bytes()[0]).collect()
 }
 
 /// Creates a valid database of several pages.
 fn valid_database(dir: &Path) -> Vec<u8> {
     database::create(&dir.join("good.db"), SCHEMA)
-}
-
-fn patched(good: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
-    let mut file = good.to_vec();
-    file[offset..offset + bytes.len()].copy_from_slice(bytes);
-    file
 }
 
 fn bad_files(dir: &Path) -> Vec<(&'static str, Vec<u8>)> {
@@ -83,7 +59,7 @@ fn bad_files(dir: &Path) -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn damaged_files_change_nothing() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     for (name, file) in bad_files(server.temp_dir()) {
         for target in ["/db/load", "/boot"] {
             let reply = server.request("POST", target, &[], &file);
@@ -124,7 +100,7 @@ fn assert_no_leftovers(server: &Server) {
 
 #[test]
 fn an_empty_load_and_an_empty_boot_are_refused() {
-    let server = server();
+    let server = Server::with_one_row();
     let reply = server.request("POST", "/db/load", &[], b"");
     let error = "nothing was loaded: the file has no data or statements";
     assert_eq!((reply.status(), reply.json()), (400, json!({ "results": [], "error": error })));
@@ -135,7 +111,7 @@ fn an_empty_load_and_an_empty_boot_are_refused() {
 
 #[test]
 fn flipped_bytes_are_never_half_loaded() {
-    let server = server();
+    let server = Server::with_one_row();
     let good = valid_database(server.temp_dir());
     let mut random = Random(11);
     let mut refused = 0;
@@ -163,7 +139,7 @@ fn flipped_bytes_are_never_half_loaded() {
 
 #[test]
 fn valid_files_of_every_kind_replace_the_database() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let dir = server.temp_dir().to_owned();
     let plain = valid_database(&dir);
     let wal = database::create(
@@ -217,7 +193,7 @@ fn valid_files_of_every_kind_replace_the_database() {
 
 #[test]
 fn an_upload_cut_short_changes_nothing() {
-    let server = server();
+    let server = Server::with_one_row();
     let good = valid_database(server.temp_dir());
     for cut in [0, 1, 100, 4096, good.len() / 2, good.len() - 1] {
         for target in ["/db/load", "/boot"] {
@@ -246,7 +222,7 @@ fn an_upload_cut_short_changes_nothing() {
 
 #[test]
 fn hostile_schemas_are_refused_or_harmless() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let dir = server.temp_dir().to_owned();
     let victim = dir.join("victim");
     let hostile = [
@@ -286,7 +262,7 @@ fn hostile_schemas_are_refused_or_harmless() {
 
 #[test]
 fn shadow_tables_and_schema_damage_are_refused() {
-    let server = server();
+    let server = Server::with_one_row();
     let dir = server.temp_dir().to_owned();
     let damages = [
         "UPDATE ft_data SET block = x'00'",
@@ -323,7 +299,7 @@ fn shadow_tables_and_schema_damage_are_refused() {
 /// plain SQLite, the DROP would corrupt such a file.
 #[test]
 fn a_name_in_another_case_blocks_drop_and_alter_until_a_vacuum() {
-    let server = server();
+    let server = Server::with_one_row();
     let sql = "CREATE TABLE Users(a); INSERT INTO Users VALUES(1); PRAGMA writable_schema=ON;
         UPDATE sqlite_schema SET name='users', tbl_name='users'";
     let file = database::create(&server.temp_dir().join("case.db"), sql);
@@ -352,7 +328,7 @@ fn load_latin_1(server: &Server, sql: &str) {
 
 #[test]
 fn a_scrub_does_not_treat_a_latin_1_name_as_damage() {
-    let server = server();
+    let server = Server::with_one_row();
     load_latin_1(&server, "CREATE TABLE caf_(a)");
     let report = server.post_bytes("/scrub?wait", b"").text();
     assert!(server.is_ready() && server.get("/db/backup").status() == 200, "{report}");
@@ -360,7 +336,7 @@ fn a_scrub_does_not_treat_a_latin_1_name_as_damage() {
 
 #[test]
 fn a_dump_refuses_latin_1_in_names_but_not_in_other_text() {
-    let server = server();
+    let server = Server::with_one_row();
     let other = "CREATE TABLE u(a caf_ DEFAULT 'caf_' /* caf_ */); INSERT INTO u VALUES(1)";
     for (sql, what) in [
         ("CREATE TABLE caf_(a UNIQUE)", "the table caf\u{fffd}"),

@@ -10,12 +10,6 @@ use crate::support::server::Server;
 const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
 
-fn server() -> Server {
-    let server = Server::fresh();
-    server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('kept')"]);
-    server
-}
-
 fn assert_untouched(server: &mut Server) {
     server.assert_responsive("bad statements");
     assert_eq!(server.query("SELECT a FROM t"), json!([["kept"]]), "before a restart");
@@ -26,7 +20,7 @@ fn assert_untouched(server: &mut Server) {
 
 #[test]
 fn statements_that_access_files_or_change_the_file_format_are_refused() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let victim = server.temp_dir().join("victim");
     let path = victim.display();
     let statements = [
@@ -75,7 +69,7 @@ fn statements_that_access_files_or_change_the_file_format_are_refused() {
 
 #[test]
 fn a_refused_request_does_nothing_at_all() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     for bad in ["PRAGMA journal_mode=DELETE", "-- x\nPRAGMA synchronous=2"] {
         for endpoint in ["/db/execute", "/db/request", "/db/execute?transaction"] {
             let reply = server.post(endpoint, &json!(["INSERT INTO t VALUES('x')", bad]));
@@ -92,7 +86,7 @@ fn a_refused_request_does_nothing_at_all() {
 
 #[test]
 fn an_open_transaction_ends_with_its_request() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     for open in ["BEGIN", "BEGIN IMMEDIATE", "SAVEPOINT s", "BEGIN; SAVEPOINT s"] {
         let reply = server.post("/db/execute", &json!([open, "INSERT INTO t VALUES('open')"]));
         assert!(reply.is_refusal(), "an open transaction is reported: {open}: {}", reply.text());
@@ -116,7 +110,7 @@ fn an_open_transaction_ends_with_its_request() {
 
 #[test]
 fn a_rollback_inside_a_statement_affects_no_other_request() {
-    let server = server();
+    let server = Server::with_one_row();
     server.execute(&["CREATE TABLE u (id INTEGER PRIMARY KEY)", "INSERT INTO u VALUES(1)"]);
     let reply = server.post(
         "/db/execute?transaction",
@@ -150,7 +144,7 @@ fn a_rollback_inside_a_statement_affects_no_other_request() {
 
 #[test]
 fn temporary_tables_and_connection_state_do_not_leak() {
-    let server = server();
+    let server = Server::with_one_row();
     server.post(
         "/db/execute",
         &json!(["CREATE TEMP TABLE secret (a)", "INSERT INTO secret VALUES(1)", "SELECT 1"]),
@@ -165,7 +159,7 @@ fn temporary_tables_and_connection_state_do_not_leak() {
 
 #[test]
 fn endless_queries_end_by_their_timeout() {
-    let server = server();
+    let server = Server::with_one_row();
     let begin = Instant::now();
     for level in ["none", "weak", "strong"] {
         let target = format!("/db/query?db_timeout=200ms&level={level}");
@@ -184,7 +178,7 @@ fn endless_queries_end_by_their_timeout() {
 
 #[test]
 fn endless_writes_end_by_their_timeout() {
-    let server = server();
+    let server = Server::with_one_row();
     let write = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n LIMIT -1";
     let count = "UPDATE t SET a = (WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n)";
     for sql in [write, count] {
@@ -205,7 +199,7 @@ fn endless_writes_end_by_their_timeout() {
 
 #[test]
 fn a_query_ends_when_its_client_disconnects() {
-    let server = server();
+    let server = Server::with_one_row();
     let busy = || server.get("/status?key=store.raft.applied_index").status() == 200;
     let cpu = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap();
@@ -234,7 +228,7 @@ fn a_query_ends_when_its_client_disconnects() {
 /// A logged write that crashed the process would crash it again on every replay.
 #[test]
 fn no_sql_text_overflows_the_stack() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let chain = 990;
     let tables = (0..=chain).map(|n| format!("CREATE TABLE c{n} (a)"));
     let triggers = (0..chain).map(|n| {
@@ -266,7 +260,7 @@ fn no_sql_text_overflows_the_stack() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn long_statements_are_not_kept_in_memory() {
-    let server = server();
+    let server = Server::with_one_row();
     let before = server.resident();
     for letter in ["x", "y", "z"] {
         let sql = format!("SELECT length('{}')", letter.repeat(30_000_000));
@@ -284,7 +278,7 @@ fn long_statements_are_not_kept_in_memory() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn memory_hungry_expressions_get_a_response() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let before = server.resident();
     let statements = [
         "SELECT length(randomblob(1000000000))".to_owned(),

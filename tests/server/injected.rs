@@ -2,7 +2,6 @@
 //! and report the reason. After a restart, each acknowledged write must exist exactly once.
 
 use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -11,7 +10,7 @@ use crate::support::client::{Client, Reply};
 use crate::support::faults::{Fault, Faults};
 use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
-use crate::support::skipping::skip;
+use crate::support::skipping::has_strace;
 use crate::support::{Random, environment_number, eventually};
 
 /// Writes per run, enough to exceed one log segment.
@@ -102,12 +101,6 @@ const FAILURES: [Failure; 9] = [
         exits: true,
     },
 ];
-
-fn has_strace() -> bool {
-    let mut probe = Command::new("strace");
-    probe.args(["-f", "-D", "true"]).stdin(Stdio::null()).stderr(Stdio::null());
-    probe.status().is_ok_and(|status| status.success())
-}
 
 /// Writes until one write fails. Returns the acknowledged ids and the error.
 fn write_until_refused(server: &Server, failure: &Failure) -> (BTreeSet<i64>, String) {
@@ -200,7 +193,6 @@ fn fail(failure: &Failure) {
 #[test]
 fn disk_failures_are_reported_and_lose_no_acknowledged_write() {
     if !has_strace() {
-        skip("there is no strace here, or it may not trace");
         return;
     }
     for failure in &FAILURES {
@@ -212,7 +204,6 @@ fn disk_failures_are_reported_and_lose_no_acknowledged_write() {
 #[test]
 fn an_unreadable_page_fails_only_the_queries_that_need_it() {
     if !has_strace() {
-        skip("there is no strace here, or it may not trace");
         return;
     }
     let mut server = Options::default().start();
@@ -262,7 +253,6 @@ fn an_unreadable_page_fails_only_the_queries_that_need_it() {
 #[ignore = "long: scripts/check --all runs it"]
 fn any_call_may_fail_at_any_time() {
     if !has_strace() {
-        skip("there is no strace here, or it may not trace");
         return;
     }
     let calls = ["pwrite64", "fdatasync", "fsync", "rename", "unlink", "ftruncate", "fallocate"];

@@ -88,7 +88,7 @@ fn segments_are_read_and_written_in_format_1() {
     let (mut log, recovered) = open(dir.path(), no_preallocation());
     assert_eq!(recovered.hard_state, hard_state(5, ""));
     assert_eq!((recovered.start, recovered.last), (id(3, 7), id(4, 9)));
-    assert_eq!([7, 8, 9].map(|index| log.reader().term_at(index)), [3, 3, 4].map(Some));
+    assert_eq!([7, 8, 9].map(|index| log.term_at(index)), [3, 3, 4].map(Some));
     assert_eq!(recovered.cut, None);
     let members =
         Entry { id: id(4, 9), kind: EntryKind::Membership, body: b"members".as_slice().into() };

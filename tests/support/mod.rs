@@ -7,6 +7,7 @@ pub(crate) mod corrupt;
 pub(crate) mod database;
 pub(crate) mod disk;
 pub(crate) mod faults;
+pub(crate) mod files;
 pub(crate) mod golden;
 pub(crate) mod hrana;
 pub(crate) mod memory;

@@ -126,6 +126,13 @@ impl Server {
         Options::default().start()
     }
 
+    /// Starts a server whose table `t` has the one row `kept`.
+    pub(crate) fn with_one_row() -> Self {
+        let server = Self::fresh();
+        server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('kept')"]);
+        server
+    }
+
     pub(crate) fn http(&self) -> SocketAddr {
         self.http
     }

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use quorlite::replication::command::{Command, Stamp, Work};
 use quorlite::replication::raft::{EntryKind, Payload};
 
+use crate::support::files::noise;
 use crate::transport::proxy::Proxy;
 use crate::transport::raw::{self, Frame, u64s};
-use crate::transport::support::{Node, RecordedEvent, body, has_content, heartbeat, noise};
+use crate::transport::support::{Node, RecordedEvent, body, has_content, heartbeat};
 
 const MIB: usize = 1 << 20;
 

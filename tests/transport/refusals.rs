@@ -10,8 +10,9 @@ use quorlite::common::stats::{self, Stat};
 use quorlite::replication::transport::{CallError, Known, SECRET_HEADER, Secret, call, marked};
 use serde_json::json;
 
+use crate::support::files::noise;
 use crate::transport::raw::{self, Frame, RawResponse, u64s};
-use crate::transport::support::{EVENT_TIMEOUT, Node, RecordedEvent, heartbeat, noise};
+use crate::transport::support::{EVENT_TIMEOUT, Node, RecordedEvent, heartbeat};
 
 const PATHS: [&str; 3] = ["/raft/message", "/raft/body", "/raft/snapshot"];
 

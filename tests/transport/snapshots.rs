@@ -8,9 +8,10 @@ use quorlite::replication::raft::{EntryId, Message, Payload};
 use quorlite::replication::transport::ReceivedSnapshot;
 use sha2::{Digest as _, Sha256};
 
+use crate::support::files::noise;
 use crate::transport::proxy::Proxy;
 use crate::transport::raw::{self, Frame, RawResponse, u64s};
-use crate::transport::support::{Node, RecordedEvent, has_content, noise};
+use crate::transport::support::{Node, RecordedEvent, has_content};
 
 const MIB: usize = 1 << 20;
 const LAST: EntryId = EntryId { term: 3, index: 30 };

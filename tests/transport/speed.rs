@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use quorlite::replication::raft::EntryKind;
 
-use crate::transport::support::{Node, RecordedEvent, heartbeat, noise};
+use crate::support::files::noise;
+use crate::transport::support::{Node, RecordedEvent, heartbeat};
 
 fn pair() -> (Node, Node) {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));

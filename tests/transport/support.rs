@@ -22,6 +22,8 @@ use quorlite::replication::transport::{
 };
 use tempfile::TempDir;
 
+use crate::support::files::noise;
+
 /// The timeout for any event, long enough for a busy machine.
 pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -375,18 +377,6 @@ pub(crate) fn body(node: &Node, bytes: usize) -> String {
     let mut staging = node.recorder.bodies.stage().expect("it works on this machine");
     io::Write::write_all(&mut staging, &noise(bytes)).expect("it works on this machine");
     staging.finish().expect("it works on this machine").sha256
-}
-
-/// Returns pseudo-random bytes, so that no two chunks of a transfer are equal.
-pub(crate) fn noise(bytes: usize) -> Vec<u8> {
-    let mut state = 7_u64;
-    let mut noise = Vec::with_capacity(bytes + 8);
-    while noise.len() < bytes {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        noise.extend_from_slice(&(state ^ (state >> 29)).to_le_bytes());
-    }
-    noise.truncate(bytes);
-    noise
 }
 
 pub(crate) fn has_content(path: &Path, bytes: &[u8]) -> bool {

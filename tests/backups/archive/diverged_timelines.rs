@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use rustix::fs::{XattrFlags, setxattr};
 use rustix::process::Signal;
@@ -16,6 +15,7 @@ use super::{
 };
 use crate::backups::restore::flags;
 use crate::backups::test_target::TestTarget;
+use crate::support::files::copy_dir;
 use crate::support::server::{Options, Server, run};
 
 pub(super) const LATEST: [&str; 2] = ["--at", "latest"];
@@ -74,11 +74,6 @@ pub(super) fn auto_restore_flags(test_target: &TestTarget, more: &Value) -> [Str
     let mut config = json!({ "type": "file", "sub": { "dir": test_target.dir(), "name": "b.gz" } });
     config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     flags(&test_target.sibling(""), &config)
-}
-
-pub(super) fn copy_dir(from: &Path, to: &Path) {
-    fs::remove_dir_all(to).ok();
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 #[test]

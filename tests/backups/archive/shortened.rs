@@ -12,6 +12,7 @@ use super::{
 };
 use crate::backups::test_target::{TestTarget, status};
 use crate::support::corrupt;
+use crate::support::files::copy_dir;
 use crate::support::server::{Server, run};
 
 const FIRST_LOST: &str = "row 5.";
@@ -134,12 +135,12 @@ fn a_large_change_comes_back_with_its_body() {
     // A large change causes a checkpoint. To simulate a power cut before that checkpoint, copy the
     // data directory first.
     let image = target.sibling("image");
-    super::diverged_timelines::copy_dir(server.directory(), &image);
+    copy_dir(server.directory(), &image);
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(6000000))"]);
     await_archived(&server);
     let digest = server.get("/db/digest").json()["digest"].take();
     server.kill9();
-    super::diverged_timelines::copy_dir(&image, server.directory());
+    copy_dir(&image, server.directory());
     server.start();
     assert_eq!(server.get("/db/digest").json()["digest"], digest, "{}", server.log());
 }

@@ -9,7 +9,8 @@ use serde_json::json;
 use super::google::Reply;
 use super::mock::Fault;
 use super::{Mock, assert_fails, open, put, read, target};
-use crate::backups::s3::{copy, noise, upload, upload_if_unchanged};
+use crate::backups::s3::{copy, upload, upload_if_unchanged};
+use crate::support::files::noise;
 
 const CHUNK: usize = 8 << 20;
 

@@ -6,15 +6,13 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use sha2::{Digest as _, Sha256};
-use std::io::Write as _;
 
 use super::{file_names, path_str};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::quorlite_alone;
 use crate::support::database;
+use crate::support::files::gzip;
 
 const OLD_SIDECAR: &str = r#"{"sequence": 1, "sha256": ""}"#;
 
@@ -43,12 +41,6 @@ fn chunked(body: &[u8], is_whole: bool) -> Vec<u8> {
     bytes.extend_from_slice(body);
     bytes.extend_from_slice(if is_whole { b"\r\n0\r\n\r\n" } else { b"\r\n" });
     reply("200 OK", &[("Transfer-Encoding", "chunked")], &bytes)
-}
-
-fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(bytes).expect("memory takes it");
-    encoder.finish().expect("memory takes it")
 }
 
 /// Creates a valid database of several pages.

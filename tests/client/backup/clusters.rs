@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use super::crashes::has_strace;
 use super::{assert_sidecar_matches, file_names, make_dir, path_str, read_stderr, sidecar};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
+use crate::support::skipping::has_strace;
 
 /// The statement that the simulated application runs at each start.
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS t (v)";

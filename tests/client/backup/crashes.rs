@@ -17,7 +17,7 @@ use crate::client::program::{DEFAULT_SIGNALS, quorlite};
 use crate::support::disk::Disk;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
-use crate::support::skipping::skip;
+use crate::support::skipping::has_strace;
 
 /// Number of kill times, spread over the duration of one run.
 const KILLS: u32 = 40;
@@ -164,17 +164,6 @@ fn run_with_injection(fixture: &CrashFixture, inject: &str) -> (Option<i32>, Str
     let mut child = command.spawn().expect("strace starts");
     let stderr = read_stderr(&mut child);
     (child.wait().expect("it can be waited for").code(), stderr)
-}
-
-/// Returns whether `strace` can trace on this host. If not, reports the test as skipped.
-pub(crate) fn has_strace() -> bool {
-    let mut probe = Command::new("strace");
-    probe.args(["-f", "-D", "true"]).stdin(Stdio::null()).stderr(Stdio::null());
-    let has = probe.status().is_ok_and(|status| status.success());
-    if !has {
-        skip("there is no strace here, or it may not trace");
-    }
-    has
 }
 
 #[test]

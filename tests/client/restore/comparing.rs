@@ -4,12 +4,14 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{ODD_SCHEMA, SCHEMA, gzip, put, put_database, restore, server};
+use super::{ODD_SCHEMA, SCHEMA, put, put_database, restore};
 use crate::client::program::{quorlite, quorlite_alone};
+use crate::support::files::gzip;
+use crate::support::server::Server;
 
 #[test]
 fn a_query_of_a_file_prints_the_same_as_the_server() {
-    let server = server();
+    let server = Server::with_one_row();
     let typed = "CREATE TABLE d(a DATE, b BOOLEAN); INSERT INTO d VALUES('2026-01-02', 1);";
     put_database(&server, "a?b", &format!("PRAGMA journal_mode=WAL; {ODD_SCHEMA} {typed}"));
     restore(&server, &["a?b"]).expect();
@@ -31,7 +33,7 @@ fn a_query_of_a_file_prints_the_same_as_the_server() {
 
 #[test]
 fn compressed_files_are_read_and_bad_ones_are_reported() {
-    let server = server();
+    let server = Server::with_one_row();
     let file = put_database(&server, "file", SCHEMA);
     let temp_dir = tempfile::tempdir().unwrap();
     let run = |words: &[&str]| {
@@ -60,7 +62,7 @@ fn compressed_files_are_read_and_bad_ones_are_reported() {
 
 #[test]
 fn a_server_runs_the_sql_of_a_diff() {
-    let server = server();
+    let server = Server::with_one_row();
     for sql in [
         ODD_SCHEMA,
         &format!("{ODD_SCHEMA} UPDATE ft SET body = 'x'; INSERT INTO auto(v) VALUES(1)"),
@@ -98,7 +100,7 @@ user_version: 3 -> 4
 
 #[test]
 fn invisible_differences_are_made_visible() {
-    let server = server();
+    let server = Server::with_one_row();
     let long = "x".repeat(70);
     let sides = [
         ("a", "\n", " ", format!("(2), ('a'), ('b' || char(9)), ('c\\n'), ('{long}1')")),

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use super::{SCHEMA, digest, put, put_database, server};
+use super::{SCHEMA, digest, put, put_database};
 use crate::client::program::command;
 use crate::client::pty::Pty;
 use crate::support::server::Server;
@@ -48,7 +48,7 @@ fn with_errors_to(
 
 #[test]
 fn only_a_yes_replaces_the_database() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "file", SCHEMA);
     put(&server, "text", b"CREATE TABLE a(b); INSERT INTO a VALUES(1),(2);");
     let node = server.http();
@@ -87,7 +87,7 @@ fn only_a_yes_replaces_the_database() {
 
 #[test]
 fn a_restore_from_a_pipe_needs_confirmation_too() {
-    let server = server();
+    let server = Server::with_one_row();
     let file = put_database(&server, "file", SCHEMA);
     let before = digest(&server);
     let pipe = server.temp_dir().join("pipe");
@@ -114,7 +114,7 @@ fn a_restore_from_a_pipe_needs_confirmation_too() {
 
 #[test]
 fn with_stderr_redirected_the_yes_option_is_required() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "file", SCHEMA);
     let before = digest(&server);
     let log = server.temp_dir().join("log");
@@ -131,7 +131,7 @@ fn with_stderr_redirected_the_yes_option_is_required() {
 
 #[test]
 fn a_file_replaced_during_the_prompt_is_not_sent() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "file", SCHEMA);
     put_database(&server, "other", "CREATE TABLE other(a);");
     let before = digest(&server);

@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{SCHEMA, digest, gzip, put, put_database, restore, server};
+use super::{SCHEMA, digest, put, put_database, restore};
 use crate::client::program::{quorlite, quorlite_alone};
+use crate::support::files::gzip;
 use crate::support::server::Server;
 
 const FILE: &str = "
@@ -41,7 +42,7 @@ fn raft_index(server: &Server) -> String {
 
 #[test]
 fn a_database_is_described_and_compared() {
-    let server = server();
+    let server = Server::with_one_row();
     server.execute(&LIVE);
     let file = put_database(&server, "nightly.db", FILE);
     put_sidecar(&server, "nightly.db", &file);
@@ -106,7 +107,7 @@ pragma application_id: -2 in the file, 0 live
 
 #[test]
 fn a_backup_of_the_live_database_shows_no_difference() {
-    let server = server();
+    let server = Server::with_one_row();
     server.execute(&LIVE);
     let copy = server.get("/db/backup?fmt=delete").body;
     let path = put(&server, "copy.gz", &gzip(&copy));
@@ -169,7 +170,7 @@ f                      1
     );
     let call = quorlite_alone(home.path(), &["restore", "--dry-run", "--offline", "-"]);
     assert_eq!(call.input(text).run().expect(), wanted);
-    let server = server();
+    let server = Server::with_one_row();
     let live = quorlite(&server, &["restore", "--dry-run", "-"]).input(text).run().expect();
     let end = "
 table               file      live
@@ -198,7 +199,7 @@ pragma user_version: 9 in the file, 0 live
 
 #[test]
 fn the_file_is_described_even_without_a_server() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "file", SCHEMA);
     let offline = restore(&server, &["--dry-run", "--offline", "file"]).expect();
     assert!(offline.contains("\nholds           1 table, 1000 rows\n"), "{offline}");

@@ -11,11 +11,12 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::{SCHEMA, digest, file_names, gzip, put, put_database, server};
+use super::{SCHEMA, digest, file_names, put, put_database};
 use crate::client::fake::{reply, serve_once};
 use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::eventually;
+use crate::support::files::gzip;
 use crate::support::memory::data_peak;
 use crate::support::server::{Options, Server};
 
@@ -59,7 +60,7 @@ fn half_sent(server: &Server, file: &[u8]) -> Child {
 
 #[test]
 fn an_interrupted_upload_changes_nothing() {
-    let server = server();
+    let server = Server::with_one_row();
     let sql = "CREATE TABLE a(b); INSERT INTO a VALUES(randomblob(8000000));";
     let file = put_database(&server, "file", sql);
     let before = digest(&server);
@@ -76,7 +77,7 @@ fn an_interrupted_upload_changes_nothing() {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn an_interrupted_check_leaves_no_temporary_file() {
-    let server = server();
+    let server = Server::with_one_row();
     let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
         INSERT INTO a SELECT randomblob(1000000) FROM n;";
     let database = put_database(&server, "file", &format!("CREATE TABLE a(b); {sql}"));
@@ -100,7 +101,7 @@ fn an_interrupted_check_leaves_no_temporary_file() {
 
 #[test]
 fn a_server_crash_during_the_upload_changes_nothing() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     let sql = "CREATE TABLE a(b); INSERT INTO a VALUES(randomblob(8000000));";
     let file = put_database(&server, "file", sql);
     let before = digest(&server);
@@ -180,7 +181,7 @@ fn a_response_before_the_end_of_the_upload_is_reported() {
 
 #[test]
 fn a_failed_upload_is_retried_on_the_next_node() {
-    let server = server();
+    let server = Server::with_one_row();
     let sql = "CREATE TABLE a(b); INSERT INTO a VALUES(zeroblob(50000000));";
     let file = put_database(&server, "file", sql);
     let next = server.http().to_string();
@@ -253,7 +254,7 @@ const MEMORY_MAX: u64 = 16 << 20;
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_large_restore_takes_little_memory() {
-    let server = server();
+    let server = Server::with_one_row();
     let sql = "PRAGMA synchronous=OFF; CREATE TABLE a(id INTEGER PRIMARY KEY, b);
         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200)
         INSERT INTO a SELECT i, randomblob(1000000) FROM n;";

@@ -3,22 +3,11 @@
 //!
 //! These are quick tests.
 
-use super::{SCHEMA, digest, file_names, gzip, leave_open, put, put_database, restore, server};
+use super::{SCHEMA, digest, file_names, leave_open, put, put_database, restore};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};
-use crate::support::Random;
+use crate::support::files::{gzip, noise, patched};
 use crate::support::server::Server;
-
-fn noise(length: usize) -> Vec<u8> {
-    let mut random = Random(7);
-    (0..length).map(|_| random.next().to_le_bytes()[0]).collect()
-}
-
-fn patched(good: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
-    let mut file = good.to_vec();
-    file[offset..offset + bytes.len()].copy_from_slice(bytes);
-    file
-}
 
 fn utf16(text: &str) -> Vec<u8> {
     let units = text.encode_utf16().flat_map(u16::to_le_bytes);
@@ -65,7 +54,7 @@ fn bad_files(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
 
 #[test]
 fn an_invalid_file_is_diagnosed_and_changes_nothing() {
-    let server = server();
+    let server = Server::with_one_row();
     let good = put_database(&server, "good", SCHEMA);
     let before = digest(&server);
     let index = || {
@@ -111,7 +100,7 @@ fn a_late_byte_that_is_not_utf8_is_refused_with_its_line() {
 
 #[test]
 fn failing_sql_text_reports_the_statement() {
-    let server = server();
+    let server = Server::with_one_row();
     let before = digest(&server);
     let hint = "SQL that changes existing tables is for \"quorlite script\"";
     for (text, words) in [
@@ -166,7 +155,7 @@ fn an_unreadable_file_is_a_local_failure() {
 
 #[test]
 fn a_database_that_was_not_closed_is_refused() {
-    let server = server();
+    let server = Server::with_one_row();
     let path = server.temp_dir().join("used");
     let connection = leave_open(&path);
     let ran = restore(&server, &["used"]);
@@ -179,7 +168,7 @@ fn a_database_that_was_not_closed_is_refused() {
 
 #[test]
 fn a_changed_backup_is_detected_by_its_sidecar() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "file", SCHEMA);
     let sidecar =
         |sha256: &str| format!("{{\"sequence\": 1, \"bytes\": 32768, \"sha256\": \"{sha256}\"}}");

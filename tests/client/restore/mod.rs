@@ -22,17 +22,15 @@ mod time_travel;
 mod undo;
 
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::database;
+use crate::support::files::gzip;
 use crate::support::server::Server;
 
 /// SQL for a database of several pages.
@@ -64,23 +62,10 @@ break', NULL), (3, '', x'');
     CREATE VIEW "odd view" AS SELECT * FROM "it's";
 "#;
 
-/// Starts a server with one table and one row.
-fn server() -> Server {
-    let server = Server::fresh();
-    server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('kept')"]);
-    server
-}
-
 fn digest(server: &Server) -> Value {
     let reply = server.get("/db/digest");
     assert_eq!(reply.status(), 200, "{}", reply.text());
     reply.json()["digest"].clone()
-}
-
-fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(bytes).expect("memory takes it");
-    encoder.finish().expect("memory takes it")
 }
 
 /// Writes a file in the server's temporary directory, where the client runs.
@@ -113,7 +98,7 @@ fn file_names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn files_of_every_kind_replace_everything() {
-    let server = server();
+    let server = Server::with_one_row();
     let plain = put_database(&server, "plain", SCHEMA);
     let wal = format!("PRAGMA journal_mode=WAL; {SCHEMA} PRAGMA wal_checkpoint(TRUNCATE);");
     let wal = put_database(&server, "wal", &wal);
@@ -147,7 +132,7 @@ fn files_of_every_kind_replace_everything() {
 
 #[test]
 fn every_backup_format_restores_the_same_data() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "odd", ODD_SCHEMA);
     restore(&server, &["odd"]).expect();
     let wanted = digest(&server);
@@ -164,7 +149,7 @@ fn every_backup_format_restores_the_same_data() {
 
 #[test]
 fn a_dump_is_restored_atomically() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "odd", ODD_SCHEMA);
     restore(&server, &["odd"]).expect();
     let dump = server.get("/db/backup?fmt=sql").body;
@@ -192,7 +177,7 @@ fn a_dump_is_restored_atomically() {
 
 #[test]
 fn standard_input_is_streamed_to_the_server() {
-    let server = server();
+    let server = Server::with_one_row();
     let file = put_database(&server, "file", SCHEMA);
     let answer = quorlite(&server, &["restore", "--json", "-"]).input(&file).run().expect();
     let answer: Value = serde_json::from_str(&answer).unwrap();
@@ -227,7 +212,7 @@ fn boot_fails_on_an_html_response() {
 
 #[test]
 fn a_node_boots_from_a_file() {
-    let server = server();
+    let server = Server::with_one_row();
     let file = put_database(&server, "file", SCHEMA);
     put(&server, "file.gz", &gzip(&file));
     put(&server, "text", b"CREATE TABLE a(b);");

@@ -3,9 +3,10 @@
 
 use std::process::{Command, Stdio};
 
-use super::{ODD_SCHEMA, digest, gzip, put, put_database, restore, server};
+use super::{ODD_SCHEMA, digest, put, put_database, restore};
 use crate::client::program::{RunOutput, declare_placeholder, quorlite};
 use crate::support::database;
+use crate::support::files::gzip;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
 
@@ -25,7 +26,7 @@ fn run_shell(server: &Server, line: &str) -> RunOutput {
 
 #[test]
 fn a_backup_passed_as_sql_suggests_restore() {
-    let server = server();
+    let server = Server::with_one_row();
     let file = put_database(&server, "a.db", "CREATE TABLE a(b)");
     put(&server, "a.gz", &gzip(&file));
     put(&server, "a.zst", &zstd::encode_all(&file[..], 1).unwrap());
@@ -46,7 +47,7 @@ fn a_backup_passed_as_sql_suggests_restore() {
 
 #[test]
 fn an_empty_file_is_refused_and_changes_nothing() {
-    let server = server();
+    let server = Server::with_one_row();
     let before = digest(&server);
     // The file name in the gzip header makes this empty file long enough for `/boot`.
     let builder = flate2::GzBuilder::new().filename("a-backup-that-has-failed.db");
@@ -84,7 +85,7 @@ fn an_empty_file_is_refused_and_changes_nothing() {
 
 #[test]
 fn the_printed_command_replaces_the_database_with_its_dump() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "odd", ODD_SCHEMA);
     restore(&server, &["odd"]).expect();
     run_shell(&server, "quorlite dump -o 'a dump.sql'").expect();
@@ -114,7 +115,7 @@ fn the_printed_command_replaces_the_database_with_its_dump() {
 
 #[test]
 fn sql_text_is_restored_only_into_a_database_without_tables() {
-    let server = server();
+    let server = Server::with_one_row();
     let before = digest(&server);
     for sql in [
         "CREATE TABLE other(a);",
@@ -186,7 +187,7 @@ fn a_stray_quote_in_a_dump_is_refused_with_its_line() {
 
 #[test]
 fn a_value_that_looks_like_an_option_is_a_usage_error() {
-    let server = server();
+    let server = Server::with_one_row();
     let values = ["-h", "--help", "-hello", "-qh", "-q", "-t", "-f", "-fcsv", "--once", "--"];
     for value in values {
         for (command, sql) in [
@@ -213,7 +214,7 @@ fn a_value_that_looks_like_an_option_is_a_usage_error() {
 #[test]
 fn common_curl_mistakes_are_refused() {
     const FORM: &str = "application/x-www-form-urlencoded";
-    let server = server();
+    let server = Server::with_one_row();
     let curl = |method: &str, route: &str, kind: &str, body: &[u8]| {
         server.request(method, route, &[("User-Agent", "curl/8.5.0"), ("Content-Type", kind)], body)
     };

@@ -8,7 +8,7 @@ use std::fs;
 use quorlite::engine::files::mark::{Mark, Restores};
 
 use super::tables::start_until_prompt;
-use super::{SCHEMA, digest, put_database, restore, server};
+use super::{SCHEMA, digest, put_database, restore};
 use crate::client::program::quorlite;
 use crate::support::server::{Options, Server};
 
@@ -18,7 +18,7 @@ fn latest_restore(server: &Server) -> String {
 
 /// Returns a node on which a restore of the file `old` was followed by writes to two tables.
 fn long_after_a_restore() -> Server {
-    let server = server();
+    let server = Server::with_one_row();
     server.execute(&[
         "CREATE TABLE prices(id INTEGER PRIMARY KEY, v); INSERT INTO prices VALUES(1, 10)",
     ]);
@@ -31,7 +31,7 @@ fn long_after_a_restore() -> Server {
 
 #[test]
 fn undo_survives_a_crash_and_can_be_undone() {
-    let mut server = server();
+    let mut server = Server::with_one_row();
     quorlite(&server, &["undo"]).run().fails(1, "there is nothing to undo");
     let before = digest(&server);
     put_database(&server, "file", SCHEMA);
@@ -50,7 +50,7 @@ fn undo_survives_a_crash_and_can_be_undone() {
 
 #[test]
 fn undo_changes_nothing_if_declined_outdated_or_damaged() {
-    let server = server();
+    let server = Server::with_one_row();
     put_database(&server, "file", SCHEMA);
     restore(&server, &["file"]).expect();
     for (typed, status, words) in [
@@ -164,7 +164,7 @@ fn later_writes_are_discarded_only_after_a_confirmation() {
 
 #[test]
 fn a_write_that_races_with_an_undo_is_never_lost() {
-    let server = server();
+    let server = Server::with_one_row();
     server.execute(&["CREATE TABLE padding AS SELECT randomblob(4000000) v"]);
     put_database(&server, "file", "CREATE TABLE t(a)");
     for round in 0..5 {
@@ -184,7 +184,7 @@ fn a_write_that_races_with_an_undo_is_never_lost() {
 
 #[test]
 fn a_repeated_restore_keeps_the_earlier_state_on_every_node() {
-    let mut leader = server();
+    let mut leader = Server::with_one_row();
     let follower = Options::default().flags(&["-join", &leader.raft().to_string()]).start();
     let before = digest(&leader);
     put_database(&leader, "file", SCHEMA);

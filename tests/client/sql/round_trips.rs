@@ -1,5 +1,7 @@
 //! Tests that both the client and `sqlite3` can read the client's output back without changing a
 //! value.
+//!
+//! `random_copies` covers the plain round trips through `import` in each format.
 
 use std::fs;
 use std::process::Command;
@@ -204,60 +206,18 @@ fn a_transaction_of_script_imports_all_rows_or_none() {
 }
 
 #[test]
-fn dates_and_booleans_round_trip() {
+fn an_import_refuses_a_null_of_tsv_without_the_option_and_a_word_for_a_date() {
     let server = Server::fresh();
-    let create = |name| format!("CREATE TABLE {name}(born DATE, seen DATETIME, chipped BOOLEAN)");
-    let rows = "INSERT INTO t VALUES('2020-05-01', '2020-05-01 10:11', 1), (1577934245, NULL, 0), \
-                ('2020-05-01T00:00:00Z', 1577934245000, -1), ('', 'soon', 'maybe')";
-    server.execute(&[&create("t"), rows]);
-    let exact_rows = |table: &str| {
-        let sql = format!("SELECT quote(born), quote(seen), quote(chipped) FROM {table}");
-        quorlite(&server, &["query", "-f", "list", &sql]).run().expect()
-    };
-    let wanted = exact_rows("t");
-    for (format, import) in [
-        ("csv", &["import", "-", "u"][..]),
-        ("tsv", &["import", "--tsv", "-", "u"]),
-        ("insert", &["script", "-"]),
-    ] {
-        let table: &[&str] = if format == "insert" { &["--table", "u"] } else { &[] };
-        let query = [&["query", "-f", format, "SELECT * FROM t"], table].concat();
-        let text = quorlite(&server, &query).run().expect();
-        server.execute(&[&create("u")]);
-        let mut import = import.to_vec();
-        if format != "insert" {
-            quorlite(&server, &import).input(text.clone()).run().fails(7, "\"soon\" is not one");
-            import.push("--misfits=keep");
-        }
-        quorlite(&server, &import).input(text).run().expect();
-        assert_eq!(exact_rows("u"), wanted, "{format}");
-        server.execute(&["DROP TABLE u"]);
-    }
+    server.execute(&["CREATE TABLE u(id INTEGER, seen DATETIME)"]);
+    let import = |text: &str| quorlite(&server, &["import", "-", "u"]).input(text).run();
+    import("id\tseen\n1\t\\N\n").fails(7, "say --tsv");
+    import("id,seen\n1,2020-05-01 10:11\n2,soon\n").fails(7, "\"soon\" is not one");
 }
 
 #[test]
-fn csv_and_tsv_round_trip() {
+fn a_single_column_with_a_null_marker_round_trips() {
     let server = Server::fresh();
     quorlite(&server, &["execute", EDGE_CASES]).run().expect();
-    let select = "SELECT id, i, x FROM t";
-    let csv = quorlite(&server, &["query", "-f", "csv", select]).run().expect();
-    fs::write(server.temp_dir().join("t.csv"), &csv).expect("it can be written");
-    let create = "CREATE TABLE u(id INTEGER PRIMARY KEY, i INTEGER, x TEXT)";
-    quorlite(&server, &["execute", create]).run().expect();
-    let ran = quorlite(&server, &["import", "t.csv", "u"]).run();
-    assert_eq!((ran.stdout.as_str(), ran.stderr.as_str()), ("", "8 rows imported into u\n"));
-    let same = "SELECT count(*) FROM t JOIN u USING(id) WHERE t.i IS u.i AND t.x IS u.x";
-    assert_eq!(quorlite(&server, &["query", "-f", "list", same]).run().expect(), "8\n");
-    let again = quorlite(&server, &["query", "-f", "csv", "SELECT * FROM u"]).run().expect();
-    assert_eq!(again, csv);
-
-    let tsv = quorlite(&server, &["query", "-f", "tsv", select]).run().expect();
-    server.execute(&["DELETE FROM u"]);
-    quorlite(&server, &["import", "-", "u"]).input(&tsv).run().fails(7, "say --tsv");
-    quorlite(&server, &["import", "--tsv", "-", "u"]).input(&tsv).run().expect();
-    assert_eq!(quorlite(&server, &["query", "-f", "list", same]).run().expect(), "8\n");
-
-    // Repeat with a NULL marker and a single column.
     let select = ["query", "-f", "csv", "--null", "NULL", "SELECT x FROM t"];
     let csv = quorlite(&server, &select).run().expect();
     let import = ["import", "--null", "NULL", "--create", "-", "v"];

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
+use crate::support::files::copy_dir;
 use crate::support::golden::print_stderr;
 use crate::support::{Random, eventually};
 
@@ -331,10 +331,6 @@ impl Trial {
         let gone: Vec<&String> = self.must_survive.difference(&found).collect();
         assert!(gone.is_empty(), "seed {}: acknowledged rows are destroyed: {gone:?}", self.seed);
     }
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 fn rows_in(file: &Path) -> Rows {
