@@ -31,7 +31,7 @@ const MODULES: &[(&str, &str)] = &[
     ("http", "http"),
     ("archive", "store"),
     ("backup", "store"),
-    ("db", "store"),
+    ("engine", "store"),
     ("node", "store"),
     ("backends", "store"),
     ("storage", "store"),
@@ -42,7 +42,7 @@ const MODULES: &[(&str, &str)] = &[
 ];
 
 /// The components that only group modules. The module inside decides the prefix.
-const GROUPS: [&str; 5] = ["common", "engine", "integrations", "recovery", "replication"];
+const GROUPS: [&str; 4] = ["common", "integrations", "recovery", "replication"];
 
 /// A function that returns the Unix time.
 pub type Clock = fn() -> Duration;
