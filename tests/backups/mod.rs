@@ -11,6 +11,7 @@ mod configs;
 mod crashes;
 mod directories;
 mod failures;
+mod fleet;
 pub(crate) mod gcs;
 mod lifecycle;
 mod pins;

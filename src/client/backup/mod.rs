@@ -17,6 +17,7 @@
 //! | preserve    | preserves files that must not be overwritten                    |
 //! | leader      | distinguishes a lagging node from a cluster that lost writes    |
 //! | recovery    | suggests commands that recover the rows of a preserved file     |
+//! | aside       | copies a database that `mirror` or `restore` will overwrite     |
 //! | publish     | renames the backup into place; recovers after a crash           |
 //! | temp_names  | safe temporary names in shared directories                      |
 //! | run         | the steps of one backup                                         |
@@ -25,6 +26,7 @@
 //! | pattern     | file name patterns                                              |
 //! | retention   | lists existing backups, and selects and prunes old ones         |
 
+pub(super) mod aside;
 mod delta;
 mod destination;
 mod download;

@@ -45,6 +45,8 @@ pub(in crate::client) enum PreserveReason {
     /// The file's entry numbers are consistent with an ancestor, but its sidecar has no lineage
     /// (the random ids of the Raft terms) to confirm that.
     OlderSidecar,
+    /// `restore --replace` has been told to put another state in its place.
+    Replaced,
 }
 
 /// The file, if any, at the path that the new backup will get.
@@ -82,6 +84,7 @@ impl PreserveReason {
         match self {
             PreserveReason::OtherCluster => "is a backup of another cluster",
             PreserveReason::Ahead => "has writes that the cluster has lost",
+            PreserveReason::Replaced => "is replaced by a restore",
             PreserveReason::Changed => "has changed since it was taken",
             PreserveReason::Unknown => "is not known to be an earlier backup of this database",
             PreserveReason::OlderSidecar => {
@@ -97,6 +100,7 @@ impl PreserveReason {
             PreserveReason::OtherCluster => "of-another-cluster",
             PreserveReason::Ahead => "with-lost-writes",
             PreserveReason::Changed => "changed",
+            PreserveReason::Replaced => "before-restore",
             PreserveReason::Unknown | PreserveReason::OlderSidecar => "of-unknown-origin",
         }
     }
@@ -158,16 +162,22 @@ impl PreservedFile {
 
     /// Returns the warning for the user.
     pub(in crate::client) fn warning(&self, settings: &ConnectionSettings) -> String {
-        let (old, path) = (self.old.display(), self.path.display());
-        let reason = self.reason.phrase();
         let advice = match self.reason {
             PreserveReason::Ahead | PreserveReason::OtherCluster => {
                 how_to_restore(&self.path, settings)
             }
-            PreserveReason::Changed | PreserveReason::Unknown | PreserveReason::OlderSidecar => {
-                how_to_compare(&self.path, settings)
-            }
+            PreserveReason::Changed
+            | PreserveReason::Unknown
+            | PreserveReason::OlderSidecar
+            | PreserveReason::Replaced => how_to_compare(&self.path, settings),
         };
+        self.warning_with(&advice)
+    }
+
+    /// Like [`Self::warning`], with the caller's `advice`.
+    pub(in crate::client) fn warning_with(&self, advice: &str) -> String {
+        let (old, path) = (self.old.display(), self.path.display());
+        let reason = self.reason.phrase();
         format!(
             "the old {old} {reason}: it is kept as {path}; remove that file when you no longer \
              need it. {advice}"

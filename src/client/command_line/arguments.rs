@@ -60,7 +60,7 @@ pub(crate) enum Command {
     Lock(lock::LockCommand),
     /// List the locks and their holders
     Locks(lock::list::LocksCommand),
-    /// Keep a local SQLite file up to date with the cluster's database
+    /// Keep a local SQLite file up to date with the cluster's database, or with its backups
     Mirror(mirror::MirrorCommand),
     /// Print the CREATE statements of all tables, indexes, views and triggers
     #[command(after_help = "Example: quorlite schema users")]

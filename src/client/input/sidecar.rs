@@ -2,7 +2,7 @@
 //! of a restored file.
 
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::Path;
 
 use jiff::Timestamp;
@@ -68,9 +68,10 @@ pub(crate) fn write_restored(file: &Path, origin: Lineage, time: Option<i64>) ->
     }
     // The sidecar of an earlier file of this name must not stay, even if the next steps fail.
     fs::remove_file(&path).ok();
+    let metadata = fs::metadata(file)?;
     let sidecar = Sidecar::new(BackupFacts {
         sequence: Some(0),
-        bytes: Some(fs::metadata(file)?.len()),
+        bytes: Some(metadata.len()),
         sha256: Some(digest(&mut File::open(file)?, &Stop::default())?),
         is_verified: true,
         taken_at: time.and_then(|time| Timestamp::from_millisecond(time).ok()).map(format_time),
@@ -78,6 +79,8 @@ pub(crate) fn write_restored(file: &Path, origin: Lineage, time: Option<i64>) ->
         ..BackupFacts::default()
     });
     let mut written = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+    // If root has replaced another user's file, `protect` must be able to read this as that user.
+    fchown(&written, Some(metadata.uid()), Some(metadata.gid())).ok();
     written.write_all(sidecar.text().as_bytes())?;
     durable::sync(&written, &path).and_then(|()| copies::sync_folder_of(&path))
 }

@@ -1,28 +1,33 @@
-//! The `mirror` command, which keeps a plain local SQLite file up to date with the cluster, so that
-//! any program can read it.
+//! The `mirror` command, which keeps a plain local SQLite file up to date with the cluster or with a
+//! backup target, so that any program can read it.
 //!
-//! The command first compares the checksums of all pages with the leader's and fetches the pages
-//! that differ, as a delta backup does. Then it long-polls the leader for new log entries and
+//! The command first compares the checksums of all pages with those of its `source`, and fetches the
+//! pages that differ, as a delta backup does. Then it polls the source for new log entries and
 //! applies their pages. Any mismatch leads to another full comparison.
 //!
-//! The mirror may hold writes that the cluster has lost. `position_file` detects that case, and a
+//! The mirror may hold writes that the source has lost. `position_file` detects that case, and a
 //! `ContentRecord` reveals writes by other programs. `preserve` then saves the old content before
 //! it is overwritten. `lock_file` excludes a second process.
 
+mod cluster;
 mod lock_file;
 mod position_file;
 mod preserve;
+mod source;
+mod target;
 
-use std::io::{self, BufReader, Cursor, Read as _, Write as _};
+use std::io::{self, BufReader, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use self::cluster::ClusterSource;
 use self::lock_file::{MirrorLockFile, age};
 use self::position_file::{PositionFile, TimelinePosition};
-use super::backup::PreserveReason;
-use super::connection::{
-    CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
-};
+use self::source::{BUFFER_BYTES, FollowError, MirrorSource, OpenMirror};
+use self::target::{POLL_EVERY_DEFAULT, TargetSource};
+use super::backup::{PreserveReason, aside};
+use super::command_line::values::read_duration;
+use super::connection::ConnectionSettings;
 use super::failure::{Failure, Status};
 use super::session::Session;
 use super::signals::interrupt;
@@ -31,12 +36,8 @@ use crate::common::os;
 use crate::common::os::fs;
 use crate::engine::export::delta::{self, Patched};
 use crate::engine::write::mirror as file;
-use crate::engine::write::mirror::{ContentRecord, MirrorError, MirrorPosition, with_suffix};
+use crate::engine::write::mirror::{ContentRecord, MirrorError, with_suffix};
 use crate::replication::storage::durable;
-
-/// How long one request waits for a change. Between requests, the file is checked and its age is
-/// updated.
-const WAIT: Duration = Duration::from_secs(10);
 
 /// Minimum time between two requests, so that the mirror of a busy cluster applies entries in
 /// batches.
@@ -45,16 +46,10 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// Interval between full comparisons, which detect silent corruption by a bad disk.
 const COMPARE_EVERY: Duration = Duration::from_hours(24);
 
-/// The first and the longest pause after a failure. Local failures have a longer limit, because a
-/// comparison that fails locally has read all pages.
+/// The first pause after a failure, and the longest one after a local failure, which is long because
+/// a comparison that fails locally has read all pages.
 const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
 const LOCAL_PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// The HTTP status if the log cannot bring the mirror from its position to the current state.
-const PRECONDITION_FAILED: u16 = 412;
-
-const BUFFER_BYTES: usize = 256 << 10;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -63,7 +58,10 @@ read-only. Only you can read a new FILE, and also the directory's group if the d
 2750. If FILE was changed by another program, came from another cluster, or has writes that the
 cluster has lost, its old contents are first saved next to it. Requires the backup permission.
 
+With --from, FILE follows the backups of a cluster or of a protected file, and no node is contacted.
+
   quorlite mirror /var/lib/app/mirror.db &
+  quorlite mirror --from s3://bucket/gateway-7 gateway-7.db &
   sqlite3 -readonly /var/lib/app/mirror.db 'SELECT * FROM settings'
   [ \"$(quorlite mirror --age /var/lib/app/mirror.db)\" -lt 60 ] || echo outdated
 ";
@@ -79,25 +77,30 @@ pub(super) struct MirrorCommand {
     /// Print the seconds since the file was last known to be up to date, without contacting a node
     #[arg(long, conflicts_with = "once")]
     age: bool,
+    /// Follow the archive at this URL or in this file with one target, instead of the cluster
+    #[arg(long, value_name = "URL|FILE", conflicts_with = "age")]
+    from: Option<PathBuf>,
+    /// With --from: follow this timeline and what continues it, if several have diverged
+    #[arg(long, value_name = "NAME", requires = "from")]
+    timeline: Option<String>,
+    /// With --from: the time between looks at the target, 10s by default
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    #[arg(requires = "from", conflicts_with = "once")]
+    every: Option<Duration>,
 }
 
 /// The state of a running `mirror`.
 struct MirrorState<'a> {
     file: &'a Path,
+    source: Box<dyn MirrorSource>,
     lock_file: MirrorLockFile,
     position_file: PositionFile,
     /// The open mirror to which new entries are applied. `None` if a full comparison is needed.
     following: Option<OpenMirror>,
     /// Whether the file can be patched in place.
     is_patchable: bool,
-}
-
-/// An open mirror file that holds the state of the database at `position`.
-struct OpenMirror {
-    file: file::Mirror,
-    position: MirrorPosition,
-    /// When the last full comparison ended.
-    compared_at: Instant,
+    /// False once following has shown that only a comparison can bring the file up to date.
+    may_resume: bool,
 }
 
 impl MirrorCommand {
@@ -107,14 +110,24 @@ impl MirrorCommand {
     }
 
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let source: Box<dyn MirrorSource> = match &self.from {
+            Some(from) => {
+                let every = (!self.once).then(|| self.every.unwrap_or(POLL_EVERY_DEFAULT));
+                let target = (from.as_path(), self.timeline.clone());
+                Box::new(TargetSource::new(target, &self.file, every, session)?)
+            }
+            None => Box::new(ClusterSource),
+        };
         let (lock_file, mut failures) = (MirrorLockFile::claim(&self.file)?, 0);
         let position_file = PositionFile::read(&self.file);
         let mut state = MirrorState {
             file: &self.file,
+            source,
             lock_file,
             position_file,
             following: None,
             is_patchable: true,
+            may_resume: true,
         };
         loop {
             let sent_at = Instant::now();
@@ -130,14 +143,14 @@ impl MirrorCommand {
                 }
                 Err(failure) => {
                     let is_local = failure.status == Status::LocalFile;
-                    if self.once || !self.file.exists() || !(is_local || failure.is_retryable()) {
-                        return Err(failure);
-                    } else if failures == 0 {
+                    let pause_max = (state.source.prepare_retry(&failure, session))
+                        .or(is_local.then_some(LOCAL_PAUSE_MAX))
+                        .filter(|_| !self.once && self.file.exists());
+                    let Some(pause_max) = pause_max else { return Err(failure) };
+                    if failures == 0 {
                         terminal::print_error(format_args!("{failure}; still trying"));
                     }
-                    session.client.next_node();
                     failures += 1;
-                    let pause_max = if is_local { LOCAL_PAUSE_MAX } else { PAUSE_MAX };
                     os::backoff(PAUSE, pause_max, failures - 1)
                 }
             };
@@ -147,38 +160,37 @@ impl MirrorCommand {
 }
 
 impl MirrorState<'_> {
-    /// Sends one request. Returns the time at which the file is now known to have been up to date,
-    /// or `None` if it is not yet.
+    /// Polls the source once. Returns the time at which the file is now known to have been up to
+    /// date, or `None` if it is not yet.
     fn step(&mut self, session: &mut Session) -> Result<Option<Instant>, Failure> {
-        let Some(OpenMirror { file, position: at, compared_at: compared }) = &mut self.following
-        else {
+        if std::mem::take(&mut self.may_resume) && self.file.exists() && self.other_file().is_none()
+        {
+            self.following = self.source.resume(&self.position_file);
+        }
+        let Some(mirror) = &mut self.following else {
             let sent_at = Instant::now();
             self.following = self.compare(session)?;
-            return Ok(self.following.as_ref().map(|_| sent_at));
+            let Some(mirror) = &self.following else { return Ok(None) };
+            self.source.finish_comparison(&mirror.file, &mut self.position_file)?;
+            return Ok(Some(sent_at));
         };
-        let target = &format!("db/mirror?watch={}s", WAIT.as_secs());
-        let headers = &[("If-Match", format!("\"{}\"", at.text()))];
-        let call = ClientCall::get(target).with_timeout(TimeoutPolicy::Transfer(2 * WAIT));
-        let response = session.client.send(call.with_headers(headers))?;
-        if response.status != PRECONDITION_FAILED && compared.elapsed() < COMPARE_EVERY {
-            let (received_at, mut response) = (Instant::now(), check_response(response)?);
-            self.position_file.advance(&TimelinePosition::from_response(*at, &response))?;
-            let followed =
-                file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, response.reader()));
-            // An older leader, which sends no term ranges, reports the position only in the body.
-            self.position_file.advance(&TimelinePosition::from_response(*at, &response))?;
-            match followed {
-                Ok(is_current) => return Ok(is_current.then_some(received_at)),
-                Err(MirrorError::Changed | MirrorError::Unusable) => {
+        // Resuming checks all pages too, and downloads nothing.
+        self.may_resume = mirror.compared_at.elapsed() >= COMPARE_EVERY;
+        if !self.may_resume {
+            match self.source.follow(mirror, &mut self.position_file, session) {
+                Ok(current) => return Ok(current),
+                Err(FollowError::NeedsComparison) => {}
+                Err(FollowError::Source(failure)) => return Err(failure),
+                Err(FollowError::File(MirrorError::Changed | MirrorError::Unusable)) => {
                     terminal::print_error(format_args!(
                         "{}: {}; repairing it",
                         self.file.display(),
                         MirrorError::Changed
                     ));
                 }
-                Err(error) => {
+                Err(FollowError::File(error)) => {
                     // Truncate the WAL, which may be what has filled the disk.
-                    file.checkpoint("TRUNCATE").ok();
+                    mirror.file.checkpoint("TRUNCATE").ok();
                     return Err(self.failure(&error));
                 }
             }
@@ -187,12 +199,12 @@ impl MirrorState<'_> {
         Ok(None)
     }
 
-    /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
+    /// Makes the file equal to the source's database. Returns `None` if that needs another attempt.
     fn compare(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         if self.other_file().is_some() {
-            // Leave the other file alone until a leader has answered. Its owner may go on writing to
-            // it during an outage, and an earlier copy would lack those writes.
-            drop(request_whole(session)?);
+            // Leave the other file alone until the source has answered. Its owner may go on writing
+            // to it during an outage, and an earlier copy would lack those writes.
+            drop(self.request_whole(session)?);
             self.keep_other_file(session)?;
         }
         if !self.is_patchable || !self.file.exists() {
@@ -203,22 +215,17 @@ impl MirrorState<'_> {
         let opened = file::Mirror::open(self.file).and_then(|file| Ok((file.checksums()?, file)));
         let patched = match opened {
             Ok((sums, mut file)) => {
-                let (at, mut response) = request_delta(session, sums)?;
-                let state = TimelinePosition::from_response(at, &response);
+                let (state, delta) = self.source.delta(sums, session)?;
                 let sum = Some(file.content_sum());
                 if self.reason_to_keep(&state, sum).is_some() {
                     // Close the connection first, because the leader would not wait while a large
                     // file is being preserved.
-                    drop((file, response));
+                    drop((file, delta));
                     return self.prepare_for(&state, sum, None, session).map(|()| None);
                 }
                 self.prepare_for(&state, sum, None, session)?;
-                let mut delta = BufReader::with_capacity(BUFFER_BYTES, response.reader());
-                file.resync(&mut delta).map(|()| OpenMirror {
-                    file,
-                    position: at,
-                    compared_at: Instant::now(),
-                })
+                let mut delta = BufReader::with_capacity(BUFFER_BYTES, delta);
+                file.resync(&mut delta).map(|()| OpenMirror::new(file, state.position))
             }
             Err(error) => Err(error),
         };
@@ -236,11 +243,10 @@ impl MirrorState<'_> {
     fn recreate(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let path = with_suffix(self.file, "-mirror-new");
-        let (temp_path, mut new) = preserve::create_like(self.file, &path).map_err(local)?;
-        let (at, mut response) = request_whole(session)?;
-        let state = TimelinePosition::from_response(at, &response);
+        let (temp_path, mut new) = aside::create_like(self.file, &path).map_err(local)?;
+        let (state, delta) = self.request_whole(session)?;
         let truncated = |error| self.failure(&MirrorError::Cut(error));
-        let mut content = Patched::new(io::empty(), response.reader()).map_err(truncated)?;
+        let mut content = Patched::new(io::empty(), delta).map_err(truncated)?;
         let mut buffer = vec![0; BUFFER_BYTES];
         while content.sha256().is_none() {
             let count = content.read(&mut buffer).map_err(truncated)?;
@@ -278,7 +284,17 @@ impl MirrorState<'_> {
             return Ok(None);
         }
         file.record_content().map_err(|error| self.failure(&error))?;
-        Ok(Some(OpenMirror { file, position: at, compared_at: Instant::now() }))
+        Ok(Some(OpenMirror::new(file, state.position)))
+    }
+
+    /// Requests the delta that has all pages.
+    fn request_whole(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<(TimelinePosition, Box<dyn Read>), Failure> {
+        let mut sums = Vec::new();
+        delta::checksums(io::empty(), 0).read_to_end(&mut sums).expect("no file is read");
+        self.source.delta(sums, session)
     }
 
     /// Returns why the file must be saved before it gets the content of `state`. `sum` is the
@@ -301,7 +317,7 @@ impl MirrorState<'_> {
         self.keep_other_file(session)?;
         if let Some(reason) = self.reason_to_keep(state, sum) {
             let saved = |sum| ContentRecord { sums: [sum; 2], main: None }.write(self.file);
-            preserve::keep(self.file, reason, session.client.settings())
+            preserve::keep(self.file, reason, self.cluster(session))
                 .and_then(|()| sum.map_or_else(|| ContentRecord::clear(self.file), saved))
                 .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         }
@@ -321,10 +337,15 @@ impl MirrorState<'_> {
     /// opens the file, because SQLite would apply the former mirror's WAL to it.
     fn keep_other_file(&mut self, session: &Session) -> Result<(), Failure> {
         let Some(reason) = self.other_file() else { return Ok(()) };
-        preserve::keep_unopened(self.file, reason, session.client.settings())
+        preserve::keep_unopened(self.file, reason, self.cluster(session))
             .and_then(|()| ContentRecord::clear(self.file))
             .map_err(|error| self.failure(&MirrorError::Local(error.to_string())))?;
         self.position_file.adopt_file()
+    }
+
+    /// The connection for advice that compares a saved file with the cluster, if that is the source.
+    fn cluster<'s>(&self, session: &'s Session) -> Option<&'s ConnectionSettings> {
+        self.source.is_cluster().then(|| session.client.settings())
     }
 
     fn failure(&self, error: &MirrorError) -> Failure {
@@ -332,39 +353,4 @@ impl MirrorState<'_> {
         let status = if is_remote { Status::Unreachable } else { Status::LocalFile };
         Failure::new(status, format!("cannot update {}: {error}", self.file.display()))
     }
-}
-
-/// Fails on an error status, and marks server errors as retryable.
-fn check_response(response: ServerResponse) -> Result<ServerResponse, Failure> {
-    if response.lacks_route() {
-        return Err(Failure::refused("mirror needs Quorlite 0.4.0 or later, also on the leader"));
-    }
-    // Every server error is worth a retry, because the next attempt may reach another leader.
-    let status = (response.status >= 500).then_some(Status::NotReady);
-    response
-        .successful()
-        .map_err(|error| Failure { status: status.unwrap_or(error.status), ..error })
-}
-
-/// Like [`request_delta`], but requests all pages.
-fn request_whole(session: &mut Session) -> Result<(MirrorPosition, ServerResponse), Failure> {
-    let mut sums = Vec::new();
-    delta::checksums(io::empty(), 0).read_to_end(&mut sums).expect("no file is read");
-    request_delta(session, sums)
-}
-
-/// Requests the pages that differ from the checksums `sums`. Returns the position that the file
-/// will have after the delta, and the response, whose remaining body is the delta.
-fn request_delta(
-    session: &mut Session,
-    sums: Vec<u8>,
-) -> Result<(MirrorPosition, ServerResponse), Failure> {
-    let (length, sums) = (sums.len() as u64, std::rc::Rc::<[u8]>::from(sums));
-    let mut open = || Ok::<OpenedBody, _>((Box::new(Cursor::new(sums.clone())), Some(length)));
-    let timeout_policy = TimeoutPolicy::Transfer(session.client.settings().timeout);
-    let call = ClientCall::post("db/mirror", CallBody::Stream(&mut open), SideEffect::None)
-        .with_timeout(timeout_policy);
-    let mut response = check_response(session.client.send(call)?)?;
-    let at = MirrorPosition::read(&mut response.reader());
-    Ok((at.map_err(|error| super::connection::cut_short(SideEffect::None, &error))?, response))
 }

@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use crate::client::backup::PreserveReason;
-use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::common::os::fs::{self, File};
 use crate::engine::files::lineage::{Ancestor, Lineage, TermRange};
@@ -24,21 +23,25 @@ use crate::engine::files::verdict::DataVersion;
 use crate::engine::write::mirror::{LINE_BYTES, MirrorPosition, ORIGIN_ENDING, with_suffix};
 use crate::replication::storage::durable;
 
+/// Precedes the resume note (see `target`), which follows the position on its line.
+const NOTE_START: &str = " =";
+
 /// Identifies a state of a cluster's database.
+#[derive(Clone)]
 pub(super) struct TimelinePosition {
-    position: MirrorPosition,
+    pub(super) position: MirrorPosition,
     /// The random ids of the Raft terms that led to this state. `None` from a leader of release
     /// 0.4.0.
     lineage: Option<Lineage>,
 }
 
 impl TimelinePosition {
-    pub(super) fn from_response(position: MirrorPosition, response: &ServerResponse) -> Self {
-        Self { position, lineage: response.header("ETag").and_then(Lineage::in_etag) }
+    pub(super) fn new(position: MirrorPosition, lineage: Option<Lineage>) -> Self {
+        Self { position, lineage }
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let mut words = text.split_whitespace();
+        let mut words = text.split(NOTE_START).next()?.split_whitespace();
         let position = MirrorPosition::parse(words.next()?)?;
         Some(Self { position, lineage: words.next().map(Lineage::parse) })
     }
@@ -141,6 +144,19 @@ impl PositionFile {
         self.write(state.text())
             .map(drop)
             .map_err(|error| Failure::local(self.path.display(), &error))
+    }
+
+    /// The recorded position, and the note that has been added to it.
+    pub(super) fn note(&self) -> Option<(MirrorPosition, &str)> {
+        let (_, note) = self.text.split_once(NOTE_START)?;
+        Some((TimelinePosition::parse(&self.text)?.position, note.trim()))
+    }
+
+    /// Adds a note to the position that has just been recorded. The next position removes it.
+    pub(super) fn add_note(&mut self, note: &str) -> Result<(), Failure> {
+        let line = format!("{}{NOTE_START}{note}", self.text.trim_end());
+        let written = self.write(format!("{line:LINE_BYTES$}\n"));
+        written.map(drop).map_err(|error| Failure::local(self.path.display(), &error))
     }
 
     /// Durably records the state from a full comparison, which may be on another timeline.

@@ -14,7 +14,7 @@ use crate::replication::storage::copies;
 
 /// A valid and unused name for `-o`.
 pub(in crate::client) struct OutputFile<'a> {
-    pub(in crate::client) name: &'a Path,
+    name: &'a Path,
     absolute: PathBuf,
     /// Whether the directory supports only sequential writes, as a mounted bucket does. It then
     /// gets a copy of a database that is built elsewhere.
@@ -22,17 +22,24 @@ pub(in crate::client) struct OutputFile<'a> {
 }
 
 impl<'a> OutputFile<'a> {
-    pub(in crate::client) fn new(name: &'a Path) -> Result<Self, Failure> {
+    /// Fails if the name suggests anything but a plain SQLite file.
+    pub(in crate::client) fn check_name(name: &Path) -> Result<(), Failure> {
         if name == "-"
             || name.extension().is_some_and(|extension| extension == "gz" || extension == "zst")
         {
             return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
         }
+        Ok(())
+    }
+
+    pub(in crate::client) fn new(name: &'a Path) -> Result<Self, Failure> {
+        Self::check_name(name)?;
         let existing = fs::symlink_metadata(name).is_ok().then(|| name.to_owned());
         if let Some(conflict) =
             existing.or(inspect::unmerged_journals(name).into_iter().flatten().next())
         {
-            let text = format!("{} exists already: give a new name", conflict.display());
+            let text =
+                format!("{} exists already: give a new name, or add --replace", conflict.display());
             return Err(Failure::local_file(text));
         }
         let absolute =

@@ -16,6 +16,7 @@
 //! | delta       | sends only the pages that differ                 |
 //! | describe    | the report of `--dry-run`                        |
 //! | dump        | `--replace`, and why a dump is refused           |
+//! | `replace_file` | `-o` with `--replace`                         |
 //! | live        | a summary of the live database                   |
 //! | table       | `restore --table`                                |
 //! | `table_copy` | `restore --table --as`                          |
@@ -28,6 +29,7 @@ mod delta;
 mod describe;
 mod dump;
 mod live;
+mod replace_file;
 mod same_rows;
 mod source;
 pub(super) mod stored_settings;
@@ -45,6 +47,7 @@ use serde_json::{Value, json};
 use self::describe::DryRunReport;
 use self::dump::{diagnose_refusal, hint};
 use self::live::LiveSummary;
+use self::replace_file::FileReplacement;
 use self::source::FetchedFile;
 use self::stored_settings::{SettingsOptions, SettingsPlan};
 use self::upload::SentUpload;
@@ -100,7 +103,8 @@ pub(super) struct RestoreCommand {
     #[arg(long, value_name = "NAME", value_parser = PinName::parse)]
     #[arg(conflicts_with_all = ["file", "at", "before", "timeline", "newest_copy"])]
     pin: Option<PinName>,
-    /// Write the restored database to this new file, and leave the cluster unchanged
+    /// Write the restored database to this file, which must be new unless --replace is given, and
+    /// leave the cluster unchanged
     #[arg(short, long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta", "no_verify"])]
     output: Option<PathBuf>,
@@ -113,8 +117,9 @@ pub(super) struct RestoreCommand {
     /// If an index is corrupt, rebuild the indexes in a temporary copy and restore that
     #[arg(long, conflicts_with_all = ["no_verify", "newest_copy", "pin"])]
     reindex: bool,
-    /// Replace the whole database with a dump, even if it has tables
-    #[arg(long, conflicts_with_all = ["output", "tables"])]
+    /// Replace the whole database with a dump, even if it has tables; or replace the file of -o,
+    /// and keep the previous one next to it
+    #[arg(long, conflicts_with = "tables")]
     replace: bool,
     /// Send only the pages that differ from the live database
     #[arg(long, conflicts_with_all = ["dry_run", "tables"])]
@@ -187,11 +192,10 @@ impl RestoreCommand {
             }
             return self.restore(file, None, session);
         }
-        let output = self.output.as_deref().map(OutputFile::new).transpose()?;
-        let fetched = self.fetch(output.as_ref(), session)?;
-        if let Some(output) = &output {
-            return self.write_output(output, fetched, session);
+        if let Some(name) = &self.output {
+            return self.restore_to_file(name, session);
         }
+        let fetched = self.fetch(None, session)?;
         let settings = self.plan_settings(&fetched, session)?;
         self.restore(&fetched.path, Some(&fetched), session)?;
         settings.finish(session)
@@ -215,17 +219,22 @@ impl RestoreCommand {
         SettingsPlan::for_restore(&self.past.origin, &fetched.ancestry, options, session)
     }
 
-    /// Performs `-o`: moves the file into place, writes its sidecar, and reports success.
-    fn write_output(
-        &self,
-        output: &OutputFile<'_>,
-        fetched: FetchedFile,
-        session: &mut Session,
-    ) -> Result<(), Failure> {
+    /// Performs `-o`: fetches the file, moves it into place, writes its sidecar, and reports success.
+    fn restore_to_file(&self, name: &Path, session: &mut Session) -> Result<(), Failure> {
+        let replacement = self.replace.then(|| FileReplacement::prepare(name)).transpose()?;
+        let output = OutputFile::new(replacement.as_ref().map_or(name, |it| &it.new_path))?;
+        let fetched = self.fetch(Some(&output), session)?;
         output.publish(&fetched.path)?;
-        let (name, mut report) = (output.name, fetched.json());
-        if let Err(error) = sidecar::write_restored(name, fetched.ancestry, fetched.time) {
-            warn(format_args!("cannot write the sidecar {}.json: {error}", name.display()));
+        let mut report = fetched.json();
+        if let Some(kept) = replacement.as_ref().map_or(Ok(None), FileReplacement::finish)? {
+            session
+                .terminal
+                .remark(format_args!("the previous file is kept as {}", kept.display()));
+            report["previous_file"] = json!(kept.to_string_lossy());
+        }
+        let file = replacement.as_ref().map_or(name, |it| &it.path);
+        if let Err(error) = sidecar::write_restored(file, fetched.ancestry, fetched.time) {
+            warn(format_args!("cannot write the sidecar {}.json: {error}", file.display()));
         }
         if self.common.json {
             report["file"] = json!(name.to_string_lossy());

@@ -19,6 +19,28 @@ pub(crate) fn lock_shared(file: &File, range: Range<i32>) -> io::Result<()> {
     lock_range(file, libc::F_OFD_SETLK, libc::F_RDLCK, range).map(drop)
 }
 
+/// Like [`lock_shared`], but takes an exclusive lock on the whole file.
+pub(crate) fn lock_whole(file: &File) -> io::Result<()> {
+    lock_range(file, libc::F_OFD_SETLK, libc::F_WRLCK, 0..0).map(drop)
+}
+
+/// Whether the kernel refuses a write lease, which it does if `file` is open anywhere else. False if
+/// that is unknown, because this user does not own the file or its file system has no leases.
+#[expect(unsafe_code, reason = "rustix has no leases")]
+pub(super) fn is_open_elsewhere(file: &File) -> bool {
+    // An `open` during the lease sends this signal, which would otherwise end the process.
+    if signal_hook::flag::register(libc::SIGIO, Arc::default()).is_err() {
+        return false;
+    }
+    let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
+    // SAFETY: the call takes only integers.
+    let set_lease = |kind: i32| unsafe { libc::fcntl(descriptor, libc::F_SETLEASE, kind) } == 0;
+    if set_lease(libc::F_WRLCK) {
+        return !set_lease(libc::F_UNLCK);
+    }
+    io::Error::last_os_error().kind() == io::ErrorKind::WouldBlock
+}
+
 /// Releases a [`lock_shared`], even if a child process has inherited the descriptor.
 pub(crate) fn unlock(file: &File, range: Range<i32>) -> io::Result<()> {
     lock_range(file, libc::F_OFD_SETLK, libc::F_UNLCK, range).map(drop)

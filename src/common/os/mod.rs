@@ -14,6 +14,7 @@ mod machine;
 mod memory;
 mod mounts;
 pub(crate) mod network;
+mod openers;
 mod parallel;
 mod process;
 pub(crate) mod process_tree;
@@ -34,7 +35,7 @@ pub(crate) use disk_space::{
 };
 pub(crate) use files::{
     FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared,
-    margin, parent_dir, unlock, write_out,
+    lock_whole, margin, parent_dir, unlock, write_out,
 };
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use guest::Guest;
@@ -42,6 +43,7 @@ pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
 pub(crate) use memory::{limit_arenas_for, release_unused_stack, reuse_blocks_up_to};
 pub(crate) use mounts::{MountTable, is_unmounted};
+pub(crate) use openers::other_opener;
 pub(crate) use parallel::for_each_parallel;
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec};

@@ -20,6 +20,7 @@
 //! | `resident`, `mapping` | keep verified pages in memory |
 //! | `header`, `wal`, `wal_index` | SQLite's file formats |
 //! | `alone`, `owner`, `stopped` | empty marker files that store a fact in their name |
+//! | `settle` | merges the journals of an application's file, before a restore replaces it |
 //! | `verdict` | decides whether a backup or other copy may be overwritten |
 
 pub(crate) mod alone;
@@ -40,6 +41,7 @@ pub(crate) mod remains;
 pub mod replace;
 pub(super) mod resident;
 mod restores;
+pub(crate) mod settle;
 mod spare_mark;
 pub(crate) mod stopped;
 mod sums_table;

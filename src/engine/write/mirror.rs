@@ -45,6 +45,7 @@ pub(crate) use super::mirror_record::{ContentRecord, LINE_BYTES, ORIGIN_ENDING};
 use super::mirror_record::{main_stamp, page_sum};
 use super::page_writer::PageWriter;
 use crate::common::os::fs::{self, File};
+use crate::common::util::hex;
 use crate::engine::export::copy;
 use crate::engine::export::delta::{self, Patched};
 use crate::engine::files::header::WAL_BYTES;
@@ -224,7 +225,8 @@ fn set_writable(mirror: &Path, is_writable: bool) {
 }
 
 impl Mirror {
-    /// Opens a database file with any content. Only [`Self::resync`] makes the file a mirror.
+    /// Opens a database file with any content. Only [`Self::resync`] and [`Self::resume`] make the
+    /// file a mirror.
     pub(crate) fn open(path: &Path) -> Result<Self, MirrorError> {
         set_writable(path, true);
         let opened = Self::open_writable(path);
@@ -278,6 +280,20 @@ impl Mirror {
     /// The checksum of the content, as a [`ContentRecord`] holds it.
     pub(crate) fn content_sum(&self) -> u64 {
         self.written.get().0
+    }
+
+    /// Describes the content for [`Self::resume`]: its checksum, and the source's schema version.
+    pub(crate) fn stamp(&self) -> String {
+        let version = hex::encode(&self.first.borrow().0[SCHEMA_COOKIE]);
+        format!("{:x}.{version}", self.content_sum())
+    }
+
+    /// Makes a newly opened file a mirror without a delta, if it still has the content that `stamp`
+    /// describes.
+    pub(crate) fn resume(self, stamp: &str) -> Option<Self> {
+        let version = u32::from_str_radix(stamp.split_once('.')?.1, 16).ok()?;
+        self.first.borrow_mut().0[SCHEMA_COOKIE].copy_from_slice(&version.to_be_bytes());
+        (self.stamp() == stamp).then_some(self)
     }
 
     /// Records that the content needs no saving, because the client has written or saved it.
@@ -437,7 +453,8 @@ impl Mirror {
         drop(emptied);
     }
 
-    fn check_untouched(&self) -> Result<(), MirrorError> {
+    /// Fails if another program has written to the file.
+    pub(crate) fn check_untouched(&self) -> Result<(), MirrorError> {
         let is_same = self.read_fingerprint().is_ok_and(|now| now == self.fingerprint);
         if is_same { Ok(()) } else { Err(MirrorError::Changed) }
     }

@@ -9,10 +9,12 @@ use std::io::{Cursor, Read};
 
 use super::{Handle, backups};
 use crate::common::memory;
+use crate::common::os::fs::File;
 use crate::engine::write::mirror::{MirrorPosition, encode};
 use crate::node::requests::{Backup, BackupError, Format};
 use crate::replication::command::{Changes, Command, Work};
 use crate::replication::raft::{EntryKind, Index};
+use crate::replication::storage::Entry;
 
 /// Limit on the bytes of log entries that are read for one response.
 const BYTES_PER_RESPONSE: usize = 1 << 20;
@@ -45,13 +47,30 @@ impl MirrorSteps {
         // compacted.
         let is_same = (from.cluster, from.chain) == (now.cluster, now.chain);
         let mut reached = if is_same && disk.chain.is_some() { now } else { from };
-        let (mut steps, mut body, mut has_changes) = (Vec::new(), None, false);
         let entries = if reached.index < now.index {
             node.inner.log.entries(reached.index + 1, memory::scaled(BYTES_PER_RESPONSE)).ok()?
         } else {
             Vec::new()
         };
-        for entry in entries.iter().take_while(|entry| entry.id.index <= now.index) {
+        let count = entries.partition_point(|entry| entry.id.index <= now.index);
+        let open_body = |_: &Entry, sha256: &str| node.body_file(sha256);
+        let steps = Self::from_entries(&entries[..count], &mut reached, now.index, open_body)?;
+        let leads_there =
+            reached.cluster == now.cluster && (reached.index < now.index || reached == now);
+        leads_there.then_some(steps)
+    }
+
+    /// Encodes the `entries` that follow `reached`, up to the first one with a detached body, and
+    /// advances `reached` past them. `applied` is the source's last entry. Returns `None` if an entry
+    /// cannot be applied as pages.
+    pub(crate) fn from_entries(
+        entries: &[Entry],
+        reached: &mut MirrorPosition,
+        applied: Index,
+        mut open_body: impl FnMut(&Entry, &str) -> Option<File>,
+    ) -> Option<Self> {
+        let (mut steps, mut body, mut has_changes) = (Vec::new(), None, false);
+        for entry in entries {
             reached.index = entry.id.index;
             if entry.kind != EntryKind::Command {
                 continue;
@@ -70,7 +89,7 @@ impl MirrorSteps {
                     steps.extend_from_slice(&entry.body[range][..bytes]);
                 }
                 Changes::InBody(sha256) => {
-                    let file = node.body_file(&sha256)?;
+                    let file = open_body(entry, &sha256)?;
                     let bytes = file.metadata().ok()?.len().checked_sub(events)?;
                     steps.extend(encode(&[reached.index, reached.chain, bytes]));
                     body = Some(file.take(bytes));
@@ -78,17 +97,14 @@ impl MirrorSteps {
                 }
             }
         }
-        if reached.cluster != now.cluster || (reached.index >= now.index && reached != now) {
-            return None;
-        }
-        let head = Cursor::new([encode(&[reached.index, now.index]), steps].concat());
+        let head = Cursor::new([encode(&[reached.index, applied]), steps].concat());
         let memory_bytes = head.get_ref().len() as u64;
         let length = memory_bytes + body.as_ref().map_or(0, std::io::Take::limit);
         let source: Box<dyn Read + Send> = match body {
             Some(body) => Box::new(head.chain(body)),
             None => Box::new(head),
         };
-        has_changes |= reached.index < now.index;
+        has_changes |= reached.index < applied;
         Some(Self { has_changes, length, memory_bytes, source })
     }
 }

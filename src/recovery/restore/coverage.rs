@@ -198,7 +198,7 @@ impl Archive {
 }
 
 /// Returns the id and the random seed of an entry, if it changes data.
-fn change_of(entry: &storage::Entry) -> Option<(EntryId, u64)> {
+pub(super) fn change_of(entry: &storage::Entry) -> Option<(EntryId, u64)> {
     let command = Command::decode(entry.command()?).ok()?;
     let is_change = match command.work {
         Work::Pages(pages) => pages.has_changes,

@@ -66,6 +66,7 @@
 //! | `history_answers` | the responses of the routes that list writes |
 //! | `inventory` | the list that `quorlite backups` prints |
 //! | `fleet` | finding all databases below a prefix, from listings alone |
+//! | `following` | polling a target for its newest entries, for a mirror |
 //! | `presence` | what a target holds, and whether it was read |
 //! | `error` | the errors of choosing and fetching a state |
 
@@ -87,6 +88,7 @@ mod error;
 mod fetch;
 pub(crate) mod file_fingerprint;
 mod fleet;
+mod following;
 mod history;
 mod history_answers;
 pub(crate) mod index;
@@ -132,6 +134,7 @@ pub(crate) use error::FetchError;
 pub use fetch::BackupCandidates;
 pub(crate) use fetch::FetchedBackup;
 pub(crate) use fleet::{FoundDatabase, find_databases};
+pub(crate) use following::{FollowedTarget, LogOutcome};
 pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,

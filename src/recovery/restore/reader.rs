@@ -322,14 +322,23 @@ impl Archive {
         // An unreadable file counts as too late. The cursor then starts earlier than it must, and
         // skips the entries up to `entry`.
         let position = self.bisect(&|first| first.is_some_and(|first| first <= entry + 1))?.start;
-        Ok(LogCursor {
-            archive: self,
-            position,
-            fetched: position..position,
-            last: entry,
-            damage: None,
-            cold: None,
-        })
+        Ok(self.cursor(position, entry))
+    }
+
+    /// Like [`Self::after`], but searches backwards from the end, so that it reads no old files.
+    pub(super) fn after_recent(&self, entry: u64) -> Result<LogCursor<'_>, ArchiveError> {
+        for position in (0..self.index.file_count()).rev() {
+            if self.store.summary(&self.index, position)?.is_ok_and(|file| file.first <= entry + 1)
+            {
+                return Ok(self.cursor(position, entry));
+            }
+        }
+        Ok(self.cursor(0, entry))
+    }
+
+    fn cursor(&self, position: usize, last: u64) -> LogCursor<'_> {
+        let fetched = position..position;
+        LogCursor { archive: self, position, fetched, last, damage: None, cold: None }
     }
 
     /// Narrows the positions of the log files down to the last file for which `is_early` holds.

@@ -45,6 +45,8 @@ pub(crate) struct BuiltState {
     file: CheckedFile,
     /// Whether the cluster enforced foreign keys in that state.
     pub(crate) has_foreign_keys: bool,
+    /// The checksum that the next entry's pages must start from, or 0 if there is none yet.
+    pub(super) chain: u64,
 }
 
 impl Archive {
@@ -282,7 +284,7 @@ impl Archive {
     /// Closes the database, checks it and syncs it. If `reindexes` is set, damaged SQLite indexes
     /// are recreated.
     fn finish(&self, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
-        let has_foreign_keys = replay.has_foreign_keys();
+        let (has_foreign_keys, chain) = (replay.has_foreign_keys(), replay.chain());
         let (database, mut file) = replay.finish().map_err(local_error)?;
         file.release();
         let verdict = load::examine(&database, self.stop.should_continue());
@@ -303,7 +305,7 @@ impl Archive {
             }
         })?;
         durable::sync_file(&database)?;
-        Ok(BuiltState { path: database, file, has_foreign_keys })
+        Ok(BuiltState { path: database, file, has_foreign_keys, chain })
     }
 }
 

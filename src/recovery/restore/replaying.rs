@@ -117,6 +117,10 @@ impl ReplayedBackup {
         self.applied_state().settings.foreign_keys
     }
 
+    pub(super) fn chain(&mut self) -> u64 {
+        self.applied_state().chain.unwrap_or_default()
+    }
+
     /// The bytes that a checkpoint may add to the file.
     pub(super) fn pending_bytes(&mut self) -> Result<u64, Unapplied> {
         self.replay.as_mut().map_or(Ok(0), |replay| Ok(replay.machine().wal()?.to_copy))

@@ -1,7 +1,7 @@
 //! An in-memory model of Google's OAuth token service and the Cloud Storage JSON API, which `mock`
 //! serves over HTTP. The model panics if a request violates the protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -153,6 +153,13 @@ impl Google {
         let mut page = if items.is_empty() { json!({}) } else { json!({"items": items}) };
         if let Some((next, _)) = objects.next() {
             page["nextPageToken"] = json!(next);
+        }
+        if query["fields"].contains("prefixes") {
+            let dir = |key: &String| {
+                let (name, _) = key.strip_prefix(&query["prefix"])?.split_once('/')?;
+                Some(format!("{}{name}/", query["prefix"]))
+            };
+            page["prefixes"] = json!(self.objects.keys().filter_map(dir).collect::<BTreeSet<_>>());
         }
         Reply::json(&page)
     }
