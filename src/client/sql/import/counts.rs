@@ -72,6 +72,7 @@ pub(super) fn with_effect(failure: Failure, effect: &str) -> Failure {
     if is_omitted { failure } else { with_note(failure, effect) }
 }
 
-pub(super) fn with_note(failure: Failure, note: &str) -> Failure {
-    Failure { text: format!("{failure} ({note})"), ..failure }
+pub(super) fn with_note(mut failure: Failure, note: &str) -> Failure {
+    failure.text += &format!(" ({note})");
+    failure
 }
