@@ -17,8 +17,8 @@ use crate::support::server::Server;
 const ROWS: usize = 50_000;
 
 /// The response to the query about the columns of a table that has the column `n`.
-pub(super) const COLUMN_N: &[u8] = br#"{"results":[{"columns":["a","b","c","d","e","f","g"],
-    "values":[["n","TEXT","",0,0,0,0]]}]}"#;
+pub(super) const COLUMN_N: &[u8] = br#"{"results":[{"columns":["a","b","c","d","e","f","g","h"],
+    "values":[["n","TEXT","",0,0,0,0,0]]}]}"#;
 
 /// Builds a CSV file in which each row spans two lines.
 fn large() -> String {
@@ -168,8 +168,11 @@ fn a_field_never_replaces_the_row_id_unnoticed() {
     };
     run(&["t"], "id,item,oid\n1,a,500\n").fails(1, "no column named oid");
     run(&["t"], "id,item,rowid\n1,a,500\n").fails(7, "two fields name the column");
-    run(&["u", "--create"], "{\"item\":\"a\"}\n{\"oid\":5,\"rowid\":6}\n").expect();
-    assert_eq!(server.query("SELECT * FROM u"), json!([["a", null, null], [null, 5, 6]]));
+    let (first, second) = ("{\"item\":\"a\"}\n", "{\"oid\":5,\"rowid\":6}\n");
+    // SQLite refuses to add a column that would hide the row id.
+    run(&["u", "--create"], &[first, second].concat()).fails(1, "rowid alias");
+    run(&["u", "--create"], &[second, first].concat()).expect();
+    assert_eq!(server.query("SELECT * FROM u"), json!([[5, 6, null], [null, null, "a"]]));
 }
 
 #[test]

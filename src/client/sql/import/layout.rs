@@ -101,7 +101,7 @@ fn has_header_shape(records: &[&CsvRecord], index: usize) -> bool {
 /// Whether a field begins like a number, a price, a date or a time.
 pub(super) fn begins_with_digit(field: &str) -> bool {
     field
-        .trim_start_matches(['-', '+', '$', '€', '£', '¥'])
+        .trim_start_matches(['-', '+', '$', '\u{20ac}', '\u{a3}', '\u{a5}'])
         .starts_with(|first: char| first.is_ascii_digit())
 }
 

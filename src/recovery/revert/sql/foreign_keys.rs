@@ -11,6 +11,8 @@ use std::io::Write;
 
 use super::rows::TableRows;
 use super::script::{RevertScript, blame_reference};
+use super::staging::Stage;
+use super::table::ChangedTable;
 use super::verdict::Reason;
 use crate::engine::compare::DiffError;
 use crate::engine::compare::schema::{FileSchema, ForeignKey};
@@ -114,14 +116,7 @@ impl RevertScript<'_> {
                 for stage in
                     [&rows.inserted].into_iter().chain(updated).filter(|stage| stage.rows > 0)
                 {
-                    let mut orphans = format!("{} WHERE {is_orphan}", stage.joined);
-                    if self.is_large_share(rows.table, stage.rows)? {
-                        // This scan can follow an index, and then reads the parents in order.
-                        let child = quote_name(child);
-                        orphans = format!(
-                            "(SELECT 1 FROM main.{child} l WHERE {is_orphan} LIMIT 1) CROSS JOIN {orphans}"
-                        );
-                    }
+                    let orphans = self.orphans_among(rows.table, stage, &is_orphan)?;
                     blame_reference(
                         (rows.number, Reason::NoParent),
                         (number, &value),
@@ -171,6 +166,22 @@ impl RevertScript<'_> {
             }
         }
         Ok(checks)
+    }
+
+    /// Returns the FROM and WHERE clauses for the staged rows whose live row is an orphan.
+    fn orphans_among(
+        &self,
+        table: &ChangedTable<'_>,
+        stage: &Stage,
+        is_orphan: &str,
+    ) -> Result<String, DiffError> {
+        let orphans = format!("{} WHERE {is_orphan}", stage.joined);
+        if !self.is_large_share(table, stage.rows)? {
+            return Ok(orphans);
+        }
+        // This scan can follow an index, and then reads the parents in order.
+        let name = table.quoted();
+        Ok(format!("(SELECT 1 FROM main.{name} l WHERE {is_orphan} LIMIT 1) CROSS JOIN {orphans}"))
     }
 
     /// Returns the quoted collation of a quoted column of a live table.

@@ -111,13 +111,13 @@ impl Misfit {
         )
     }
 
+    fn is_not(&self, kind: &str, remedy: &str) -> String {
+        let Misfit { column, value, .. } = self;
+        format!("column {column:?} holds {kind}, and {value:?} is not one: {remedy}, {OR_STORE}")
+    }
+
     fn message(&self) -> String {
         let Misfit { column, value, problem } = self;
-        let is_not = |kind: &str, remedy: &str| {
-            format!(
-                "column {column:?} holds {kind}, and {value:?} is not one: {remedy}, {OR_STORE}"
-            )
-        };
         match *problem {
             Problem::Undecided => format!("{value:?} can be read in two ways"),
             Problem::AmbiguousNumber => {
@@ -154,16 +154,16 @@ impl Misfit {
                 "SQLite would turn {value:?} into a number in column {column:?}: import it into a \
                  TEXT column"
             ),
-            Problem::NotNumber => is_not("numbers", "correct the file"),
-            Problem::NotBoolean => is_not("booleans", "write 1 or 0"),
+            Problem::NotNumber => self.is_not("numbers", "correct the file"),
+            Problem::NotBoolean => self.is_not("booleans", "write 1 or 0"),
             Problem::NotBlob => {
-                is_not("blobs", r#"write \x01ff in CSV or {"$blob":"Af8="} in JSON"#)
+                self.is_not("blobs", r#"write \x01ff in CSV or {"$blob":"Af8="} in JSON"#)
             }
             Problem::BlobOrText => format!(
                 "column {column:?} holds text, and \"{value}\" may be a blob: import it into a BLOB \
                  column, or store it as text with --misfits keep"
             ),
-            Problem::NotDate => is_not("dates", "write it like 2024-11-23, with the whole year"),
+            Problem::NotDate => self.is_not("dates", "write it like 2024-11-23, with the century"),
             Problem::AmbiguousDate => format!(
                 "the date {value:?} in column {column:?} may begin with the day or the month: \
                  specify which with --date-order dmy or --date-order mdy"
