@@ -12,6 +12,7 @@ use super::archive_set::{ArchiveSet, WarningSink};
 use super::choices::TimelineOptions;
 use super::coverage::change_of;
 use super::downloads::Downloads;
+use super::error::FetchError;
 use super::index::{BaseBackup, is_run_of};
 use super::location::TargetLocation;
 use super::moment::Moment;
@@ -94,7 +95,11 @@ impl FollowedTarget {
                 let locations = [self.location.clone().caching(Downloads::new(dir))];
                 let all =
                     ArchiveSet::open(&locations, self.options.clone(), &Stop::default(), warn)?;
-                let archive = all.pick(Moment::Latest, warn)?;
+                let archive = all.pick(Moment::Latest, warn).map_err(|error| match error {
+                    // A recovered source stores its first backup before any list has it.
+                    FetchError::BackupIsLater(text) => ArchiveError::Target(text),
+                    error => error.into(),
+                })?;
                 FollowedLog { version: archive.end(0).data_version, archive, end: None }
             }
         };
