@@ -52,8 +52,9 @@
 //! | `replication` | Raft, the log on disk, and the protocol between nodes |
 //! | `common` | the operating system, the memory budget, HTTP, TLS, users and flags |
 //!
-//! Three directories are outside this order. `bin` has the two `main` functions, `manual` the pages
-//! that `quorlite help` prints, and `python` the Python driver.
+//! Four directories are outside this order. `bin` has the two `main` functions, `manual` the pages
+//! that `quorlite help` prints, and `python` the Python driver. `migrate` reads the formats of
+//! earlier releases, and is used only at startup and while a backup is read.
 //!
 //! In the manual, `architecture` describes the design, and `contributing` where to add a feature.
 
@@ -67,6 +68,7 @@ pub mod engine;
 mod integrations;
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod manual;
+mod migrate;
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod node;
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]

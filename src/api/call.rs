@@ -172,7 +172,7 @@ impl RouteCall<'_, '_> {
             return Err(form.failed(self.without_results(&error, form)));
         }
         // Some of rqlite's clients look for errors only in the results.
-        let failed = Outcome { result: StatementResult::Failed(error), seconds: None };
+        let failed = Outcome::new(StatementResult::Failed(error), None);
         let outcomes = vec![failed; statements.len()];
         let body = results::encode(&outcomes, ResponseEnvelope::default(), form);
         Err(form.failed(self.served(reply::bytes(body))))

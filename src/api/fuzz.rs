@@ -62,7 +62,7 @@ pub(crate) fn statements(data: &[u8]) {
 /// Checks that the log entry decodes to the same statements as the request.
 fn check_log_round_trip(submission: &Submission) {
     let statements = submission.statements.clone();
-    if statements.is_empty() || !statements.iter().all(Statement::is_for_first_releases) {
+    if statements.is_empty() {
         return;
     }
     let work = Work::Batch(Batch { statements, ..Batch::default() });

@@ -95,7 +95,7 @@ impl Receiver for OfflineEncoder<'_> {
         if self.table.is_none() {
             self.open();
         }
-        results::push_outcome(&mut self.out, self.table.take(), &outcome, None, self.form);
+        results::push_outcome(&mut self.out, self.table.take(), &outcome, self.form);
         self.out.len() >= BUFFER_BYTES_MAX
     }
 

@@ -17,7 +17,6 @@ use super::forward::{
 };
 use super::guards::memory::FORWARD_BYTES;
 use super::params::{Params, QueryFlag, RequestOrigin, RequestedLevel};
-use super::sql::keys;
 use crate::common::http::{Method, Reply, Request};
 use crate::common::stats::{self, Stat};
 use crate::engine::running::{self, RunningWork};
@@ -152,7 +151,7 @@ impl RouteCall<'_, '_> {
                 if reply.status == 401 {
                     return Err(unauthorised(self.request, kind));
                 }
-                Err(keys::explain_old_leader(self.request, reply))
+                Err(reply)
             }
             Passed::NoLeader if let Some(leader) = unsafe_leader.get() => {
                 Err(self.refer_to(leader))

@@ -27,7 +27,7 @@ use crate::common::auth::Needed::{self, All};
 use crate::common::auth::Permission::{
     Backup, Execute, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
 };
-use crate::common::auth::{DEMOTE, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
+use crate::common::auth::{DEMOTE, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_OR_BACKUP};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::stats::Stat;
 use crate::common::stats::latency::RequestClass as Class;
@@ -127,11 +127,6 @@ impl Route {
         let (All(needed) | Needed::OneOf(needed)) = self.permission;
         let names: Vec<_> = needed.iter().map(|permission| permission.name().to_owned()).collect();
         match self.permission {
-            SETTINGS => vec![SETTINGS_NAME.to_owned()],
-            SETTINGS_OR_BACKUP => vec![format!("{} or {SETTINGS_NAME}", Backup.name())],
-            PROMOTE => vec!["join or promote".to_owned()],
-            DEMOTE => vec!["remove or demote".to_owned()],
-            OWN_WORK => vec!["query or execute or backup or load or kill".to_owned()],
             All(_) => names,
             Needed::OneOf(_) => vec![names.join(" or ")],
         }

@@ -99,8 +99,7 @@ pub(crate) fn positive(text: &str) -> Option<Duration> {
     text.trim().parse::<Span>().ok()?.if_positive()
 }
 
-/// If a duration uses the unit `d`, rewrites it without that unit, because a node of release 0.5.0
-/// would reject it. Returns `None` otherwise.
+/// If a duration uses the unit `d`, rewrites it without that unit. Returns `None` otherwise.
 pub(crate) fn without_days(text: &str) -> Option<String> {
     let span: Span = text.trim().parse().ok()?;
     text.contains('d').then(|| span.to_string())

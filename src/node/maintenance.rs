@@ -7,8 +7,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::handle::Handle;
-use super::proposals::internal_statement;
-use super::requests::ProposeError;
+use super::proposals::{WriteOptions, internal_statement};
+use super::requests::{Allowance, ProposeError};
 use super::settings::Settings;
 use crate::common::os::Worker;
 use crate::common::settings::Setting;
@@ -82,7 +82,8 @@ fn perform(handle: &Handle, job: &MaintenanceJob) {
     let began = Instant::now();
     let handle = handle.for_request();
     handle.request().keep_undo_log();
-    let result = handle.execute(batch, &payload, WAIT_MAX);
+    let result =
+        handle.execute(batch, &payload, WAIT_MAX, Allowance::Usual, &WriteOptions::default());
     let failure = match result {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
             StatementResult::Failed(text) => Some(text),

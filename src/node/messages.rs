@@ -39,8 +39,6 @@ use crate::replication::transport::ReplySlot;
 pub(super) enum ConsensusEvent {
     /// Append this command, or the pages it changes, to the log.
     Propose(Proposal),
-    /// Append this command unchanged.
-    ProposeAsIs(Proposal),
     /// Send a read index to `reply`, or drop `reply` if this node does not lead.
     Read { reply: Sender<Index> },
     /// The writer published sync progress in the shared state that the core needs now.

@@ -64,7 +64,6 @@
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
 //! | `snapshot_transfers` | database transfers and the log entries they need |
 //! | `clocks`, `maintenance` | detecting clock skew; scheduled VACUUM and PRAGMA optimize |
-//! | `legacy` | logging SQL for members of release 0.1.0, and the switch to pages |
 //!
 //! # The path of a write
 //!
@@ -74,8 +73,6 @@
 //! queued entries and syncs. Each follower does the same before it acknowledges the append. The
 //! entry is committed once a majority that includes the leader holds it. Every node's writer then
 //! puts the pages into its cache, and the leader's writer responds to the callers.
-//!
-//! While a member runs release 0.1.0, the writer logs the SQL instead of running it (`legacy`).
 //!
 //! # Invariants
 //!
@@ -97,7 +94,6 @@ pub(crate) mod fuzz;
 mod handle;
 mod identity;
 mod joining;
-mod legacy;
 mod loads;
 mod maintenance;
 mod messages;

@@ -37,11 +37,7 @@ pub(super) struct PeerInbox {
 }
 
 impl Events for PeerInbox {
-    fn received(&self, from: &NodeId, message: Message) {
-        self.received_tagged(from, message, None);
-    }
-
-    fn received_tagged(&self, from: &NodeId, message: Message, tag: Option<HistoryTag>) {
+    fn received(&self, from: &NodeId, message: Message, tag: Option<HistoryTag>) {
         let incoming =
             IncomingMessage { from: from.clone(), message, tag, entries: Vec::new(), reply: None };
         self.events.send(ConsensusEvent::Message(incoming));
@@ -99,22 +95,14 @@ impl Inbox for PeerInbox {
         })
     }
 
-    fn configuration(&self, membership: &[u8]) -> Option<Configuration> {
-        Membership::decode(membership).map(|members| members.configuration())
-    }
-
-    fn configuration_by(&self, entry: &Entry) -> Option<Configuration> {
+    fn configuration(&self, entry: &Entry) -> Option<Configuration> {
         let members = Membership::decode(&entry.body)?;
         let members =
             self.shared.consensus.with_raft(|view| members.after(&view.membership, entry.id.term));
         Some(members.configuration())
     }
 
-    fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
-        self.deliver_tagged(from, message, entries, None, ReplySlot::from_sender(reply));
-    }
-
-    fn deliver_tagged(
+    fn deliver(
         &self,
         from: NodeId,
         message: Message,
@@ -161,16 +149,6 @@ impl Inbox for PeerInbox {
         from: NodeId,
         term: Term,
         snapshot: ReceivedSnapshot,
-        reply: Sender<Message>,
-    ) {
-        self.snapshot_received_tagged(from, term, snapshot, None, ReplySlot::from_sender(reply));
-    }
-
-    fn snapshot_received_tagged(
-        &self,
-        from: NodeId,
-        term: Term,
-        snapshot: ReceivedSnapshot,
         tag: Option<HistoryTag>,
         reply: ReplySlot,
     ) {
@@ -209,14 +187,10 @@ pub(super) struct SnapshotProvider {
 }
 
 impl SnapshotSource for SnapshotProvider {
-    fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
+    fn open(&self, to: &NodeId) -> io::Result<SnapshotStream> {
         // Register before pinning, so that no checkpoint drops the entries that follow the
         // snapshot.
         self.shared.snapshot_transfers.begin(to, self.shared.writer.applied());
-        self.open()
-    }
-
-    fn open(&self) -> io::Result<SnapshotStream> {
         if let Some(damage) = self.shared.damage() {
             let text = format!("the database of this node is damaged: {damage}");
             return Err(io::Error::other(text));

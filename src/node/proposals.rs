@@ -27,9 +27,9 @@ use crate::engine::files::mark::Restores;
 use crate::engine::query::readers::Gone;
 use crate::engine::run::outcome::Outcome;
 use crate::engine::running::{self, CurrentWork, WorkKind, WorkPhase, WorkSql};
+use crate::engine::write::apply::ClientOptions;
 use crate::engine::write::drafting::ExistingTables;
 use crate::engine::write::idempotency::IdempotencyKey;
-use crate::engine::write::report::RequestReport;
 use crate::replication::command::sender::WriteSender;
 use crate::replication::command::{
     Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user,
@@ -142,8 +142,8 @@ pub(crate) struct WriteOptions {
     /// When the request arrived, and a check of whether its client has disconnected.
     pub(crate) client: Option<(Instant, Gone)>,
     pub(crate) key: Option<Arc<IdempotencyKey>>,
-    /// Exchanges further details about the request between its caller and the writer thread.
-    pub(crate) report: Option<Arc<RequestReport>>,
+    /// Set for the SQL of a client, as opposed to the server's own.
+    pub(crate) client_options: Option<ClientOptions>,
     /// The arrival time, if the request is a barrier: an empty write that only waits for earlier
     /// writes.
     pub(crate) barrier_since: Option<Instant>,
@@ -174,10 +174,8 @@ pub(super) fn foreign_keys_pragma(is_on: bool) -> &'static str {
 
 impl WriteOptions {
     pub(super) fn setting_foreign_keys(is_on: bool) -> Self {
-        Self {
-            report: Some(Arc::new(RequestReport::setting_foreign_keys(is_on))),
-            ..Self::default()
-        }
+        let client = ClientOptions { new_foreign_keys: Some(is_on), stops_on_error: false };
+        Self { client_options: Some(client), ..Self::default() }
     }
 
     /// Whether this is a barrier that has waited for more than `ABANDONED_AFTER`, so that every
@@ -348,6 +346,14 @@ pub(super) struct PreparedEntry {
     pub(super) command: Command,
     pub(super) body: Vec<u8>,
     pub(super) ran: Vec<ExecutedRequest>,
+}
+
+impl PreparedEntry {
+    /// Creates an entry that holds no SQL. Its stamp is set when it is proposed.
+    pub(super) fn new(work: Work, ran: Vec<ExecutedRequest>) -> Self {
+        let command = Command { stamp: Stamp::default(), work };
+        Self { body: command.encode(&[]), command, ran }
+    }
 }
 
 /// The requests of an in-flight entry.

@@ -129,7 +129,7 @@ impl Replay {
             _ if skipped::should_skip(&self.skipped, id.index, &work) => {
                 self.machine.skip(id, Some(stamp));
             }
-            Work::Read => self.machine.skip(id, Some(stamp)),
+            Work::Read | Work::State(_) => self.machine.skip(id, Some(stamp)),
             Work::Batch(batch) => drop(self.machine.apply(&[Task { id, stamp, batch }])?),
             Work::Load { only_if_empty: true, .. } if !self.machine.is_empty()? => {
                 self.machine.skip(id, Some(stamp));

@@ -78,7 +78,7 @@ impl<'r> RemainsReplay<'r> {
     /// Whether the entry can be applied to pages that may already include it.
     fn can_repeat(&self, entry: &Entry) -> bool {
         decode_work(entry).is_ok_and(|work| match work {
-            Work::Read | Work::Begin { .. } => true,
+            Work::Read | Work::State(_) | Work::Begin { .. } => true,
             Work::Pages(pages) => self.changes(entry, &pages).is_ok(),
             Work::Load { .. } | Work::Batch(_) | Work::Script { .. } => false,
         })
@@ -86,7 +86,7 @@ impl<'r> RemainsReplay<'r> {
 
     fn apply(&mut self, entry: &Entry) -> Result<(), Unapplied> {
         match decode_work(entry)? {
-            Work::Read | Work::Begin { .. } => {}
+            Work::Read | Work::State(_) | Work::Begin { .. } => {}
             Work::Load { only_if_empty: true, .. } if self.remains.pages() > 1 => {}
             Work::Load { sha256, .. } => {
                 let body = (self.body_of)(&sha256).map_err(Unapplied::Entry)?;

@@ -12,7 +12,6 @@ use super::error::{ServerError, failed_to, to_error};
 use super::services::PollTask;
 use super::setup::SetupDir;
 use crate::common::auth::{Credentials, Users};
-use crate::common::config::extras::ExtraConfig;
 use crate::common::config::{Config, DiscoveryMode, Tls};
 use crate::common::os::fs;
 use crate::common::tls::{Caller, Demands, Doorkeeper, Trust};
@@ -73,6 +72,7 @@ impl Components {
             Some((name, file)) => Some(credentials_in_file(name, file)?),
             None => credentials("join", config.users.join_as.clone(), users.as_ref())?,
         };
+        let cdc_as = credentials("run CDC", config.cdc_as.clone(), users.as_ref())?;
         let cdc = config.cdc.as_deref().map(cdc::CdcConfig::read).transpose();
         let cdc = cdc.map_err(failed_to("create CDC service"))?;
         let collector = collector(config)?;
@@ -87,19 +87,12 @@ impl Components {
             discovery,
             key: ClusterKey::read(&config.folder),
             join_as,
-            cdc_as: None,
+            cdc_as,
             backups,
             running_backups: None,
             cdc,
             collector,
         })
-    }
-
-    /// Adds the part that depends on the newer flags in `ExtraConfig`: the credentials of
-    /// `-cdc-as`.
-    pub(super) fn with_extras(mut self, extras: &ExtraConfig) -> Result<Self, ServerError> {
-        self.cdc_as = credentials("run CDC", extras.cdc_as.clone(), self.users.as_ref())?;
-        Ok(self)
     }
 
     /// Returns what the node must record for change data capture, if `-cdc-config` is set.

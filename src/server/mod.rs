@@ -53,7 +53,6 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::api;
-use crate::common::config::extras::ExtraConfig;
 use crate::common::config::{Address, Config, FlagValues};
 use crate::common::findings::warn_until_restart;
 use crate::common::settings::Setting;
@@ -139,7 +138,6 @@ pub(crate) fn serve(
     mode: RunMode<'_>,
 ) -> Result<AfterStop, ServerError> {
     data_disk::refuse_missing_disk(&given.folder)?;
-    let extras = &ExtraConfig::new(flags).map_err(|failure| ServerError(failure.text))?;
     let (may_restart, empty_queue) = (matches!(mode, RunMode::Program { .. }), &mut Vec::new());
     let (mut signals, queued, listening) = mode.into_parts(empty_queue)?;
     let restart = restarter(&signals, may_restart);
@@ -147,9 +145,9 @@ pub(crate) fn serve(
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(AfterStop::Stop) };
     // Read the files and bind the addresses first, because they are the most common causes of a
     // failed start.
-    let mut components = Components::read(config)?.with_extras(extras)?;
+    let mut components = Components::read(config)?;
     let pending = PendingSettings::new(config, flags, components.backups.handle.clone());
-    let (limits, request_limits) = set_up_resources(config, extras, &components)?;
+    let (limits, request_limits) = set_up_resources(config, &components)?;
     let has_moved = || may_restart && addresses::has_moved(given, config);
     if let Some(end) = refill(config, &components, &has_moved, &mut signals)? {
         return Ok(end);
@@ -164,7 +162,7 @@ pub(crate) fn serve(
         return Ok(AfterStop::Stop);
     }
     let settings = settings::node(config, &components, restore.is_some());
-    let mut node = start_node(extras, &settings, &components).map_err(to_error)?;
+    let mut node = start_node(config, &settings, &components).map_err(to_error)?;
     if may_restart {
         let backups = components.backups.handle.clone();
         let hooks = restart::process_hooks(&node.handle(), backups, restart.clone(), recovery);
@@ -172,11 +170,11 @@ pub(crate) fn serve(
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
     let (api, queue) = started.map_err(to_error)?;
-    queue.limit_retries(extras.queue_retries).inherit(std::mem::take(queued));
+    queue.limit_retries(config.queue_retries).inherit(std::mem::take(queued));
     api.limit_requests(request_limits);
     let api = Arc::new(api);
     let backups = new_backups(&components, &node, &api)?;
-    let socket = UnixSocketServer::serve(config, extras, limits, &api)?;
+    let socket = UnixSocketServer::serve(config, limits, &api)?;
     let locator = Locator::new(given, &settings, node.handle());
     let setup_api =
         SetupHandler::new(config, node.handle(), &api, &pending, locator.clone()).map(Arc::new);
@@ -259,22 +257,21 @@ impl StartedServer {
 /// limits on the clients' connections and on their database requests.
 fn set_up_resources(
     config: &Config,
-    extras: &ExtraConfig,
     components: &Components,
 ) -> Result<(http::Limits, api::RequestLimits), ServerError> {
-    settings::install_budget(config, extras, components)?;
+    settings::install_budget(config, components)?;
     check_sqlite();
-    install_once("-query-log", &extras.query_log, || {
-        if let Some(log) = extras.query_log {
+    install_once("-query-log", &config.query_log, || {
+        if let Some(log) = config.query_log {
             let shown =
                 if log.shows_values { ShownSql::WithValues } else { ShownSql::WithoutValues };
             query_log::start(log.duration_min, shown);
         }
         Ok(())
     })?;
-    let mut limits = settings::clients(config, extras, os::raise_files_max());
+    let mut limits = settings::clients(config, os::raise_files_max());
     let request_limits =
-        api::RequestLimits::reserve_spare(&mut limits, !extras.has_connection_limit);
+        api::RequestLimits::reserve_spare(&mut limits, !config.has_connection_limit);
     Ok((limits, request_limits))
 }
 
@@ -330,18 +327,18 @@ fn new_backups(
 }
 
 fn start_node(
-    extras: &ExtraConfig,
+    config: &Config,
     settings: &Settings,
     components: &Components,
 ) -> Result<Node, StartError> {
     os::SendWindow::allow_for(settings.election_timeout);
     let archives = components.backups.archives();
-    let mut flags = extras.named.clone();
+    let mut flags = config.named.clone();
     flags.extend(components.cdc.iter().map(|cdc| (Setting::CDC.name.to_owned(), cdc.json.clone())));
     let is_founder = SetupDir::is_founder(&settings.directory);
     let local = HostSettings { flags, is_founder, parse_capture: Some(cdc::capture_of) };
     let node = Node::start_with(settings, components.capture(), Some(&archives), local)?;
-    node.handle().set_priority(extras.priority);
+    node.handle().set_priority(config.priority);
     Ok(node)
 }
 

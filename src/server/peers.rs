@@ -172,9 +172,7 @@ impl PeerHandler {
             "founder" => self.api.answer_founder(question).unwrap_or_default(),
             "backups" => backup::answer(Some(&self.backups), &self.local_catalogue, question),
             "cdc" => cdc::answer(self.node.outbox().as_deref(), question)?,
-            "secret" | "token" if let Some(setup) = &self.setup_api => {
-                setup.secret.answer(question)?
-            }
+            "secret" if let Some(setup) = &self.setup_api => setup.secret.answer(question)?,
             "in-effect" => self.api.answer_in_effect(question),
             "settings" => {
                 let answer = self.api.answer_settings(question);

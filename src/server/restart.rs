@@ -15,7 +15,6 @@ use super::components::Components;
 use super::setup::SetupDir;
 use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
-use crate::common::config::extras::ExtraConfig;
 use crate::common::config::{self, Config, Failure, FlagValues, Parsed, remembered};
 use crate::common::os;
 use crate::common::os::fs::{self, File};
@@ -81,15 +80,12 @@ pub(super) fn process_hooks(
 /// Loads the files that startup reads, and returns the error that a restart would fail with, if
 /// any. A mistake may have been introduced since the running node read them.
 fn restart_error() -> Option<String> {
-    let read = command_line().and_then(|(parsed, flags)| Ok((parsed, ExtraConfig::new(&flags)?)));
-    let (config, extras) = match read {
-        Ok((Parsed::Start(config), extras)) => (config, extras),
+    let config = match command_line() {
+        Ok((Parsed::Start(config), _)) => config,
         other => return other.err().map(|failure| failure.text),
     };
-    let dir = config.folder.clone();
-    let checked = Components::check(*config)
-        .and_then(|components| components.with_extras(&extras))
-        .and_then(|components| socket::check(&extras, components.users.as_ref(), &dir));
+    let checked = Components::check(Config::clone(&config))
+        .and_then(|components| socket::check(&config, components.users.as_ref()));
     checked.err().map(|error| error.0)
 }
 

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::ServerError;
 use super::components::Components;
 use super::process_flags::install_once;
-use crate::common::config::extras::ExtraConfig;
 use crate::common::config::{Also, Config, DiskLimits, Queue, Secret};
 use crate::common::findings::warn_until_restart;
 use crate::common::memory::{self, BudgetOptions, MemoryShares};
@@ -79,12 +78,12 @@ const HEADERS_BYTES_MIN: usize = 16 << 10;
 
 /// Limits of the client listener, given the open-file limit. Writes fail without free descriptors,
 /// so this lowers the connection limit if needed.
-pub(super) fn clients(config: &Config, extras: &ExtraConfig, files_max: usize) -> http::Limits {
+pub(super) fn clients(config: &Config, files_max: usize) -> http::Limits {
     let readers = config.readers_max.unwrap_or(0) * FILES_PER_READER;
     let others = RESERVED_FILES + readers + memory::shares().node_connections();
     let available = files_max.saturating_sub(others).max(files_max / 4);
     let covered =
-        if extras.has_connection_limit { usize::MAX } else { memory::shares().connections };
+        if config.has_connection_limit { usize::MAX } else { memory::shares().connections };
     let requested = config.limits.connections_max.min(covered);
     if requested > available {
         let text = format!(
@@ -223,19 +222,15 @@ fn store(config: &Config) -> BTreeMap<&'static str, Value> {
 }
 
 /// Installs the memory budget. Fails if `-memory-max` is less than this node needs.
-pub(super) fn install_budget(
-    config: &Config,
-    extras: &ExtraConfig,
-    components: &Components,
-) -> Result<(), ServerError> {
+pub(super) fn install_budget(config: &Config, components: &Components) -> Result<(), ServerError> {
     let machine = os::MachineMemory::read();
-    let needs_with = |backups| needs(config, extras, components, backups);
-    let available = extras.memory_bytes_max.unwrap_or(MemoryShares::bytes_max(&machine));
+    let needs_with = |backups| needs(config, components, backups);
+    let available = config.memory_bytes_max.unwrap_or(MemoryShares::bytes_max(&machine));
     let fit = |backups| MemoryShares::new(&machine, needs_with(backups)).bytes_min <= available;
     let needs = needs_with(components.backups.budget(fit));
     let shares = MemoryShares::new(&machine, needs);
     if let Some(requested) =
-        extras.memory_bytes_max.filter(|requested| *requested < shares.bytes_min)
+        config.memory_bytes_max.filter(|requested| *requested < shares.bytes_min)
     {
         let least = shares.bytes_min / MIB;
         let reason = if needs.permanent_bytes + needs.block_bytes > 0 {
@@ -257,13 +252,13 @@ pub(super) fn install_budget(
         warn_until_restart(&text, "lower -memory-max, or give the node more memory");
     }
     let (requested, covered) = (config.limits.connections_max, shares.connections);
-    if extras.has_connection_limit && shares.is_small() && requested > covered {
+    if config.has_connection_limit && shares.is_small() && requested > covered {
         let text = format!(
             "the memory budget covers {covered} connections, not the {requested} of -http-max-conns"
         );
         warn_until_restart(&text, "omit that flag, or raise -memory-max");
     }
-    install_once("-memory-max", &extras.memory_bytes_max, || {
+    install_once("-memory-max", &config.memory_bytes_max, || {
         install_shares(shares, &machine);
         Ok(())
     })?;
@@ -287,16 +282,11 @@ fn install_shares(shares: MemoryShares, machine: &os::MachineMemory) {
 }
 
 /// Collects the parts of the configuration that affect the memory budget.
-fn needs(
-    config: &Config,
-    extras: &ExtraConfig,
-    components: &Components,
-    backups: BackupNeeds,
-) -> BudgetOptions {
+fn needs(config: &Config, components: &Components, backups: BackupNeeds) -> BudgetOptions {
     let cdc = if components.cdc.is_some() { CDC_BYTES as u64 } else { 0 };
     let hash = components.users.as_ref().map_or(0, |users| users.hash_bytes());
     BudgetOptions {
-        bytes: extras.memory_bytes_max,
+        bytes: config.memory_bytes_max,
         is_encrypted: config.http_tls.identity.is_some(),
         permanent_bytes: backups.archive_bytes + cdc,
         block_bytes: hash.max(backups.part_bytes),

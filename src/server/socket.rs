@@ -14,8 +14,7 @@ use super::error::{failed_to, to_error};
 use super::{GRACE, ServerError};
 use crate::api::Api;
 use crate::common::auth::{ClusterUser, Credentials, EVERYBODY, Users};
-use crate::common::config::Config;
-use crate::common::config::extras::{ExtraConfig, SocketFlags};
+use crate::common::config::{Config, SocketFlags};
 use crate::common::http::{self, Handler, Reply, Request};
 use crate::common::os::fs::{self, Permissions};
 use crate::common::util::advice::advice;
@@ -57,11 +56,10 @@ impl Handler for UnixSocketHandler {
 impl UnixSocketServer {
     pub(super) fn serve(
         config: &Config,
-        extras: &ExtraConfig,
         limits: http::Limits,
         api: &Arc<Api>,
     ) -> Result<Option<Self>, ServerError> {
-        let Some(SocketFlags { path, mode, user }) = &extras.socket else { return Ok(None) };
+        let Some(SocketFlags { path, mode, user }) = &config.socket else { return Ok(None) };
         let users = config.users.file.is_some().then_some(&api.all_users);
         user.iter().try_for_each(|name| check_user(name, users, &config.folder))?;
         let failed = &failed_to(format!("listen on {}", path.display()));
@@ -89,13 +87,9 @@ impl Drop for UnixSocketServer {
 
 /// Reports the errors that startup would, without touching the socket, because this node may be
 /// listening on it.
-pub(super) fn check(
-    extras: &ExtraConfig,
-    users: Option<&Arc<Users>>,
-    data_dir: &Path,
-) -> Result<(), ServerError> {
-    let Some(SocketFlags { path, user, .. }) = &extras.socket else { return Ok(()) };
-    user.iter().try_for_each(|name| check_user(name, users, data_dir))?;
+pub(super) fn check(config: &Config, users: Option<&Arc<Users>>) -> Result<(), ServerError> {
+    let Some(SocketFlags { path, user, .. }) = &config.socket else { return Ok(()) };
+    user.iter().try_for_each(|name| check_user(name, users, &config.folder))?;
     let checked = fs::metadata(path.with_file_name(".")).and_then(|_| exists(path));
     checked.map(drop).map_err(failed_to(format!("listen on {}", path.display())))
 }

@@ -53,7 +53,7 @@ fn the_exit_status_shows_how_the_wait_ended() {
 }
 
 #[test]
-fn an_older_server_is_not_polled_and_not_taken_for_the_leader() {
+fn rqlite_is_not_polled_and_not_taken_for_the_leader() {
     let fake = Fake::start(|head| match head {
         _ if head.contains("/readyz") => reply("200 OK", &[], b"[+]node ok"),
         _ if head.contains("/status") => {

@@ -16,7 +16,7 @@ const MEMBERSHIP_CALLS: [&str; 5] = ["join", "notify", "claim", "recall", "leave
 
 /// The other calls except `info`. The last one stands for calls that are added later.
 const OTHER_CALLS: &str = "greet rank digest page sound body state offer delta ticket work trial \
-    founder backups cdc secret token in-effect settings flush rollback past overview future";
+    founder backups cdc secret in-effect settings flush rollback past overview future";
 
 const OTHER_PATHS: &str = "/raft/message /raft/body /raft/snapshot /forward/db/query?q=SELECT+1 \
     /forward/db/execute /forward/db/backup /forward/v3/pipeline /forward/users /status /";

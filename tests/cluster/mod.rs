@@ -53,6 +53,8 @@ mod machines;
 mod members;
 #[cfg(test)]
 mod moments;
+#[cfg(test)]
+mod old_releases;
 mod partitions;
 #[cfg(test)]
 mod planned_stops;

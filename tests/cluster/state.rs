@@ -1,5 +1,5 @@
-//! Tests the cluster state (the replicated users, backup targets and settings): it excludes members
-//! of older releases, it survives snapshots and crashes, and its secrets never leak.
+//! Tests the cluster state (the replicated users, backup targets and settings): it survives
+//! snapshots and crashes, and its secrets never leak.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::client::{Client, Reply};
 use crate::support::eventually;
-use crate::support::server::{Options, START_MAX, Server, free_port, run};
+use crate::support::server::{Options, START_MAX, Server, run};
 
 const SECRET: &str = "k7-never-shown-q2";
 
@@ -57,29 +57,6 @@ fn contains_text(bytes: &[u8], text: &str) -> bool {
             zstd::stream::copy_decode(&bytes[at..], &mut unpacked).ok();
             contains_text(&unpacked, text)
         })
-}
-
-#[test]
-fn the_state_and_an_older_member_exclude_each_other_even_while_members_are_off() {
-    let leader = Server::fresh();
-    let mut replica = replica_of(&leader);
-    replica.kill9();
-    let address = format!("127.0.0.1:{}", free_port());
-    let old = json!({ "member": {
-        "id": "old", "incarnation": "i", "raft": address, "http": address, "voter": false,
-        "pages": true,
-    }});
-    // Retry, because the previous membership change may still be in progress.
-    let change = |name| {
-        eventually(name, START_MAX, || (call(&leader, name, &old).status() == 200).then_some(()));
-    };
-    change("join");
-    let refusal = add_target(&leader).text();
-    assert!(refusal.contains("0.5.0") && refusal.contains(": old"), "{refusal}");
-    change("leave");
-    assert_eq!(add_target(&leader).status(), 200);
-    let refusal = call(&leader, "join", &old).text();
-    assert!(refusal.contains("node old runs an older release"), "{refusal}");
 }
 
 #[test]

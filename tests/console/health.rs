@@ -99,7 +99,7 @@ fn a_replica_reports_the_leaders_duties_and_never_guesses() {
     await_leader("it lacks one", &|member| member["lacking"]["gone"].as_u64() > Some(0));
     await_leader("the archive's alarm does not hide the doubt", &|member| {
         member["backups"][0]["log"]["alarm"].is_string()
-            && member["backups"][0]["doubt"].is_string()
+            && member["backups"][0]["findings"].to_string().contains("backup-in-doubt")
     });
 
     leader.kill9();

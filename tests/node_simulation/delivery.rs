@@ -115,7 +115,7 @@ impl World {
                     Payload::PreVote { .. } | Payload::Vote { .. } | Payload::Heartbeat { .. }
                 );
                 let (sender, answer) = ReplySlot::open();
-                inbox.deliver_tagged(from.id.clone(), message, Vec::new(), tag, sender);
+                inbox.deliver(from.id.clone(), message, Vec::new(), tag, sender);
                 if expects_reply {
                     let until = now + MESSAGE_MAX;
                     running.waiting_peers.push(WaitingPeer {
@@ -136,7 +136,7 @@ impl World {
                 let payload = Payload::Append { prev, entries: heads, commit, round };
                 let (sender, answer) = ReplySlot::open();
                 let message = Message { term, payload };
-                inbox.deliver_tagged(from.id.clone(), message, entries, tag, sender);
+                inbox.deliver(from.id.clone(), message, entries, tag, sender);
                 let until = now + APPEND_MAX;
                 running.waiting_peers.push(WaitingPeer {
                     peer: from,
@@ -191,7 +191,7 @@ impl RunningNode {
         match answer {
             Packet::Answer { message, is_append } => {
                 if let Some((message, tag)) = message {
-                    inbox.received_tagged(&from.id, message, tag);
+                    inbox.received(&from.id, message, tag);
                 }
                 if is_append {
                     self.append_ended(&from.id);
@@ -237,7 +237,7 @@ impl RunningNode {
         let Body { sha256, bytes, path } = self.store(&bytes, Staging::finish_apart);
         let snapshot = ReceivedSnapshot { last, membership, settings, path, bytes, sha256 };
         let (sender, _answer) = ReplySlot::open();
-        self.inbox.snapshot_received_tagged(from.id.clone(), term, snapshot, tag, sender);
+        self.inbox.snapshot_received(from.id.clone(), term, snapshot, tag, sender);
     }
 
     fn store(&self, bytes: &[u8], finish: impl FnOnce(Staging) -> std::io::Result<Body>) -> Body {

@@ -58,48 +58,30 @@ impl Outbound for SimulatedLinks {
         outbox.appends_out.retain(is_peer);
     }
 
-    fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
-        self.send_tagged(to, message, membership_index, None);
+    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: HistoryTag) {
+        self.queue_item(to, OutboxItem::Message(message, membership_index, Some(tag)));
     }
 
-    fn send_tagged(
-        &self,
-        to: &NodeId,
-        message: Message,
-        membership_index: Index,
-        tag: Option<HistoryTag>,
-    ) {
-        self.queue_item(to, OutboxItem::Message(message, membership_index, tag));
-    }
-
-    fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool {
-        self.append_tagged(append, recent, membership_index, None)
-    }
-
-    fn append_tagged(
+    fn append(
         &self,
         append: Append,
         recent: Vec<Entry>,
         membership_index: Index,
-        tag: Option<HistoryTag>,
+        tag: HistoryTag,
     ) -> bool {
         let to = append.to.clone();
         let is_free = lock(&self.0).appends_out.insert(to.clone());
         if is_free {
-            self.queue_item(&to, OutboxItem::Append(append, recent, membership_index, tag));
+            self.queue_item(&to, OutboxItem::Append(append, recent, membership_index, Some(tag)));
         }
         is_free
     }
 
-    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index) {
-        self.snapshot_tagged(to, term, membership_index, None);
-    }
-
-    fn snapshot_tagged(&self, to: &NodeId, term: Term, _: Index, tag: Option<HistoryTag>) {
+    fn snapshot(&self, to: &NodeId, term: Term, _: Index, tag: HistoryTag) {
         lock(&self.0).waiting.retain(|(peer, queue_item)| {
             peer != to || !matches!(queue_item, OutboxItem::FullSnapshot(..))
         });
-        self.queue_item(to, OutboxItem::FullSnapshot(term, tag));
+        self.queue_item(to, OutboxItem::FullSnapshot(term, Some(tag)));
     }
 
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {

@@ -254,13 +254,9 @@ impl World {
             running.parts.consensus.turn(ticks);
         }
         let mut answers = Vec::new();
-        running.waiting_peers.retain(|peer| match peer.answer.message.try_recv() {
-            Ok(message) => {
-                answers.push((
-                    peer.peer.clone(),
-                    Some((message, peer.answer.tag())),
-                    peer.is_append,
-                ));
+        running.waiting_peers.retain(|peer| match peer.answer.try_recv() {
+            Ok((message, tag)) => {
+                answers.push((peer.peer.clone(), Some((message, Some(tag))), peer.is_append));
                 false
             }
             Err(TryRecvError::Empty) if now < peer.until => true,
@@ -356,12 +352,7 @@ impl World {
             let member = other.parts.consensus.own_member();
             let member = member.expect("it runs");
             if members.get(&member.id).is_none_or(|listed| listed.node_id() != member.node_id()) {
-                let request = ChangeRequest::Join {
-                    member,
-                    cluster: None,
-                    may_replace: true,
-                    is_upgraded: true,
-                };
+                let request = ChangeRequest::Join { member, cluster: None, may_replace: true };
                 let (reply, _) = oneshot::channel();
                 inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
                 return;

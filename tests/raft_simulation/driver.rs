@@ -40,7 +40,7 @@ impl World {
             Packet::Message(envelope) => envelope,
         };
         let snapshot = state.as_ref().map(|state| state.history.clone());
-        let mut provenance = Provenance { tag: Some(tag), snapshot, ..Provenance::default() };
+        let mut provenance = Provenance { tag, snapshot, ..Provenance::default() };
         if let Payload::Append { prev, entries: heads, .. } = &mut message.payload {
             // Accept an entry that refers to a detached body (a large payload that is sent
             // separately) only if the node has that body.

@@ -24,10 +24,11 @@ const COMPONENTS: [&str; 9] = [
 const GROUPS: [&str; 4] = ["common", "replication", "recovery", "integrations"];
 
 /// The other entries of `src/`, which have no place in the order of the components.
-const OUTSIDE: [&str; 4] = ["bin", "fuzz", "lib", "manual"];
+const OUTSIDE: [&str; 5] = ["bin", "fuzz", "lib", "manual", "migrate"];
 
-/// Modules that `LAYERS` allows everywhere. The order of the components still applies to them.
-const SHARED: [&str; 3] = ["findings", "settings", "util"];
+/// Modules that `LAYERS` allows everywhere. The order of the components still applies to them, and
+/// `FENCES` limits `migrate` to single files.
+const SHARED: [&str; 4] = ["findings", "migrate", "settings", "util"];
 
 /// Returns the component and the module of a file, given its path below `src/`.
 fn locate(path: &str) -> (&str, &str) {

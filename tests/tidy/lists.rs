@@ -115,6 +115,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("otlp", &["duration", "os", "outbound", "proxy", "stats", "tls"]),
     ("proxy", &[]),
     ("manual", &[]),
+    ("migrate", &["auth", "engine", "os", "restore"]),
     ("inspect", &["command", "raft", "storage"]),
     ("settings", &["duration", "os", "size"]),
     ("size", &[]),
@@ -125,7 +126,20 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
-pub(super) const FENCES: [(&str, &[&str]); 16] = [
+pub(super) const FENCES: [(&str, &[&str]); 17] = [
+    (
+        "migrate",
+        &[
+            "lib.rs",
+            // These open a data directory at startup.
+            "engine/files/recovery.rs",
+            "engine/files/verify.rs",
+            "engine/files/wal_state.rs",
+            // These read a backup or a target.
+            "client/input/mod.rs",
+            "recovery/restore/",
+        ],
+    ),
     ("rusqlite", &["engine/", "recovery/revert/sql/"]),
     ("libsqlite3_sys", &["engine/"]),
     ("tiny_http", &["common/http/"]),

@@ -2,16 +2,16 @@
 //! by SHA-256). A body is sent either ahead of its entry, or when an append needs it.
 
 use std::fs;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorlite::replication::command::{Command, Stamp, Work};
 use quorlite::replication::raft::{EntryKind, Payload};
+use quorlite::replication::transport::Outbound as _;
 
 use crate::support::files::noise;
 use crate::transport::proxy::Proxy;
 use crate::transport::raw::{self, Frame, u64s};
-use crate::transport::support::{Node, RecordedEvent, body, has_content, heartbeat};
+use crate::transport::support::{Node, RecordedEvent, body, has_content, heartbeat, tag};
 
 const MIB: usize = 1 << 20;
 
@@ -122,33 +122,30 @@ fn an_append_that_names_a_body_arrives_after_it() {
 }
 
 #[test]
-fn a_lost_large_entry_is_resent_in_chunks_if_the_peer_accepts_them() {
-    for accepts_chunks in [true, false] {
-        let (mut a, b, proxy) = pair();
-        b.recorder.accepts_chunks.store(accepts_chunks, Ordering::Relaxed);
-        a.write(3, EntryKind::Command, &[&noise(8 * MIB)]);
-        let deliver = || {
-            assert!(a.append(&b, 0, 1));
-            let event = a.wait_for(|event| {
-                matches!(event, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..))
-            });
-            matches!(event, RecordedEvent::Answer(..))
-        };
-        proxy.cut_after(5 * MIB as u64);
-        assert!(!deliver(), "it is lost as a whole");
-        let passed = proxy.passed();
-        proxy.cut_after(5 * MIB as u64);
-        let mut attempts = 1;
-        while !deliver() {
-            attempts += 1;
-        }
-        assert_eq!(attempts, 2);
-        let is_sent_once = proxy.passed() - passed < 10 * MIB as u64;
-        assert_eq!(is_sent_once, accepts_chunks, "what has come in pieces stays");
-        let event = b.wait_for(|event| matches!(event, RecordedEvent::Message(..)));
-        let RecordedEvent::Message(_, _, entries) = event else { panic!("{event:?}") };
-        assert!(entries == a.log.entries(1, 1).unwrap(), "the entry is as it was");
+fn a_lost_large_entry_is_resent_in_chunks() {
+    let (mut a, b, proxy) = pair();
+    a.write(3, EntryKind::Command, &[&noise(8 * MIB)]);
+    let deliver = || {
+        assert!(a.append(&b, 0, 1));
+        let event = a.wait_for(|event| {
+            matches!(event, RecordedEvent::AppendEnded(_) | RecordedEvent::Answer(..))
+        });
+        matches!(event, RecordedEvent::Answer(..))
+    };
+    proxy.cut_after(5 * MIB as u64);
+    assert!(!deliver(), "it is lost as a whole");
+    let passed = proxy.passed();
+    proxy.cut_after(5 * MIB as u64);
+    let mut attempts = 1;
+    while !deliver() {
+        attempts += 1;
     }
+    assert_eq!(attempts, 2);
+    let is_sent_once = proxy.passed() - passed < 10 * MIB as u64;
+    assert!(is_sent_once, "what has come in pieces stays");
+    let event = b.wait_for(|event| matches!(event, RecordedEvent::Message(..)));
+    let RecordedEvent::Message(_, _, entries) = event else { panic!("{event:?}") };
+    assert!(entries == a.log.entries(1, 1).unwrap(), "the entry is as it was");
 }
 
 #[test]
@@ -173,7 +170,7 @@ fn appends_and_heartbeats_continue_during_a_body_transfer() {
     assert!(a.links.hand_body(&b.id, &sha256));
     let mut appends = 0;
     loop {
-        a.links.send(&b.id, heartbeat(appends), 0);
+        a.links.send(&b.id, heartbeat(appends), 0, tag());
         assert!(a.append(&b, 0, 1));
         let event = a.wait_for(|event| {
             matches!(event, RecordedEvent::AppendEnded(_) | RecordedEvent::BodyHeld(..))

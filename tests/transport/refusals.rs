@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use quorlite::common::http::{Content, Handler, Limits, Listener, Reply, Request};
 use quorlite::common::stats::{self, Stat};
+use quorlite::replication::transport::Outbound as _;
 use quorlite::replication::transport::{CallError, Known, SECRET_HEADER, Secret, call, marked};
 use serde_json::json;
 
 use crate::support::files::noise;
 use crate::transport::raw::{self, Frame, RawResponse, u64s};
-use crate::transport::support::{EVENT_TIMEOUT, Node, RecordedEvent, heartbeat};
+use crate::transport::support::{EVENT_TIMEOUT, Node, RecordedEvent, heartbeat, tag};
 
 const PATHS: [&str; 3] = ["/raft/message", "/raft/body", "/raft/snapshot"];
 
@@ -110,7 +111,7 @@ fn a_removed_node_learns_of_its_removal() {
     let at_b = b.address.clone();
     a.set_peers(&[(&b, &at_b)]);
     *b.recorder.known.lock().unwrap() = Known::Removed { index: 12 };
-    a.links.send(&b.id, heartbeat(1), 0);
+    a.links.send(&b.id, heartbeat(1), 0, tag());
     assert_eq!(
         a.wait_for(|event| matches!(event, RecordedEvent::Removed(..))),
         RecordedEvent::Removed(b.id.clone(), 12)
@@ -132,7 +133,7 @@ fn only_senders_with_the_secret_are_accepted() {
     let mut foe = Node::with("e/1", "c1", Some("incorrect horse"));
     for other in [&mut friend, &mut foe] {
         other.set_peers(&[(&node, &node.address)]);
-        other.links.send(&node.id, heartbeat(5), 0);
+        other.links.send(&node.id, heartbeat(5), 0, tag());
     }
     friend.await_answer();
     let status = || foe.links.status()[0].last_error.clone();

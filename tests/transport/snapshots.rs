@@ -5,13 +5,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorlite::replication::raft::{EntryId, Message, Payload};
+use quorlite::replication::transport::Outbound as _;
 use quorlite::replication::transport::ReceivedSnapshot;
 use sha2::{Digest as _, Sha256};
 
 use crate::support::files::noise;
 use crate::transport::proxy::Proxy;
 use crate::transport::raw::{self, Frame, RawResponse, u64s};
-use crate::transport::support::{Node, RecordedEvent, has_content};
+use crate::transport::support::{Node, RecordedEvent, has_content, tag};
 
 const MIB: usize = 1 << 20;
 const LAST: EntryId = EntryId { term: 3, index: 30 };
@@ -43,7 +44,7 @@ fn await_received(node: &Node) -> ReceivedSnapshot {
 fn a_snapshot_arrives_unchanged_and_is_acknowledged() {
     for bytes in [0, 1, MIB, 5 * MIB + 11] {
         let (a, b, _proxy) = pair(bytes);
-        a.links.snapshot(&b.id, 3, 0);
+        a.links.snapshot(&b.id, 3, 0, tag());
         assert_eq!(await_sent(&a), Some(LAST));
         let payload = Payload::Appended { matched: 30, round: 0 };
         assert_eq!(a.await_answer(), Message { term: 3, payload });
@@ -62,14 +63,14 @@ fn a_snapshot_arrives_unchanged_and_is_acknowledged() {
 fn broken_connections_and_corruption_resend_at_most_one_chunk() {
     let (a, b, proxy) = pair(16 * MIB);
     proxy.cut_after(5 * MIB as u64 + 77);
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     assert_eq!(await_sent(&a), Some(LAST));
     assert!(has_content(&await_received(&b).path, &noise(16 * MIB)));
     assert_eq!(proxy.cuts(), 1);
     assert!(proxy.passed() < 18 * MIB as u64, "{} bytes for 16 MiB", proxy.passed());
 
     proxy.flip_bit_after(3 * MIB as u64);
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     assert_eq!(await_sent(&a), Some(LAST));
     assert!(has_content(&await_received(&b).path, &noise(16 * MIB)));
     assert!(a.links.status()[0].last_error.as_ref().unwrap().contains("altered on its way"));
@@ -79,11 +80,11 @@ fn broken_connections_and_corruption_resend_at_most_one_chunk() {
 fn a_source_that_ends_early_makes_no_snapshot() {
     let (a, b, _proxy) = pair(3 * MIB);
     a.recorder.state_breaks_at.store(2 * MIB as u64 + 5, Ordering::Relaxed);
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     assert_eq!(await_sent(&a), None);
     assert_eq!(b.drain_events(), []);
     a.recorder.state_breaks_at.store(u64::MAX, Ordering::Relaxed);
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     assert_eq!(await_sent(&a), Some(LAST));
     await_received(&b);
     assert_eq!(b.files(), 1, "what was begun first is gone");
@@ -93,12 +94,12 @@ fn a_source_that_ends_early_makes_no_snapshot() {
 fn a_restarted_receiver_is_sent_the_whole_snapshot_again() {
     let (a, mut b, proxy) = pair(20 * MIB);
     proxy.slow_down(Duration::from_millis(1));
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     b.wait_until(|| a.links.status()[0].snapshot.is_some_and(|(sent, _)| sent > 3 * MIB as u64));
     b.stop_listening();
     b.resume_listening();
     assert_eq!(await_sent(&a), None);
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     assert_eq!(await_sent(&a), Some(LAST));
     assert!(has_content(&await_received(&b).path, &noise(20 * MIB)));
 }
@@ -107,7 +108,7 @@ fn a_restarted_receiver_is_sent_the_whole_snapshot_again() {
 fn a_leader_that_steps_down_stops_sending() {
     let (a, b, proxy) = pair(24 * MIB);
     proxy.slow_down(Duration::from_millis(20));
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     b.wait_until(|| b.files() == 1);
     a.links.withdraw();
     a.wait_until(|| Arc::strong_count(&a.recorder.open_states) == 1);
@@ -129,12 +130,12 @@ fn a_leader_that_steps_down_stops_sending() {
 fn a_reelected_leader_resumes_its_transfer() {
     let (a, b, proxy) = pair(16 * MIB);
     proxy.slow_down(Duration::from_millis(2));
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     let has_begun = |(sent, _)| sent > 4 * MIB as u64;
     b.wait_until(|| a.links.status()[0].snapshot.is_some_and(has_begun));
     a.links.suspend();
     std::thread::sleep(Duration::from_millis(200));
-    a.links.snapshot(&b.id, 5, 7);
+    a.links.snapshot(&b.id, 5, 7, tag());
     assert_eq!(await_sent(&a), Some(LAST));
     let event = b.wait_for(|event| matches!(event, RecordedEvent::SnapshotReceived(..)));
     let RecordedEvent::SnapshotReceived(_, term, snapshot) = event else { panic!("{event:?}") };

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorlite::replication::raft::EntryKind;
+use quorlite::replication::transport::Outbound as _;
 
 use crate::support::files::noise;
-use crate::transport::support::{Node, RecordedEvent, heartbeat};
+use crate::transport::support::{Node, RecordedEvent, heartbeat, tag};
 
 fn pair() -> (Node, Node) {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));
@@ -26,7 +27,7 @@ fn round_trips_of_a_heartbeat() {
     let mut round = 0;
     while began.elapsed() < Duration::from_secs(3) {
         round += 1;
-        a.links.send(&b.id, heartbeat(round), 0);
+        a.links.send(&b.id, heartbeat(round), 0, tag());
         a.await_answer();
     }
     let each = began.elapsed() / u32::try_from(round).unwrap();
@@ -63,7 +64,7 @@ fn snapshot_throughput() {
     let bytes = 400 << 20;
     *a.recorder.state.lock().unwrap() = noise(bytes).into();
     let began = Instant::now();
-    a.links.snapshot(&b.id, 3, 0);
+    a.links.snapshot(&b.id, 3, 0, tag());
     a.wait_for(|event| matches!(event, RecordedEvent::SnapshotEnded(_, Some(_))));
     let took = began.elapsed();
     eprintln!("{} MB/s", bytes as f64 / 1e6 / took.as_secs_f64());

@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorlite::common::http::{Count, Limits, Listener, Server};
 use quorlite::replication::raft::{
-    Append, Configuration, EntryId, EntryKind, Index, Message, NodeId, Payload, Term,
+    Append, Configuration, EntryId, EntryKind, HistoryTag, Index, Message, NodeId, Payload, Term,
 };
 use quorlite::replication::storage::bodies::Bodies;
 use quorlite::replication::storage::{Entry, Log, Options, Reader};
+use quorlite::replication::transport::Outbound as _;
 use quorlite::replication::transport::{
-    BodySource, Events, Inbound, Inbox, Known, Links, Own, ReceivedSnapshot, Secret,
+    BodySource, Events, Inbound, Inbox, Known, Links, Own, ReceivedSnapshot, ReplySlot, Secret,
     SnapshotSource, SnapshotStream,
 };
 use tempfile::TempDir;
@@ -60,8 +61,6 @@ pub(crate) struct RecordingNode {
     pub(crate) state_breaks_at: AtomicU64,
     /// The reference count is the number of open snapshots plus one.
     pub(crate) open_states: Arc<()>,
-    /// Whether large entries are accepted in chunks. Older nodes do not accept them.
-    pub(crate) accepts_chunks: AtomicBool,
     /// Whether to record only responses, for benchmarks.
     pub(crate) records_only_answers: AtomicBool,
 }
@@ -75,7 +74,7 @@ impl RecordingNode {
         }
     }
 
-    fn answer(&self, reply: &Sender<Message>, message: &Message) {
+    fn answer(&self, reply: &ReplySlot, message: &Message) {
         std::thread::sleep(Duration::from_millis(self.delay_millis.load(Ordering::Relaxed)));
         if self.is_silent.load(Ordering::Relaxed) {
             return;
@@ -89,20 +88,20 @@ impl RecordingNode {
                 // Like a node with a fast disk, try to send a vote request before the HTTP request
                 // has ended.
                 let payload = Payload::Vote { last: EntryId::default(), is_transfer: true };
-                let sent = reply.try_send(Message { term: message.term + 1, payload });
-                return assert!(sent.is_err(), "no response would carry the request for a vote");
+                let unsent = reply.fill(Message { term: message.term + 1, payload }, tag());
+                return assert!(unsent.is_some(), "no response would carry the request for a vote");
             }
             Payload::Append { prev, entries, round, .. } => {
                 Payload::Appended { matched: prev.index + entries.len() as u64, round: *round }
             }
             _ => return,
         };
-        drop(reply.try_send(Message { term: message.term, payload }));
+        reply.fill(Message { term: message.term, payload }, tag());
     }
 }
 
 impl Events for RecordingNode {
-    fn received(&self, from: &NodeId, message: Message) {
+    fn received(&self, from: &NodeId, message: Message, _: Option<HistoryTag>) {
         self.record(RecordedEvent::Answer(from.clone(), message));
     }
     fn append_ended(&self, to: &NodeId) {
@@ -129,11 +128,18 @@ impl Inbox for RecordingNode {
     fn knows(&self, _: &NodeId, _: Index) -> Known {
         *self.known.lock().expect("nobody panics holding it")
     }
-    fn configuration(&self, membership: &[u8]) -> Option<Configuration> {
-        let text = str::from_utf8(membership).ok().filter(|text| !text.is_empty())?;
+    fn configuration(&self, entry: &Entry) -> Option<Configuration> {
+        let text = str::from_utf8(&entry.body).ok().filter(|text| !text.is_empty())?;
         Some(Configuration::new(text.split(',').map(str::to_owned), []))
     }
-    fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
+    fn deliver(
+        &self,
+        from: NodeId,
+        message: Message,
+        entries: Vec<Entry>,
+        _: Option<HistoryTag>,
+        reply: ReplySlot,
+    ) {
         self.answer(&reply, &message);
         self.record(RecordedEvent::Message(from, message, entries));
         if self.is_silent.load(Ordering::Relaxed) {
@@ -145,9 +151,6 @@ impl Inbox for RecordingNode {
         self.bodies.path_of(sha256).is_some()
     }
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
-        if !self.accepts_chunks.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::Unsupported.into());
-        }
         let path = self.bodies.path_of(sha256).ok_or(io::ErrorKind::NotFound)?;
         std::fs::read(path).map(Arc::from)
     }
@@ -161,10 +164,11 @@ impl Inbox for RecordingNode {
         from: NodeId,
         term: Term,
         snapshot: ReceivedSnapshot,
-        reply: Sender<Message>,
+        _: Option<HistoryTag>,
+        reply: ReplySlot,
     ) {
         let payload = Payload::Appended { matched: snapshot.last.index, round: 0 };
-        reply.send(Message { term, payload }).expect("it works on this machine");
+        assert_eq!(reply.fill(Message { term, payload }, tag()), None, "the request waits");
         self.record(RecordedEvent::SnapshotReceived(from, term, snapshot));
     }
 }
@@ -182,7 +186,7 @@ impl io::Read for Source {
 }
 
 impl SnapshotSource for RecordingNode {
-    fn open(&self) -> io::Result<SnapshotStream> {
+    fn open(&self, _: &NodeId) -> io::Result<SnapshotStream> {
         let state = Arc::clone(&self.state.lock().expect("nobody panics holding it"));
         let bytes = state.len() as u64;
         let end = self.state_breaks_at.load(Ordering::Relaxed);
@@ -237,7 +241,6 @@ impl Node {
             state: Mutex::new(Arc::from([])),
             state_breaks_at: AtomicU64::new(u64::MAX),
             open_states: Arc::new(()),
-            accepts_chunks: AtomicBool::new(true),
             records_only_answers: AtomicBool::new(false),
         });
         let secret = secret.map(|secret| Secret::new(secret.as_bytes()));
@@ -292,7 +295,7 @@ impl Node {
         let term = self.log.last().term;
         let prev = EntryId { term: self.log.term_at(prev).unwrap_or(0), index: prev };
         let append = Append { to: to.id.clone(), term, prev, last, commit: 1, round: 5 };
-        self.links.append(append, Vec::new(), 0)
+        self.links.append(append, Vec::new(), 0, tag())
     }
 
     /// Waits for the next event that matches `is_wanted` and skips the others.
@@ -366,6 +369,11 @@ fn serve(
     let listener = Listener::bind(address, Limits::default())?;
     let address = listener.local_address().to_string();
     Ok((listener.start("peers", Arc::new(inbound))?, address))
+}
+
+/// The history tag of every message in these tests.
+pub(crate) fn tag() -> HistoryTag {
+    HistoryTag::default()
 }
 
 pub(crate) fn heartbeat(round: u64) -> Message {

@@ -2,10 +2,6 @@
 //!
 //! This module parses the requested point in time (`Moment`), decides whether this node or the
 //! leader serves the request, and runs queries on the state that `source` opens.
-//!
-//! A node older than release 0.5.0 ignores both parameters on `/db/query` and `/db/backup`, and
-//! responds with current data. Newer nodes therefore add [`MOMENT_HEADER`] to each such response,
-//! and a follower does not relay data that comes from the leader without that header.
 
 use std::time::Instant;
 
@@ -28,9 +24,6 @@ use crate::node::Reading;
 use crate::recovery::restore::{MOMENT_HEADER, Moment};
 
 const NO_MOMENT: &str = "specify one point in time: before=ENTRY, at=TIME or at=latest";
-
-const OLD_LEADER: &str = "the leader is too old for at and before, and would return the current \
-    data: upgrade it, or transfer the leadership";
 
 const NEEDS_LEADER: &str = "leader not found, and this node alone cannot resolve that point in \
     time, because it may be missing writes. Use before with an entry that it has, or start the \
@@ -77,7 +70,7 @@ pub(in crate::api) fn open_or_forward(
             opened => return opened.map_err(|error| refused(call, error)),
         }
     }
-    call.forward_unless_leader(body, ForwardKind::Backup).map_err(reject_if_moment_ignored)?;
+    call.forward_unless_leader(body, ForwardKind::Backup)?;
     open_locally(call).map_err(|error| refused(call, error))
 }
 
@@ -85,14 +78,6 @@ pub(super) fn open_locally(call: &RouteCall<'_, '_>) -> Result<(OpenState, Memor
     let moment = requested_moment(call.params)?;
     let mut job = MemoryJob::begin(FILE_BYTES, call.memory_timeout())?;
     Ok((job.run(|| source::open(call, moment))?, job))
-}
-
-/// Passes the leader's response through, unless it may describe current data because the leader
-/// ignored `at` or `before`. Status 400 counts as data, since it carries rows with the `fail` flag.
-fn reject_if_moment_ignored(reply: Reply) -> Reply {
-    let has_data = matches!(reply.status, 200..300 | 304 | 400 | 412 | 416);
-    let has_moment_header = reply.headers.iter().any(|(name, _)| *name == MOMENT_HEADER);
-    if has_data && !has_moment_header { reply::text(501, OLD_LEADER) } else { reply }
 }
 
 /// Adds the header that identifies `state` to a response, and keeps the state open until the last
@@ -138,21 +123,4 @@ pub(in crate::api) fn read(
         job.run(|| responder.run(outlet, None, drop))
     }));
     Ok(attach_state(call, call.served(form.with_content_type(reply)), state))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn data_without_the_moment_header_is_not_relayed() {
-        for status in [200, 206, 304, 400, 416] {
-            assert_eq!(reject_if_moment_ignored(reply::empty(status)).status, 501);
-            assert_eq!(
-                reject_if_moment_ignored(reply::empty(status).with(MOMENT_HEADER, "none")).status,
-                status
-            );
-        }
-        assert_eq!(reject_if_moment_ignored(reply::empty(503)).status, 503);
-    }
 }

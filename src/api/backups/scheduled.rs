@@ -216,9 +216,9 @@ fn flush_queues(call: &RouteCall<'_, '_>) -> Result<FlushedQueues, Reply> {
                     &format!("node {id} still has queued writes: ask again"),
                 ));
             }
-            None => warnings.push(format!(
-                "node {id} is down or runs an older release: any writes in its queue are left out"
-            )),
+            None => {
+                warnings.push(format!("node {id} is down: any writes in its queue are left out"));
+            }
         }
     }
     Ok(FlushedQueues { warnings, losses })

@@ -307,8 +307,7 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
     Ok(call.served(reply::empty(200)))
 }
 
-/// Returns the reason why the node that sent `info` must not become a voter, if there is one. Older
-/// releases do not report the relevant fields, and so are never blocked.
+/// Returns the reason why the node that sent `info` must not become a voter, if there is one.
 fn promotion_blocker(info: &ProbeResponse, has_cdc: bool) -> Option<String> {
     if let Some(trouble) = &info.trouble {
         return Some(format!("it cannot write now: {trouble}"));

@@ -1,6 +1,6 @@
 //! The JSON bodies of the membership and scrub routes that the client or `doctor` also read.
 //!
-//! Many fields are optional, because older releases and rqlite send fewer of them.
+//! Many fields are optional, because rqlite sends fewer of them.
 
 use serde::{Deserialize, Serialize};
 
@@ -99,8 +99,7 @@ pub(crate) struct ScrubState {
     pub(crate) finished: u64,
     /// A description of any known damage to the database.
     pub(crate) damage: Option<String>,
-    /// The number of damaged pages repaired since the node started. This field and the next two are
-    /// missing up to release 0.3.0.
+    /// The number of damaged pages repaired since the node started.
     pub(crate) pages_healed: Option<u64>,
     /// The numbers of the damaged pages that no other node has supplied.
     pub(crate) pages_unhealed: Option<Vec<u32>>,

@@ -49,8 +49,7 @@ pub(in crate::api) enum ProbeError {
     RolledBack(String),
 }
 
-/// The fields that the API layer adds to a node's response to the call `info`. Older releases send
-/// fewer of them.
+/// The fields that the API layer adds to a node's response to the call `info`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ProbeResponse {
@@ -97,7 +96,7 @@ pub(in crate::api) struct MemberProbe {
     pub(in crate::api) release: Option<String>,
     /// Duration of the probe.
     pub(in crate::api) time: Duration,
-    /// The member's commit and applied indexes. Older versions do not report them.
+    /// The member's commit and applied indexes.
     pub(in crate::api) progress: Option<(u64, u64)>,
     /// The member's `-raft-priority`, if it reported one.
     pub(in crate::api) priority: Option<u64>,

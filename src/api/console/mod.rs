@@ -11,9 +11,7 @@ use super::backups::conditions;
 use super::call::{RouteCall, RouteResult};
 use super::dispatch;
 use super::encode::reply;
-use crate::common::auth::{
-    Credentials, KILL, Needed, Permission, SETTINGS, SETTINGS_NAME, Verdict,
-};
+use crate::common::auth::{Credentials, Needed, Permission, Verdict};
 use crate::common::http::{Reply, Request};
 use crate::common::util::packed::{PackedText, include_packed};
 use crate::recovery::backup::BackupHandle;
@@ -115,14 +113,12 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
         users.is_none_or(|users| users.check(&caller, address, needed) == Verdict::Allowed)
     };
     let granted = Permission::ALL.into_iter().filter(|&permission| may(Needed::All(&[permission])));
-    let granted = granted.map(Permission::name).chain(may(SETTINGS).then_some(SETTINGS_NAME));
-    let granted = granted.chain(may(KILL).then_some("kill"));
     let user = call.api.verified_user(call.request);
     let nodes = call.node.cluster();
     let session = json!({
         "user": user,
         "has_users": users.is_some(),
-        "permissions": granted.collect::<Vec<_>>(),
+        "permissions": granted.map(Permission::name).collect::<Vec<_>>(),
         "has_archive": call.api.settings.backups.as_ref().is_some_and(BackupHandle::has_archive),
         "is_alone": nodes.members.len() == 1,
         "has_leader": nodes.leader.is_some(),

@@ -41,7 +41,7 @@ export async function scheduledBackups() {
   const overview = await json("overview");
   const leader = ofLeader(overview);
   if (!leader) {
-    const why = "Only a leader of release 0.3.0 or later has it. See the view Status.";
+    const why = "Only the leader has it, and no leader has answered. See the view Status.";
     return [notice("warn", "The list is unknown", why)];
   }
   /** @type {any[]} */

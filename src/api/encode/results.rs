@@ -21,7 +21,6 @@ use crate::common::util::sql_cause::SqlCause;
 use crate::engine::run::codes;
 use crate::engine::run::outcome::{Cell, Outcome, Row, StatementResult};
 use crate::engine::session::StoredTexts;
-use crate::engine::write::report::ResultCodes;
 use crate::replication::command::Value;
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
@@ -123,14 +122,6 @@ pub(in crate::api) struct ResponseEnvelope<'e> {
     pub(in crate::api) sequence_number: Option<u64>,
     /// Not printed when 0.
     pub(in crate::api) raft_index: u64,
-    /// SQLite's result codes of the failed statements, by position in the results.
-    pub(in crate::api) codes: Option<&'e ResultCodes>,
-}
-
-impl ResponseEnvelope<'_> {
-    pub(super) fn code(&self, position: usize) -> Option<i32> {
-        self.codes?.get(&position).copied()
-    }
 }
 
 /// Initial buffer size, enough for most responses without rows.
@@ -155,9 +146,7 @@ pub(in crate::api) fn encode_with_texts(
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(CAPACITY);
     out.extend(HEAD);
-    push_array(&mut out, outcomes.iter().enumerate(), |out, (position, outcome)| {
-        push_buffered(out, outcome, envelope.code(position), texts, form);
-    });
+    push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, texts, form));
     push_envelope(&mut out, envelope, form);
     if form.pretty { indent(&out) } else { out }
 }
@@ -191,22 +180,16 @@ pub(in crate::api) fn push_envelope(
 }
 
 /// Appends an outcome whose rows are in memory.
-fn push_buffered(
-    out: &mut Vec<u8>,
-    outcome: &Outcome,
-    code: Option<i32>,
-    texts: &StoredTexts,
-    form: ResultOptions,
-) {
+fn push_buffered(out: &mut Vec<u8>, outcome: &Outcome, texts: &StoredTexts, form: ResultOptions) {
     out.push(b'{');
     let StatementResult::Rows(rows) = &outcome.result else {
-        return push_outcome(out, None, outcome, code, form);
+        return push_outcome(out, None, outcome, form);
     };
     let mut table = ResultSetEncoder::new(rows.heading(), form);
     for (number, row) in rows.values.chunks_exact(rows.columns.len().max(1)).enumerate() {
         table.push_row(out, &RowWithTexts { row, first: number * row.len(), texts });
     }
-    push_outcome(out, Some(table), outcome, code, form);
+    push_outcome(out, Some(table), outcome, form);
 }
 
 /// Completes a statement's open result object. `table` is the encoder that has written the
@@ -214,8 +197,7 @@ fn push_buffered(
 pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
     table: Option<ResultSetEncoder>,
-    Outcome { result, seconds }: &Outcome<R>,
-    code: Option<i32>,
+    Outcome { result, seconds, code }: &Outcome<R>,
     form: ResultOptions,
 ) {
     let shows_no_rows = table.is_none() && form.endpoint == SqlEndpoint::Query && form.associative;
@@ -233,7 +215,7 @@ pub(in crate::api) fn push_outcome<R>(
             push_string(out, error);
             out.push(b',');
             if form.codes
-                && let Some(code) = code
+                && let Some(code) = *code
             {
                 push_code(out, codes::name(code), error);
             }
@@ -347,7 +329,7 @@ mod tests {
     };
 
     fn text(result: StatementResult, seconds: Option<f64>, form: ResultOptions) -> String {
-        let outcomes = [Outcome { result, seconds }];
+        let outcomes = [Outcome::new(result, seconds)];
         let all = String::from_utf8(encode(&outcomes, ResponseEnvelope::default(), form)).unwrap();
         let inner = all.strip_prefix("{\"results\":[").unwrap();
         inner.split_once("],\"time\":0}").map_or_else(
@@ -456,7 +438,6 @@ mod tests {
             seconds: 0.25,
             sequence_number: Some(3),
             raft_index: 9,
-            codes: None,
         };
         let form = ResultOptions { timings: true, ..PLAIN };
         let expected =

@@ -102,15 +102,16 @@ pub(in crate::api) fn send_buffered(
 ) -> io::Result<Vec<u8>> {
     // The caller has seen all errors, and has set the status.
     let mut encoder = JsonEncoder::new(outlet, ResultOptions { fails: false, ..form });
-    for (position, Outcome { result, seconds }) in outcomes.into_iter().enumerate() {
-        encoder.code = envelope.code(position);
+    for Outcome { result, seconds, code } in outcomes {
         let result = result.map_rows(|Rows { columns: names, declared, untyped, values }| {
             let rows = values.chunks_exact(names.len().max(1));
             encoder.columns(Columns { names, declared, untyped });
             rows.take_while(|row| encoder.large_row(&results::BufferedRow(row), &|| true))
                 .for_each(drop);
         });
-        if encoder.is_lost || encoder.end(Outcome { result, seconds }) && !encoder.send(&|| true) {
+        if encoder.is_lost
+            || encoder.end(Outcome { result, seconds, code }) && !encoder.send(&|| true)
+        {
             return Err(ErrorKind::ConnectionAborted.into());
         }
     }
@@ -129,8 +130,6 @@ struct JsonEncoder<'o> {
     statement_at: Option<usize>,
     /// The current statement's row encoder, once its columns are known.
     table: Option<ResultSetEncoder>,
-    /// The result code of the current statement, if it has failed.
-    code: Option<i32>,
     /// The client is gone, or sending was abandoned.
     is_lost: bool,
     /// Whether the HTTP status reports a failure.
@@ -153,7 +152,6 @@ impl<'o> JsonEncoder<'o> {
             buffer,
             indenter: Indenter::default(),
             table: None,
-            code: None,
             is_lost: false,
             has_error_status: false,
             late_error: None,
@@ -211,9 +209,8 @@ impl<'o> JsonEncoder<'o> {
         if let Some(start) = self.statement_at {
             self.buffer.truncate(start);
         } else {
-            let cut =
-                Outcome::<()> { result: StatementResult::Failed(error.clone()), seconds: None };
-            push_outcome(&mut self.buffer, self.table.take(), &cut, None, self.form);
+            let cut = Outcome::<()>::new(StatementResult::Failed(error.clone()), None);
+            push_outcome(&mut self.buffer, self.table.take(), &cut, self.form);
         }
         self.finish(envelope)
     }
@@ -261,10 +258,6 @@ impl Receiver for JsonEncoder<'_> {
         !self.is_lost
     }
 
-    fn result_code(&mut self, code: i32) {
-        self.code = Some(code);
-    }
-
     fn end(&mut self, outcome: Outcome<()>) -> bool {
         if let StatementResult::Failed(error) = &outcome.result {
             self.counted.failures += 1;
@@ -280,7 +273,7 @@ impl Receiver for JsonEncoder<'_> {
         if self.table.is_none() {
             self.open();
         }
-        push_outcome(&mut self.buffer, self.table.take(), &outcome, self.code.take(), self.form);
+        push_outcome(&mut self.buffer, self.table.take(), &outcome, self.form);
         self.counted.outcomes += 1;
         self.statement_at = Some(self.buffer.len());
         self.should_send()

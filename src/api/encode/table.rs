@@ -129,7 +129,7 @@ impl ResultSetEncoder {
             push_array(out, 0..self.columns.len(), |out, index| push_string(out, kind(index)));
         }
         out.push(b',');
-        // An older server ignores the parameter, so the client needs this confirmation.
+        // rqlite ignores the parameter, so the client needs this confirmation.
         if self.form.lossless {
             out.extend(b"\"lossless\":true,");
             if !self.untyped.is_empty() {

@@ -71,10 +71,6 @@ impl Receiver for EtagReceiver<'_> {
         self.1.large_row(row, is_wanted)
     }
 
-    fn result_code(&mut self, code: i32) {
-        self.1.result_code(code);
-    }
-
     fn end(&mut self, outcome: Outcome<()>) -> bool {
         self.0.add(b'e', &[]);
         self.1.end(outcome)

@@ -55,7 +55,7 @@ pub(super) struct SessionRef {
     /// Whether the session's transaction has only read, or has been lost.
     #[serde(default)]
     pub(super) has_no_writes: bool,
-    /// The node's term and last applied entry when it issued the baton. Older releases omit this.
+    /// The node's term and last applied entry when it issued the baton.
     pub(super) given_at: Option<(u64, u64)>,
 }
 

@@ -453,7 +453,7 @@ impl HranaResult {
         for (index, base64) in self.stored_texts {
             texts.insert(index, BASE64.decode(base64).ok()?);
         }
-        let outcomes = [Outcome { result, seconds }];
+        let outcomes = [Outcome::new(result, seconds)];
         Some(results::encode_with_texts(&outcomes, &texts, ResponseEnvelope::default(), form))
     }
 }

@@ -41,9 +41,6 @@ const JSON: &str = "application/json";
 /// The start of the `User-Agent` of `@libsql/sqlite3`, the driver that knex uses.
 const KNEX_AGENT: &str = "node-fetch";
 
-const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or transfer \
-    leadership to an upgraded node";
-
 /// A path prefix that disables foreign keys. libSQL's clients cannot send a custom header, but they
 /// append their endpoints to the path of the configured URL.
 const KEYS_OFF_PREFIX: &str = "/foreign-keys-off";
@@ -102,13 +99,11 @@ pub(in crate::api) fn with_json_error(mut reply: Reply) -> Reply {
         _ if reply.is_of_unknown_outcome() => ("OUTCOME_UNKNOWN", text),
         400 | 405 => ("BAD_REQUEST", text),
         401 => ("UNAUTHORIZED", "the token or password is missing, wrong, or has no permission"),
-        404 => ("UNAVAILABLE", OLD_LEADER),
         413 => ("REQUEST_TOO_LARGE", text),
         507 => ("SQLITE_FULL", text),
         _ => ("UNAVAILABLE", text),
     };
     reply.content = Content::Bytes(encode::refusal(&StepError::new(code, message)));
-    reply.status = if reply.status == 404 { 501 } else { reply.status };
     reply.headers.retain(|(name, _)| *name != "Content-Type");
     reply.with("Content-Type", JSON)
 }

@@ -36,8 +36,8 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 /// How long the checks for `/overview` wait for another node.
 const OVERVIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The last line of the leader's report for `/readyz?leader`. An older server ignores the parameter
-/// and omits this line.
+/// The last line of the leader's report for `/readyz?leader`. rqlite ignores the parameter and
+/// omits this line.
 pub(crate) const LEADER_LINE: &str = "[+]this node is the leader";
 
 const NOT_LEADER_LINE: &str = "[+]this node is not the leader";

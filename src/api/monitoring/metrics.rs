@@ -130,13 +130,6 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
         ),
         ("mux", "num_connections_handled", "Connections of nodes accepted.", false, accepted),
         ("cluster", "num_conn_rejected", "Connections of nodes over the limit.", false, refused),
-        (
-            stats::WRITTEN,
-            "past",
-            "Bytes written to the undo log.",
-            false,
-            stats::written_undo_log(),
-        ),
     ];
     let listener = clients
         .iter()

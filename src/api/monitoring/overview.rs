@@ -106,10 +106,8 @@ fn is_definite(kind: FindingKind) -> bool {
 fn reports(api: &Api, cluster: &Cluster, queried: &[&Member], request: ReportRequest) -> Overview {
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
         let others = queried.iter().filter(|member| member.id != cluster.id);
-        let threads = others.map(|member| {
-            let leads = cluster.leader.as_ref() == Some(&member.id);
-            scope.spawn(move || (&member.id, fetch_report(api, member, leads, request)))
-        });
+        let threads = others
+            .map(|member| scope.spawn(move || (&member.id, fetch_report(api, member, request))));
         let threads: Vec<_> = threads.collect();
         let responses = threads.into_iter().filter_map(|handle| handle.join().ok());
         [(&cluster.id, own_report(api, request))].into_iter().chain(responses).collect()
@@ -132,23 +130,12 @@ fn reports(api: &Api, cluster: &Cluster, queried: &[&Member], request: ReportReq
     }
 }
 
-fn fetch_report(api: &Api, member: &Member, leads: bool, request: ReportRequest) -> Value {
-    let address = &member.raft_address;
-    let reason = match api.ask_within(address, "overview", &json!(request), ASK_MAX) {
-        Ok(report) if report["id"] == member.id => return report,
-        Ok(report) => return json!({ "unknown": format!("node {} answers there", report["id"]) }),
-        Err(error) => error.to_string(),
-    };
-    let mut report = json!({ "unknown": reason });
-    // A leader before release 0.3.0 has no `overview` call, and reports only these two fields.
-    if leads
-        && !request.is_scrape
-        && let Ok(old) = api.ask(address, "backups", &json!({}))
-    {
-        report["verified_age_ms"] = old["verified_age_ms"].clone();
-        report["alarm"] = old["alarm"].clone();
+fn fetch_report(api: &Api, member: &Member, request: ReportRequest) -> Value {
+    match api.ask_within(&member.raft_address, "overview", &json!(request), ASK_MAX) {
+        Ok(report) if report["id"] == member.id => report,
+        Ok(report) => json!({ "unknown": format!("node {} answers there", report["id"]) }),
+        Err(error) => json!({ "unknown": error.to_string() }),
     }
-    report
 }
 
 #[cfg(test)]

@@ -22,8 +22,7 @@ use crate::common::util::advice::advice;
 use crate::integrations::cdc;
 use crate::recovery::backup::{BackupHandle, TargetSpec};
 
-/// The request body of `/node/overview`. Release 0.6.0 ignores it, and always checks its backup
-/// targets.
+/// The request body of `/node/overview`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ReportRequest {

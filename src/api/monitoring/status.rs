@@ -291,9 +291,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
 /// Bytes written to disk since startup, by purpose.
 fn written() -> Value {
     let rows = stats::snapshot().filter(|(row, _)| row.group == stats::WRITTEN);
-    rows.map(|(row, value)| (row.key, value))
-        .chain([("past", stats::written_undo_log())])
-        .collect::<Value>()
+    rows.map(|(row, value)| (row.key, value)).collect::<Value>()
 }
 
 fn raft(api: &Api, status: &Status) -> Value {

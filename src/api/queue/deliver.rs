@@ -23,7 +23,7 @@ use crate::common::stats::{self, Stat};
 use crate::common::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER};
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::running::{QUEUED, WorkClient, WorkKind, killed_position};
-use crate::engine::write::report::RequestReport;
+use crate::engine::write::apply::ClientOptions;
 use crate::node::{Allowance, Handle, ProposeError, WriteOptions};
 use crate::replication::command::sender::{SENDER_HEADER, WriteSender, split_sender};
 use crate::replication::command::{Batch, Statement};
@@ -111,11 +111,10 @@ impl BatchSender {
         QUEUED.clone_into(&mut work.facts().detail);
         let new_foreign_keys =
             turns_keys_on(SqlEndpoint::Execute, &batch.statements).then_some(true);
-        let report = Arc::new(RequestReport { new_foreign_keys, ..RequestReport::default() });
-        let options =
-            WriteOptions { is_queued: true, report: Some(report), ..WriteOptions::default() };
+        let client_options = Some(ClientOptions { new_foreign_keys, stops_on_error: false });
+        let options = WriteOptions { is_queued: true, client_options, ..WriteOptions::default() };
         let answer = stats::timed_write(|| {
-            node.execute_by(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
+            node.execute(batch, &payload, self.apply_timeout, Allowance::Usual, &options)
         });
         work.finish().map_err(|reason| BatchWriteError::Killed(work.killed_at(), reason))?;
         let answer = answer.map_err(|error| match error {
@@ -197,7 +196,7 @@ fn no_leader(stat: Stat) -> BatchWriteError {
 
 /// Derives the batch's outcome from the leader's response.
 fn classify(reply: Reply) -> BatchWriteResult {
-    // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
+    // 500 means a failure during execution.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
     let body = match reply.content {
         Content::Bytes(bytes) => bytes,

@@ -18,7 +18,6 @@ use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndp
 use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
 use crate::api::sql::sender::remembered_caller_ids;
-use crate::api::sql::statements::check_legacy;
 use crate::api::sql::untyped;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
@@ -97,7 +96,6 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
         Err(bad) => return Ok(body::refuse(&bad)),
     };
     call.check_pragmas(&submission.statements, form)?;
-    check_legacy(call.node, &submission.statements)?;
     if let Some(reason) =
         call.node.monitor().wiped_member_error().or_else(|| call.node.stop_reason())
     {

@@ -71,10 +71,10 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
                     result = response;
                     break;
                 }
-                Err(error) if !is_too_old(&error) => {
+                Err(error) => {
                     unreachable.push(format!("node {member}: {}", explain(&error)));
                 }
-                Ok(_) | Err(_) => {}
+                Ok(_) => {}
             }
         }
     }
@@ -149,16 +149,8 @@ fn ask_others(
     responses
 }
 
-/// Whether the member runs an older release, which refuses a call that it does not know.
-fn is_too_old(error: &NodeCallError) -> bool {
-    matches!(error, NodeCallError::Status(404 | 409))
-}
-
 fn explain(error: &NodeCallError) -> String {
     match error {
-        _ if is_too_old(error) => {
-            "its release cannot list or kill requests, so upgrade it".to_owned()
-        }
         NodeCallError::Status(401) => "it does not accept this user".to_owned(),
         _ => error.to_string(),
     }

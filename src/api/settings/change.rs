@@ -36,9 +36,6 @@ const ONLY_FROM_HOST: &str = "nothing was changed: without a login, users and se
 const UNCONFIRMED: &str = "nothing was changed: the leader cannot reach the member that has \
     forwarded this request. Try again, or run the command on the leader's machine";
 
-const OLD_LEADER: &str =
-    "nothing was changed: the leader's release is too old for this request. Upgrade the leader";
-
 /// Parses a JSON body, treating an empty body as `{}`. The error never quotes a value, because that
 /// may be a secret.
 pub(super) fn parse_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
@@ -103,10 +100,7 @@ impl RouteCall<'_, '_> {
         os::lock(tickets).extend(ticket.clone());
         let result = self.forward_unless_leader(ForwardBody::AsSent(body), ForwardKind::Settings);
         os::lock(tickets).retain(|other| Some(other) != ticket.as_ref());
-        match result {
-            Err(reply) if reply.status == 404 => Err(ApiError::Text(409, OLD_LEADER.into()).into()),
-            result => Ok(result?),
-        }
+        Ok(result?)
     }
 
     fn is_administrator(&self) -> bool {
@@ -170,10 +164,6 @@ impl From<StateError<Self>> for ApiError {
         let message = match error {
             StateError::Refused(error) => return error,
             StateError::Propose(error) => return error.into(),
-            StateError::NotUpgraded(ids) => format!(
-                "all members must run release 0.5.0 or later. Upgrade and start, or remove: {}",
-                ids.join(", ")
-            ),
             StateError::TooLarge => format!(
                 "users, targets and locks may use {STATE_BYTES_MAX} bytes together. Remove some"
             ),

@@ -119,9 +119,10 @@ impl Api {
         }
         let Ok(files) = HostConfig::without_users(self) else { return false };
         let changed = self.edit_copies(&|state| files.make_copies(state));
-        match changed.and_then(|()| self.node.begin_cluster_state(&WriteOptions::default())) {
+        let begin = || self.node.begin_cluster_state(&WriteOptions::default());
+        match changed.and_then(|()| begin().map_err(StateError::Propose)) {
             Ok(()) => files.warnings.iter().for_each(|warning| log::warn!("{warning}")),
-            Err(StateError::Propose(_) | StateError::NotUpgraded(_)) => return false,
+            Err(StateError::Propose(_)) => return false,
             Err(StateError::Refused(_) | StateError::TooLarge) => log::warn!(
                 "other nodes will not inherit the targets and flags of this one: quorlite settings \
                  import --dry-run says why"

@@ -23,7 +23,6 @@ use crate::common::settings::routes::{ImportReport, ImportRequest, ImportedRecor
 use crate::common::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
 use crate::common::util::advice::advice;
 use crate::integrations::cdc;
-use crate::node::StateError;
 use crate::recovery::backup::{
     BackupHandle, FileTargets, InheritedTargets, TargetChange, TargetError, TargetSpec,
 };
@@ -86,8 +85,7 @@ impl HostConfig {
             let local_value = values.get(*setting);
             let text = local_value.to_string();
             let voters = members.iter().filter(|member| member.is_voter);
-            let mut all =
-                voters.filter_map(|member| member.in_effect.as_ref()?.values.get(setting.name));
+            let mut all = voters.filter_map(|member| member.in_effect.values.get(setting.name));
             if all.any(|other| *other != text) {
                 self.values.entry(setting.name.to_owned()).or_insert(local_value);
             }
@@ -200,7 +198,7 @@ fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
             messages.push(format!("node {id} is unreachable or behind, so its files may differ"));
         }
     }
-    let mut reported = settings.iter().filter_map(|member| member.in_effect.as_ref());
+    let mut reported = settings.iter().map(|member| &member.in_effect);
     if members.len() > 1 && reported.any(SettingsInEffect::withholds_passwords) {
         messages.push("plain passwords were not compared, so they may differ".to_owned());
     }
@@ -210,10 +208,6 @@ fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
 pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (api, body) = (call.api, call.body()?);
     let mut request: ImportRequest<HostConfig> = parse_request(&body.bytes)?;
-    let older = call.node.members_not_upgraded();
-    if !older.is_empty() {
-        return Err(StateError::<ApiError>::NotUpgraded(older).into());
-    }
     if call.params.origin != RequestOrigin::Client {
         call.forward_settings(&body.bytes)?;
         return import_as_leader(call, request);

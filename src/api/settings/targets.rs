@@ -19,7 +19,7 @@ use crate::api::encode::errors::ApiError;
 use crate::common::os;
 use crate::common::settings::ClusterState;
 use crate::common::util::hex;
-use crate::node::{Member, StateError};
+use crate::node::Member;
 use crate::recovery::backup::{
     self, BackupHandle, BackupsReport, TargetError, TargetSource, TargetSpec, TargetSummary,
 };
@@ -166,8 +166,7 @@ fn check(call: &RouteCall<'_, '_>, targets: &[TargetSpec]) -> Result<(), ApiErro
         return Err(ApiError::Text(400, "nothing was changed: targets is empty".to_owned()));
     }
     add_all(targets, &mut ClusterState::clone(&call.node.cluster_state().get()))?;
-    let older = call.node.members_not_upgraded();
-    if older.is_empty() { Ok(()) } else { Err(StateError::<ApiError>::NotUpgraded(older).into()) }
+    Ok(())
 }
 
 fn add_all(targets: &[TargetSpec], state: &mut ClusterState) -> Result<Vec<Value>, TargetError> {

@@ -2,9 +2,8 @@
 //! runs only once, and a repeat gets the stored response. `engine::write::idempotency` stores the
 //! keys.
 //!
-//! A server of an older release would ignore the header and run the write again. A request with the
-//! header is therefore forwarded or redirected to a path under `/db/once/`, which such a server
-//! does not know.
+//! rqlite would ignore the header and run the write again, so clients can use the paths under
+//! `/db/once/`, which it does not know. Every request with the header is moved to such a path.
 
 use std::sync::{Arc, Mutex};
 
@@ -30,9 +29,6 @@ const PREFIX: &str = "/db/once/";
 
 const KEY_UNSUPPORTED: &str = "only /db/execute and /db/request accept an Idempotency-Key, and not \
     with queue; nothing was done";
-
-const OLD_LEADER: &str = "the leader is of an older release, which has no Idempotency-Key; nothing \
-                          was done: upgrade it, or let another node lead";
 
 /// Rewrites the path of a write that has a key to the corresponding path under `/db/once/`.
 pub(in crate::api) fn move_to_once_path(request: &mut Request<'_>) {
@@ -64,11 +60,6 @@ pub(in crate::api) fn check(call: &RouteCall<'_, '_>, writes: bool) -> Result<()
         return Err(reply::text(400, KEY_UNSUPPORTED));
     }
     Ok(())
-}
-
-/// Replaces the 404 of an older leader, which does not know `/db/once/`, with an explanation.
-pub(in crate::api) fn explain_old_leader(request: &Request<'_>, reply: Reply) -> Reply {
-    if reply.status == 404 && is_keyed(request) { reply::text(501, OLD_LEADER) } else { reply }
 }
 
 /// Returns the request's key if it has exactly one valid key. Quotes are optional, because the

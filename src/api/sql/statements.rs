@@ -25,12 +25,11 @@ use crate::common::http::{Method, Reply};
 use crate::common::memory::{self, MemoryJob, MemoryShortage, Reservation};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::history::REQUEST_SEPARATOR;
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::engine::running::{WorkKind, WorkSql};
+use crate::engine::write::apply::ClientOptions;
 use crate::engine::write::idempotency::SkipReason;
-use crate::engine::write::report::{RequestReport, ResultCodes};
-use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
+use crate::node::{Allowance, Answer, Level, ProposeError, Query, ReadError, WriteOptions};
 use crate::replication::command::{Batch, Statement};
 
 /// The results of a write are buffered up to this size. Larger results are encoded while they are
@@ -158,9 +157,8 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let Submission { statements, mut payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
     if statements.is_empty() {
-        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
+        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
-    check_legacy(call.node, &statements)?;
     if mode.level == Level::None && !call.node.is_leader() {
         call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Data(mode.form))?;
     }
@@ -185,26 +183,25 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
     let turns_keys_on = request_state::turns_keys_on(mode.form.endpoint, &batch.statements);
-    let report = Arc::new(RequestReport {
+    let client_options = Some(ClientOptions {
         new_foreign_keys: turns_keys_on.then_some(true),
         stops_on_error: call.has(QueryFlag::StopOnError),
-        ..RequestReport::default()
     });
     let terms = WriteOptions {
         begin_by,
         client: Some((mode.started, call.gone())),
         key,
-        report: Some(Arc::clone(&report)),
-        is_queued: is_queued(call, &payload),
+        client_options,
+        is_queued: call.is_forwarded_batch(),
         ..WriteOptions::default()
     };
     let write = || {
         let work = call.begin_write();
-        let answer = call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
+        let answer = call.node.execute(batch, &payload, wait_max, allowance, &terms);
         let caution = if terms.key.is_some() { OTHER_ATTEMPTS } else { "" };
         work.finish().map_err(|reason| ProposeError::killed(reason + caution)).and(answer)
     };
-    let answered = |answer| results(call, answer, Some(report.take_codes()), held, mode);
+    let answered = |answer| results(call, answer, held, mode);
     Ok(
         match (
             stats::timed_write(write),
@@ -227,18 +224,11 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     )
 }
 
-/// Whether the request is a batch from a follower's write queue. A follower of release 0.5.0 sends
-/// no header for that, so its batches are recognised by the separator between requests.
-fn is_queued(call: &RouteCall<'_, '_>, payload: &[u8]) -> bool {
-    let has_separator = || memchr::memmem::find(payload, REQUEST_SEPARATOR).is_some();
-    call.is_forwarded_batch() || call.params.origin == RequestOrigin::Node && has_separator()
-}
-
 fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, payload, held } = submission;
     call.check_pragmas(&statements, mode.form)?;
     if statements.is_empty() && mode.form.text.is_none() {
-        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, None, held, mode));
+        return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
     let Some((responder, mut job, unapplied)) = begin_read(call, statements, mode)? else {
         return Ok(call.retry_elsewhere(&payload, mode.form));
@@ -309,7 +299,6 @@ pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
 fn results(
     call: &RouteCall<'_, '_>,
     answer: Answer,
-    codes: Option<ResultCodes>,
     held: Reservation,
     mode: RequestMode,
 ) -> Reply {
@@ -322,25 +311,15 @@ fn results(
     let envelope = ResponseEnvelope { seconds, raft_index, ..ResponseEnvelope::default() };
     let bytes: u64 = answer.outcomes.iter().map(Outcome::bytes).sum();
     let reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
-        let envelope = ResponseEnvelope { codes: codes.as_ref(), ..envelope };
         reply::bytes(results::encode(&answer.outcomes, envelope, mode.form))
     } else {
         let kept = memory::work().record(bytes);
         reply::pushed(Box::new(move |outlet| {
             let _until_the_last_row = (held, kept);
-            let envelope = ResponseEnvelope { codes: codes.as_ref(), ..envelope };
             rows::send_buffered(outlet, answer.outcomes, envelope, mode.form)
         }))
     };
     call.served(if failures > 0 { mode.form.failed(reply) } else { reply })
-}
-
-/// Rejects statements that a member running release 0.1.0 could not decode.
-pub(in crate::api) fn check_legacy(node: &Handle, all: &[Statement]) -> Result<(), Reply> {
-    let is_readable = all.iter().all(Statement::is_for_first_releases) || !node.is_legacy();
-    let message = "parameters must be either positional or a single object of named values \
-                    until all nodes of the cluster are upgraded";
-    if is_readable { Ok(()) } else { Err(reply::text(400, message)) }
 }
 
 fn count_outcomes(counted: &OutcomeCounts, endpoint: SqlEndpoint, is_transaction: bool) {

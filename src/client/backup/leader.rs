@@ -1,9 +1,9 @@
 //! Fetches the leader's lineage when a backup response alone is not enough to compare two backups.
 //!
 //! A lineage has a random id for each Raft term with a write, and so shows whether one state of the
-//! database descends from another. It is needed in two cases: an old server sent none, or the new
-//! backup lacks writes of the old one. The latter may mean either that the source node is lagging
-//! or that the cluster has lost those writes.
+//! database descends from another. The leader's is needed if the new backup lacks writes of the old
+//! one. That may mean either that the source node is lagging or that the cluster has lost those
+//! writes.
 
 use std::io;
 use std::time::Duration;
@@ -18,17 +18,6 @@ use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl BackupRequest<'_> {
-    /// Adds the lineage to `new` if the response had none. Release 0.5.0 neither sends nor forwards
-    /// the lineage header.
-    pub(super) fn add_missing_lineage(&mut self, new: &mut DataVersion) {
-        if new.changed.index > 0
-            && new.lineage.term_ranges.is_empty()
-            && let Some(lineage) = self.leader_lineage()
-        {
-            new.lineage = lineage.up_to(new.changed);
-        }
-    }
-
     /// Whether `new` lacks writes of `old` only because its node has not applied them yet.
     pub(super) fn is_lagging(&mut self, new: &DataVersion, old: &DataVersion) -> bool {
         if new.verdict_on(old) != CopyVerdict::Ahead || new.changed >= old.changed {
@@ -45,8 +34,8 @@ impl BackupRequest<'_> {
     /// Returns the leader's lineage, or `None` if it cannot be obtained.
     ///
     /// Sends the request of a new, empty mirror (a local copy that the client keeps up to date) and
-    /// reads only the ETag of the response. Release 0.5.0 supports that route too, and a new leader
-    /// responds only after it has applied all entries from earlier terms.
+    /// reads only the ETag of the response. A new leader responds only after it has applied all
+    /// entries from earlier terms.
     fn leader_lineage(&mut self) -> Option<Lineage> {
         let mut no_pages = || -> io::Result<OpenedBody> {
             Ok((Box::new(delta::checksums(io::empty(), 0)), Some(delta::checksums_bytes(0))))

@@ -136,12 +136,10 @@ impl BackupRequest<'_> {
                 Err(reason) => self.abandon_delta(reason),
             }
         }
-        let Some((mut headers, mut downloaded)) = self.download(&mut part, destination, etag)?
-        else {
+        let Some((headers, mut downloaded)) = self.download(&mut part, destination, etag)? else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
             return self.finish_unchanged(destination, &path, &sidecar, output);
         };
-        self.add_missing_lineage(&mut headers.version);
         let target = destination.target(headers.taken_at);
         // Hash the old file before taking the lock.
         let (mut old, index_damage) =

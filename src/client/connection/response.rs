@@ -42,8 +42,7 @@ pub(in crate::client) struct ServerResponse {
 }
 
 impl ServerResponse {
-    /// For status 401, records why `user` was refused. rqlite and older nodes do not report the
-    /// reason.
+    /// For status 401, records why `user` was refused. rqlite does not report the reason.
     pub(super) fn with_denial(self, user: Option<&str>, settings: &ConnectionSettings) -> Self {
         let denial = || match (user, self.header(Denial::HEADER).and_then(Denial::from_header)) {
             (None, _) => "it requires a user (-u USER, --password-file FILE)".to_owned(),

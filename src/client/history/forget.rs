@@ -32,13 +32,6 @@ pub(crate) fn run(prints_json: bool, session: &mut Session) -> Result<(), Failur
     let call = ClientCall::post(&target, CallBody::Empty, SideEffect::Some)
         .with_timeout(TimeoutPolicy::WhileAlive(WAIT_MAX));
     let response = session.client.send(call)?;
-    if response.lacks_route() {
-        return Err(Failure::refused(format!(
-            "nothing was forgotten: {} or its leader is an older release, or is not quorlited. \
-             Upgrade all nodes",
-            session.client.node()
-        )));
-    }
     let answer = response.json().map_err(|mut failure| {
         if failure.status == Status::Unauthorised {
             failure.text += ". Forgetting needs the permission settings";

@@ -343,8 +343,7 @@ impl HistoryCommand {
             }
             return Ok(false);
         }
-        // Older nodes also list the statements with which `import --follow` records its progress.
-        if change.is_bookkeeping() || self.repeats.borrow_mut().has_seen(change) {
+        if self.repeats.borrow_mut().has_seen(change) {
             return Ok(false);
         }
         let time = local_time(change.unix_ms);

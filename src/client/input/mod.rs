@@ -32,7 +32,7 @@ use crate::common::encrypt;
 use crate::engine::check::upload::{GZIP, check_zstd_window};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::write::mirror;
-use crate::recovery::restore::old_sidecars;
+use crate::migrate;
 
 pub(super) use companions::{check_stdin, described_path, open_text};
 pub(super) use raw::RawInput;
@@ -97,7 +97,7 @@ impl CheckedInput {
         }
         if let Some(path) = input.path() {
             let recorded = input.sidecar.as_ref().map(Sidecar::origin);
-            input.origin = recorded.unwrap_or_else(|| old_sidecars::origin(path));
+            input.origin = recorded.unwrap_or_else(|| migrate::sidecars::origin(path));
         }
         if !input.was_encrypted {
             // A node would answer as for an invalid file, although this one may be intact.

@@ -306,9 +306,9 @@ impl LockCommand {
             }
         };
         let mut held = HeldLock { claim, fence, renewed, is_lost: false, renewal_error: None };
-        // A takeover (manual failover), or a restore on a server of release 0.4.0, can remove the
-        // row of a holder that does not notice immediately. Start only once a whole lease has
-        // passed since then. `replaced` is the time that has already passed.
+        // A takeover (manual failover), or a restore while the locks are stored in a table, can
+        // remove the row of a holder that does not notice immediately. Start only once a whole
+        // lease has passed since then. `replaced` is the time that has already passed.
         let mut start = None;
         while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
             if start.is_none()

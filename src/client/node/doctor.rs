@@ -47,12 +47,6 @@ impl DoctorCommand {
             return self.change("DELETE", id, "no longer accepted", session);
         }
         let response = session.client.send(ClientCall::get("doctor"))?;
-        if response.status == 404 {
-            return Err(Failure::refused(
-                "this node cannot check the cluster: upgrade it, or ask one of release 0.5.0 or \
-                 later with -H",
-            ));
-        }
         let report = response.json()?;
         let judgement: DoctorReport = backups::read(&report)?;
         if self.json {

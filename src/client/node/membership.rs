@@ -93,11 +93,6 @@ impl RoleCommand {
     pub(in crate::client) fn run(&self, session: &mut Session, route: &str) -> Result<(), Failure> {
         let body = json!({ "id": self.id }).to_string();
         let response = session.client.post(route, body.as_bytes(), SideEffect::Some)?;
-        if response.status == 404 {
-            let text =
-                format!("{route} needs Quorlite 0.3.0 or later on this node and on the leader");
-            return Err(Failure::refused(text));
-        }
         response.successful().map(drop)
     }
 }
@@ -260,11 +255,6 @@ impl RejoinCommand {
 fn plan(session: &mut Session, operation: &str) -> Result<RecoveryResponse, Failure> {
     session.client.pin_node();
     let response = session.client.get(operation)?;
-    if response.status == 404 {
-        return Err(Failure::refused(format!(
-            "{operation} needs Quorlite 0.3.0 or later on this node"
-        )));
-    }
     let plan: RecoveryResponse = read(&response.json()?)?;
     plan.refusal.as_deref().map(Failure::refused).map_or(Ok(plan), Err)
 }

@@ -87,7 +87,7 @@ struct Difference {
     fix: String,
 }
 
-/// A member in `/nodes` or `/leader`. rqlite and older nodes send fewer keys.
+/// A member in `/nodes` or `/leader`. rqlite sends fewer keys.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Member {
@@ -398,7 +398,7 @@ impl ReadyCommand {
             if !report.trim_ascii_start().starts_with(NODE_OK) {
                 return Err(Failure::not_of_this_api());
             }
-            // An older server ignores the `leader` parameter, so fall back to its `/status`.
+            // rqlite ignores the `leader` parameter, so fall back to its `/status`.
             let is_settled = !self.leader || report.ends_with(LEADER_LINE.as_bytes());
             let leads =
                 |status| NodeStatus::from_json(&status).is_some_and(|parsed| parsed.is_leader());

@@ -88,11 +88,6 @@ impl KillCommand {
 
 fn request<T: DeserializeOwned>(call: ClientCall<'_>, session: &mut Session) -> Result<T, Failure> {
     let response = session.client.send(call)?;
-    if response.lacks_route() {
-        return Err(Failure::refused(
-            "this node cannot list or kill operations: upgrade it, or ask an upgraded one with -H",
-        ));
-    }
     backups::read(&response.json()?)
 }
 

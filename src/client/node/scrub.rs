@@ -150,8 +150,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
         Some(_) | None => (ArchiveOptions::with_from(from).locations(session)?, None),
     };
     let state = scrub(session)?;
-    let too_old = "this node runs a release that cannot repair single pages: upgrade it";
-    let mut wanted = state.pages_unhealed.ok_or_else(|| Failure::refused(too_old))?;
+    let mut wanted = state.pages_unhealed.ok_or_else(Failure::not_of_this_api)?;
     let (count, mut failure, mut has_unread_target) = (wanted.len(), None, false);
     let mut offer = |page: u32, bytes: &[u8]| {
         if failure.is_some() {

@@ -42,9 +42,7 @@ pub(crate) fn changes_of(entry: u64, client: &mut Client) -> Vec<LoggedStatement
 
 /// Whether `page` comes from the cluster that writes the timeline of `archive`.
 pub(crate) fn writes_timeline(page: &ArchiveAnswer, archive: &Archive) -> bool {
-    // Older servers do not report their timeline, so identify it by the timestamp of its start.
     page.timelines.iter().chain(&page.timeline).any(|name| name == archive.stands_for())
-        || page.timeline.is_none() && page.oldest == Some(archive.first())
 }
 
 /// Keeps only the timelines that the live cluster writes. If there is none, keeps all and returns

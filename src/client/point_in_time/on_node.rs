@@ -132,8 +132,8 @@ fn check_response(
 ) -> Result<(Point, ServerResponse), Failure> {
     let unsupported = || {
         Failure::usage(format!(
-            "{} does not support time travel: it or its leader is an older release, or is not \
-             quorlited. Upgrade all nodes, or specify the -auto-backup file with --from",
+            "{} does not support time travel, because it is not quorlited. Specify the \
+             -auto-backup file with --from",
             client.node()
         ))
     };

@@ -210,10 +210,7 @@ impl SettingsCommand {
 /// node never opens a path from a request.
 fn value_to_send(name: &str, given: &str) -> Result<Value, Failure> {
     if Setting::named(name).ok() != Some(Setting::CDC) || given == CDC_OFF {
-        // Send the parsed form, which is the one that an older server understands. A value that
-        // this client cannot parse is left for the server to check.
-        let given = json!(given);
-        return Ok(Setting::named(name).and_then(|setting| setting.parse(&given)).unwrap_or(given));
+        return Ok(json!(given));
     }
     cdc::read_for_cluster(given).map_err(|error| match error {
         CdcConfigError::Unreadable(path, error) => Failure::unreadable(path, &error),

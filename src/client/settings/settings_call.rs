@@ -1,5 +1,4 @@
-//! Helpers that call the API routes for the cluster's users, backup targets and named settings, and
-//! report a server that is too old to have them.
+//! Helpers that call the API routes for the cluster's users, backup targets and named settings.
 
 use std::time::Duration;
 
@@ -38,11 +37,5 @@ pub(crate) fn change(
 
 fn send(call: ClientCall<'_>, session: &mut Session) -> Result<Value, Failure> {
     let response = session.client.send(call)?;
-    if response.lacks_route() {
-        return Err(Failure::refused(
-            "the server is too old for this command: upgrade all nodes, or use the files and flags \
-             of each node",
-        ));
-    }
     response.json()
 }

@@ -35,7 +35,7 @@ pub(crate) enum KillReply {
     Killed,
     /// The request has not arrived yet, is already committing, or has ended.
     Missed,
-    /// The node did not answer, or its release is too old to support kills.
+    /// The node did not answer.
     Failed,
 }
 

@@ -257,8 +257,7 @@ impl WatchRequest {
         }
         let Some(tag) = response.header("etag").map(str::to_owned) else {
             return Err(Failure::refused(
-                "this server cannot wait for a change: watch needs Quorlite 0.3.0 or later; \
-                 repeat \"quorlite query\" instead",
+                "this server cannot wait for a change: repeat \"quorlite query\" instead",
             ));
         };
         let received = ResponseBody::from_success(response, SideEffect::None)?;

@@ -257,9 +257,6 @@ fn send_to_leader(
     };
     let response =
         response.map_err(|error| Failure::new(error.status, format!("{}{advice}", error.text)))?;
-    if response.lacks_route() {
-        return Err(Failure::refused(format!("the server is too old for this command{advice}")));
-    }
     super::sync::parse_report(response)
 }
 

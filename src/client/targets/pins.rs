@@ -65,8 +65,5 @@ fn send_to_leader(
     let call = ClientCall::post("backups/pins", CallBody::Json(body.as_bytes()), SideEffect::Some);
     let call = ClientCall { method, ..call.with_timeout(TimeoutPolicy::Transfer(WORK_MAX)) };
     let response = session.client.send(call)?;
-    if response.lacks_route() {
-        return Err(Failure::refused("this node or the leader is too old for pins: upgrade it"));
-    }
     parse_report(response)
 }

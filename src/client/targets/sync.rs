@@ -178,12 +178,6 @@ impl SyncOptions {
             let call = ClientCall::post(ROUTE, CallBody::Json(body.as_bytes()), SideEffect::None);
             let answer =
                 client.send(call.with_timeout(TimeoutPolicy::Within(remaining.max(PAUSE))));
-            if answer.as_ref().is_ok_and(ServerResponse::lacks_route) {
-                return Err(Failure::refused(
-                    "the server is too old for this command: upgrade all nodes, or run quorlite \
-                     backups now",
-                ));
-            }
             let failure = match answer.and_then(parse_report) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,

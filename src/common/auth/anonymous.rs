@@ -50,18 +50,11 @@ impl AnonymousAccess {
         }
     }
 
-    /// Derives the value for a target of an earlier release, which has stored only the `records` of
-    /// the cluster's users and the users from the leader's file.
-    pub(crate) fn from_stored_users(
-        records: &BTreeMap<String, Value>,
-        file_users: &BTreeMap<String, Value>,
-    ) -> Self {
-        let Some(everybody) = records.get(EVERYBODY) else {
-            return if file_users.is_empty() { Self::All } else { Self::None };
-        };
-        let record = ClusterUser::deserialize(everybody).unwrap_or_default();
+    /// What the record of the user `*` allows, or `None` if `records` have no such user.
+    pub(crate) fn from_records(records: &BTreeMap<String, Value>) -> Option<Self> {
+        let record = ClusterUser::deserialize(records.get(EVERYBODY)?).unwrap_or_default();
         let records = [(EVERYBODY.to_owned(), record)].into();
-        Self::from_users(&UsersFile::allow_all().overridden_by(&records))
+        Some(Self::from_users(&UsersFile::allow_all().overridden_by(&records)))
     }
 }
 

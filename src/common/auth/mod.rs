@@ -56,9 +56,7 @@ pub use credentials::Credentials;
 pub(crate) use denial::Denial;
 pub use password::{HashError, Scheme, hash};
 pub(crate) use password::{NewSecret, hash_chosen};
-pub(crate) use permission::{
-    CDC, DEMOTE, KILL, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP,
-};
+pub(crate) use permission::{CDC, DEMOTE, KILL, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_OR_BACKUP};
 pub use permission::{Needed, Permission};
 pub(crate) use record::{ClusterUser, MemberUsers, UserChange, UserError, UsersImport};
 pub(crate) use users::CLOSED;

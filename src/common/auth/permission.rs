@@ -1,14 +1,9 @@
 //! Permissions, sets of them, and the requirements that operations have. The names are rqlite's,
 //! with a few additions.
-//!
-//! The public enum `Permission` is released, so it cannot get new variants. Permissions that were
-//! added later, such as `settings` and `kill`, exist only as names in `EXTRA_PERMISSIONS` and as
-//! bits in `Permissions`. An operation requires one of them through a sentinel `Needed` constant,
-//! such as `SETTINGS`, which is recognised by comparing its value.
 
 use Permission::{
-    All, Backup, Execute, Join, JoinReadOnly, JoinReadReplica, LeaderOps, Load, Query, Ready,
-    Remove, Snapshot, Status, Ui,
+    All, Backup, CdcHwmUpdate, Demote, Execute, Join, JoinReadOnly, JoinReadReplica, Kill,
+    LeaderOps, Load, Promote, Query, Ready, Remove, Settings, Snapshot, Status, Ui,
 };
 
 /// Something that a user may do.
@@ -42,11 +37,21 @@ pub enum Permission {
     JoinReadOnly,
     /// The newer name of `JoinReadOnly`.
     JoinReadReplica,
+    /// Change users, backup targets and named settings.
+    Settings,
+    /// Make a read replica a voter.
+    Promote,
+    /// Make a voter a read replica.
+    Demote,
+    /// Make the calls of change data capture to other nodes.
+    CdcHwmUpdate,
+    /// List and end the work of other users.
+    Kill,
 }
 
 impl Permission {
     /// Every permission.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 19] = [
         All,
         Execute,
         Query,
@@ -61,6 +66,11 @@ impl Permission {
         Join,
         JoinReadOnly,
         JoinReadReplica,
+        Settings,
+        Promote,
+        Demote,
+        CdcHwmUpdate,
+        Kill,
     ];
 
     /// Returns the name used in the users file.
@@ -80,6 +90,11 @@ impl Permission {
             Join => "join",
             JoinReadOnly => "join-read-only",
             JoinReadReplica => "join-read-replica",
+            Settings => "settings",
+            Promote => "promote",
+            Demote => "demote",
+            CdcHwmUpdate => "cdc-hwm-update",
+            Kill => "kill",
         }
     }
 
@@ -101,52 +116,26 @@ pub enum Needed<'p> {
     OneOf(&'p [Permission]),
 }
 
-/// The permission to change users, backup targets and named settings. The released [`Permission`]
-/// cannot get a new variant, so this value stands for "`all` or `settings`".
-pub(crate) const SETTINGS: Needed<'static> = Needed::OneOf(&[All]);
+pub(crate) const SETTINGS: Needed<'static> = Needed::All(&[Settings]);
+pub(crate) const SETTINGS_OR_BACKUP: Needed<'static> = Needed::OneOf(&[Backup, Settings]);
+pub(crate) const PROMOTE: Needed<'static> = Needed::OneOf(&[Join, Promote]);
+pub(crate) const DEMOTE: Needed<'static> = Needed::OneOf(&[Remove, Demote]);
+pub(crate) const KILL: Needed<'static> = Needed::All(&[Kill]);
 
-pub(crate) const SETTINGS_OR_BACKUP: Needed<'static> = Needed::OneOf(&[All, Backup]);
+/// A permission to join is enough, because it exposes all data anyway.
+pub(crate) const CDC: Needed<'static> =
+    Needed::OneOf(&[Join, JoinReadOnly, JoinReadReplica, CdcHwmUpdate]);
 
-pub(crate) const SETTINGS_NAME: &str = "settings";
-
-/// Stands for "`join` or `promote`".
-pub(crate) const PROMOTE: Needed<'static> = Needed::OneOf(&[Join, All]);
-
-/// Stands for "`remove` or `demote`".
-pub(crate) const DEMOTE: Needed<'static> = Needed::OneOf(&[Remove, All]);
-
-/// Stands for `cdc-hwm-update`, or a permission to join, which exposes all data anyway.
-pub(crate) const CDC: Needed<'static> = Needed::OneOf(&[Join, JoinReadOnly, JoinReadReplica, All]);
-
-/// Stands for `kill`: listing and ending other users' work. `All` is repeated so that the value
-/// differs from [`SETTINGS`].
-pub(crate) const KILL: Needed<'static> = Needed::OneOf(&[All, All]);
-/// Stands for `kill`, or a permission with which a user can have work of their own.
-pub(crate) const OWN_WORK: Needed<'static> = Needed::OneOf(&[Query, Execute, Backup, Load, All]);
-
-/// The permissions that have no variant, each with the requirements that it satisfies. Only these
-/// requirements list `All`, which distinguishes them from ordinary ones. Their bits follow those of
-/// the variants.
-const EXTRA_PERMISSIONS: [(&str, &[Needed<'static>]); 5] = [
-    (SETTINGS_NAME, &[SETTINGS, SETTINGS_OR_BACKUP]),
-    ("promote", &[PROMOTE]),
-    ("demote", &[DEMOTE]),
-    ("cdc-hwm-update", &[CDC]),
-    ("kill", &[KILL, OWN_WORK]),
-];
+/// `kill`, or a permission with which a user can have work of their own.
+pub(crate) const OWN_WORK: Needed<'static> = Needed::OneOf(&[Query, Execute, Backup, Load, Kill]);
 
 /// All permissions, in the order in which error messages suggest them. Those that expose no rows
 /// come first. `settings` is nearly `all`, because its holder can grant any permission.
 #[rustfmt::skip]
-const NARROWEST_FIRST: [&str; Permission::ALL.len() + EXTRA_PERMISSIONS.len()] = [
-    "ready", "ui", "status", "cdc-hwm-update", "kill", "snapshot", "leader-ops", "promote",
-    "demote", "remove", "query", "execute", "backup", "load", "join-read-only", "join-read-replica",
-    "join", SETTINGS_NAME, "all",
+const NARROWEST_FIRST: [Permission; Permission::ALL.len()] = [
+    Ready, Ui, Status, CdcHwmUpdate, Kill, Snapshot, LeaderOps, Promote, Demote, Remove, Query,
+    Execute, Backup, Load, JoinReadOnly, JoinReadReplica, Join, Settings, All,
 ];
-
-fn extra_bit(index: usize) -> u32 {
-    1 << (Permission::ALL.len() + index)
-}
 
 /// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -157,19 +146,12 @@ impl Permissions {
 
     /// Returns the set that contains only the permission with this name.
     pub(super) fn from_name(name: &str) -> Option<Self> {
-        let extra = EXTRA_PERMISSIONS.iter().position(|entry| entry.0 == name).map(extra_bit);
-        Permission::from_name(name).map(Permission::bit).or(extra).map(Self)
+        Permission::from_name(name).map(Permission::bit).map(Self)
     }
 
     pub(super) fn names(self) -> Vec<String> {
-        let all = Permission::ALL
-            .map(Permission::name)
-            .into_iter()
-            .chain(EXTRA_PERMISSIONS.map(|entry| entry.0));
-        let has = |name: &&str| {
-            Self::from_name(name).is_some_and(|permission| self.union(permission) == self)
-        };
-        all.filter(has).map(str::to_owned).collect()
+        let all = Permission::ALL.into_iter().filter(|permission| self.0 & permission.bit() != 0);
+        all.map(|permission| permission.name().to_owned()).collect()
     }
 
     /// The names of all permissions, for a message.
@@ -185,7 +167,6 @@ impl Permissions {
     /// Returns the fewest permissions that must be added for this set to satisfy `needed`. Among
     /// alternatives, it picks the one that grants the least access.
     pub(super) fn missing_for(self, needed: Needed<'_>) -> Vec<&'static str> {
-        let rank = |name: &&str| NARROWEST_FIRST.iter().position(|listed| listed == name);
         match needed {
             Needed::All(all) => {
                 let is_missing =
@@ -193,13 +174,8 @@ impl Permissions {
                 all.iter().filter(is_missing).map(|permission| permission.name()).collect()
             }
             Needed::OneOf(any) => {
-                let extra =
-                    EXTRA_PERMISSIONS.iter().filter(|(_, covered)| covered.contains(&needed));
-                let names = any
-                    .iter()
-                    .map(|permission| permission.name())
-                    .chain(extra.map(|(name, _)| *name));
-                names.min_by_key(rank).into_iter().collect()
+                let narrowest = NARROWEST_FIRST.into_iter().find(|listed| any.contains(listed));
+                narrowest.map(Permission::name).into_iter().collect()
             }
         }
     }
@@ -207,15 +183,9 @@ impl Permissions {
     /// Whether this set satisfies `needed`.
     pub(super) fn covers(self, needed: Needed<'_>) -> bool {
         let has = |permission: &Permission| self.0 & (permission.bit() | All.bit()) != 0;
-        let extra = || {
-            EXTRA_PERMISSIONS
-                .iter()
-                .position(|entry| entry.1.contains(&needed))
-                .map_or(0, extra_bit)
-        };
         match needed {
             Needed::All(needed) => needed.iter().all(has),
-            Needed::OneOf(needed) => needed.iter().any(has) || self.0 & extra() != 0,
+            Needed::OneOf(needed) => needed.iter().any(has),
         }
     }
 }
@@ -236,8 +206,8 @@ mod tests {
 
     #[test]
     fn every_permission_has_a_rank() {
-        for name in Permissions(u32::MAX).names() {
-            assert!(NARROWEST_FIRST.contains(&name.as_str()), "{name}");
+        for permission in Permission::ALL {
+            assert!(NARROWEST_FIRST.contains(&permission), "{permission:?}");
         }
     }
 

@@ -40,8 +40,8 @@ pub enum Parsed {
     Version,
 }
 
-/// Parses the arguments, excluding the program name. Also returns the values of all flags, because
-/// the released `Config` has no fields for the newer ones.
+/// Parses the arguments, excluding the program name. Also returns the values of all flags, from
+/// which a running node detects changed flags.
 pub(crate) fn parse(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure> {
     // A lone "log" is a data directory of that name. A lone "help" is one only if it already
     // exists.

@@ -1,23 +1,22 @@
 //! Turns the server's command line into a validated [`Config`].
 //!
 //! `flags` has the table of all flags, `arguments` parses the command line against that table, and
-//! `rules` validates the values. Newer settings are in `extras`, because `Config` is released and
-//! cannot get new fields.
+//! `rules` validates the values.
 //!
 //! Other modules never see flags. In a `Config`, addresses are parsed but not resolved, "0 means
-//! off" is an `Option`, and every value is in range. The only I/O in parsing is checking paths and
-//! reading the cluster secret.
+//! off" is an `Option`, and every value is in range. The only I/O in parsing is checking paths, and
+//! reading the cluster secret and the file of `-query-log`.
 
 mod address;
 mod arguments;
 mod commands;
 mod discovery;
-pub(crate) mod extras;
 mod flags;
 mod help;
 mod limits;
 mod log_queue;
 pub mod logging;
+mod named;
 mod query_log;
 pub(crate) mod remembered;
 mod rules;
@@ -29,6 +28,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use log::LevelFilter;
+
+use self::arguments::fatal;
+use self::query_log::QueryLogConfig;
+use crate::common::settings::NamedValues;
 
 pub use address::{Address, InvalidAddress};
 pub use arguments::Failure;
@@ -102,6 +105,46 @@ pub struct Config {
     pub auto_restore: Option<PathBuf>,
     /// Warnings to log at startup, about ignored flags and gaps in the security settings.
     pub notices: Vec<String>,
+    /// The Unix socket of the HTTP API, if any.
+    pub(crate) socket: Option<SocketFlags>,
+    /// The values of the given flags that also exist as named cluster settings.
+    pub(crate) named: NamedValues,
+    /// The memory budget; `None` derives it from the machine.
+    pub(crate) memory_bytes_max: Option<u64>,
+    /// Whether `-http-max-conns` was given. Otherwise that limit is derived from the memory budget.
+    pub(crate) has_connection_limit: bool,
+    /// How much this node is preferred as the leader.
+    pub(crate) priority: u32,
+    pub(crate) query_log: Option<QueryLogConfig>,
+    /// How many times a queued batch is retried; `None` is no limit.
+    pub(crate) queue_retries: Option<u64>,
+    /// The user in the `-auth` file as whom this node makes the calls of change data capture to
+    /// other nodes.
+    pub(crate) cdc_as: Option<String>,
+}
+
+/// The three `-http-socket` flags.
+#[derive(Clone, Debug)]
+pub(crate) struct SocketFlags {
+    pub(crate) path: PathBuf,
+    /// The permission bits of the socket file.
+    pub(crate) mode: u32,
+    /// The user that the socket's clients act as, unless they log in.
+    pub(crate) user: Option<String>,
+}
+
+impl SocketFlags {
+    fn new(values: &FlagValues) -> Result<Option<Self>, Failure> {
+        let (path, user) = (values.optional("http-socket"), values.optional("http-socket-user"));
+        let mode = u32::from_str_radix(values.text("http-socket-mode"), 8).ok();
+        let mode = mode.filter(|mode| *mode <= 0o777);
+        let mode =
+            mode.ok_or_else(|| fatal("-http-socket-mode must be three octal digits, such as 660"))?;
+        if path.is_none() && (user.is_some() || values.is_given("http-socket-mode")) {
+            return Err(fatal("-http-socket-mode and -http-socket-user need -http-socket"));
+        }
+        Ok(path.map(|path| Self { path, mode, user }))
+    }
 }
 
 /// When a checkpoint is due.
@@ -233,6 +276,7 @@ impl Config {
         let read = |path: PathBuf| Secret::read(&path, values.text("cluster-secret-also"));
         let cluster = cluster(values, values.optional("cluster-secret").map(read).transpose()?);
         let notices = notices(values, &addresses);
+        let query_log: Option<String> = values.optional("query-log");
         let allowed_hosts = rules::join_list(values.text("http-allow-host"));
         Ok(Self {
             folder: data_dir,
@@ -257,12 +301,7 @@ impl Config {
                 apply: values.span("raft-apply-timeout").if_positive(),
             },
             cluster,
-            queue: Queue {
-                capacity: size(values.int("write-queue-capacity")),
-                batch_size: size(values.int("write-queue-batch-size")),
-                timeout: values.span("write-queue-timeout").or_zero(),
-                transaction: values.switch("write-queue-tx"),
-            },
+            queue: queue(values),
             backup: BackupLimits {
                 wal_bytes_max: values.count("backup-wal-max"),
                 age_max: values.span("backup-age-max").if_positive(),
@@ -292,7 +331,24 @@ impl Config {
             auto_backup: values.optional("auto-backup"),
             auto_restore: values.optional("auto-restore"),
             notices,
+            socket: SocketFlags::new(values)?,
+            named: named::named_values(values),
+            memory_bytes_max: values.limit("memory-max"),
+            has_connection_limit: values.is_given("http-max-conns"),
+            priority: u32::try_from(values.int("raft-priority")).unwrap_or(u32::MAX),
+            query_log: query_log.as_deref().map(QueryLogConfig::read).transpose()?,
+            queue_retries: u64::try_from(values.int("write-queue-retry")).ok(),
+            cdc_as: values.optional("cdc-as"),
         })
+    }
+}
+
+fn queue(values: &FlagValues) -> Queue {
+    Queue {
+        capacity: size(values.int("write-queue-capacity")),
+        batch_size: size(values.int("write-queue-batch-size")),
+        timeout: values.span("write-queue-timeout").or_zero(),
+        transaction: values.switch("write-queue-tx"),
     }
 }
 

@@ -190,9 +190,8 @@ impl Fields {
     }
 }
 
-/// Rewrites units such as `7d` and `10MB` in the given fields of an object that other nodes will
-/// read, because release 0.5.0 refuses them. A value that this release accepts stays unchanged, so
-/// that it still compares as equal.
+/// Rewrites units such as `7d` and `10MB` in the given fields of an object, as release 0.7.0 did
+/// before it stored the object. A file must still compare as equal to what was stored from it.
 pub(crate) fn use_older_units(object: &mut Value, times: &[&str], sizes: &[&str]) {
     for (name, value) in object.as_object_mut().into_iter().flatten() {
         let is_among = |names: &[&str]| names.iter().any(|field| field.eq_ignore_ascii_case(name));

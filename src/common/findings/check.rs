@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AcceptedFindings, Finding, FindingKind, Probe, Tone};
 
-/// The response body of `/doctor`. Release 0.5.0 sends neither notes nor acceptances.
+/// The response body of `/doctor`.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct DoctorReport {
     pub(crate) ok: bool,
@@ -19,9 +19,7 @@ pub(crate) struct DoctorReport {
     pub(crate) tone: Tone,
     pub(crate) title: String,
     pub(crate) problems: Vec<ListedFinding>,
-    #[serde(default)]
     pub(crate) notes: Vec<ListedFinding>,
-    #[serde(default)]
     pub(crate) accepted: Vec<ListedAcceptance>,
     pub(crate) checks: Vec<HealthCheck>,
     /// The check of each member, by node id.
@@ -65,12 +63,10 @@ pub(crate) enum FindingLevel {
     Accepted,
 }
 
-/// A finding as listed by `/doctor`. Release 0.5.0 sends no id and no kind.
+/// A finding as listed by `/doctor`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ListedFinding {
-    #[serde(default)]
     pub(crate) id: String,
-    #[serde(default = "unknown_kind")]
     pub(crate) kind: FindingKind,
     #[serde(skip)]
     pub(crate) level: FindingLevel,
@@ -85,12 +81,7 @@ pub(crate) struct ListedFinding {
     /// The probes that this finding makes fail.
     #[serde(skip_deserializing)]
     fails: &'static [Probe],
-    #[serde(default)]
     pub(crate) can_accept: bool,
-}
-
-fn unknown_kind() -> FindingKind {
-    FindingKind::Unknown
 }
 
 impl HealthCheck {
@@ -153,22 +144,5 @@ impl FindingLevel {
             Self::Note => "note",
             Self::Accepted => "accepted",
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_report_from_release_0_5_0_is_parsed() {
-        let problem = json!({"check": "Majority", "tone": "bad", "state": "lost", "text": "so", "fix": "thus"});
-        let check = json!({"name": "Majority", "tone": "bad", "state": "lost", "detail": "", "problems": [problem]});
-        let body = json!({"ok": false, "tone": "bad", "title": "There is no leader",
-            "problems": [problem], "checks": [check], "members": {"1": check}});
-        let DoctorReport { problems, .. } = DoctorReport::deserialize(body).unwrap();
-        assert_eq!((problems[0].fix.as_str(), problems[0].can_accept), ("thus", false));
     }
 }

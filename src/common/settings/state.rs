@@ -53,8 +53,10 @@ pub(crate) struct ClusterState {
 }
 
 /// The payload of an entry that changes the state.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StateChange {
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+// The records may hold secrets.
+#[debug("change to version {version} of {:?}", records.keys())]
+pub struct StateChange {
     /// The versions of the state after the change.
     version: u64,
     settings_version: u64,
@@ -75,8 +77,7 @@ impl ClusterState {
         self.records.keys().any(|key| is_setting(key))
     }
 
-    /// Whether the state has ever been changed. From the first change on, all members support the
-    /// cluster state.
+    /// Whether the state has ever been changed.
     pub(crate) fn has_begun(&self) -> bool {
         self.version > 0
     }

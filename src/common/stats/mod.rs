@@ -36,7 +36,7 @@ pub fn add(stat: Stat, n: u64) {
 }
 
 /// The number of writes that this node has run as leader, and their total time in microseconds.
-/// They are not in `TABLE`, the list of counters, because that is part of the released interface.
+/// They are not in `TABLE`, the list of counters, because `/metrics` shows all of those.
 static WRITES: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
 /// Returns the number of writes and their total time in microseconds.
@@ -52,18 +52,6 @@ pub(crate) fn timed_write<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<
         WRITES[0].fetch_add(1, Ordering::Relaxed);
         WRITES[1].fetch_add(micros, Ordering::Relaxed);
     })
-}
-
-/// Bytes written to the undo log. This counter belongs to the group [`WRITTEN`], and is not in
-/// `TABLE` for the same reason as `WRITES`.
-static WRITTEN_UNDO_LOG: AtomicU64 = AtomicU64::new(0);
-
-pub(crate) fn add_written_undo_log(bytes: u64) {
-    WRITTEN_UNDO_LOG.fetch_add(bytes, Ordering::Relaxed);
-}
-
-pub(crate) fn written_undo_log() -> u64 {
-    WRITTEN_UNDO_LOG.load(Ordering::Relaxed)
 }
 
 /// Sets a gauge.

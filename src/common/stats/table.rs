@@ -293,6 +293,8 @@ counters! {
         WrittenTemporary = "temporary",
         /// Bytes written to small metadata files, in whole blocks.
         WrittenOther = "other",
+        /// Bytes written to the undo log.
+        WrittenUndoLog = "past",
     }
     "transport" {
         /// Small messages sent to other nodes.

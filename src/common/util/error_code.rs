@@ -45,7 +45,6 @@ pub(crate) const MEMORY_LIMIT: &str = "this needs more memory than the node has 
 pub(crate) const MEMORY_BUSY: &str =
     "other requests kept the node's memory for too long: try again, or raise -memory-max";
 pub(crate) const KILLED: &str = "was killed on request";
-pub(crate) const NOT_UPGRADED: &str = "upgraded from release 0.1.0";
 
 /// rqlite's error if a node knows of no leader.
 pub(crate) const NO_LEADER: &str = "leader not found";
@@ -66,10 +65,9 @@ const UNKNOWN: [&str; 3] = ["leadership lost", "timed out enqueuing", "context d
 /// Each code with its value in [`HEADER`] and its phrases, in the order of `ErrorCode`. The first
 /// match wins. Current servers send the header for a lost session, so those phrases are needed only
 /// for older servers.
-const CODES: [(ErrorCode, &str, &[&str]); 8] = [
+const CODES: [(ErrorCode, &str, &[&str]); 7] = [
     (ErrorCode::MemoryLimit, "memory-limit", &[MEMORY_LIMIT]),
     (ErrorCode::MemoryBusy, "memory-busy", &[MEMORY_BUSY]),
-    (ErrorCode::NotUpgraded, "not-upgraded", &[NOT_UPGRADED]),
     (ErrorCode::TemporaryTablesLost, "temporary-tables-lost", &["temporary tables are lost"]),
     (ErrorCode::SessionLost, "session-lost", &["does not have the session", "this baton"]),
     (ErrorCode::Killed, "killed", &[KILLED]),
@@ -84,8 +82,6 @@ pub enum ErrorCode {
     MemoryLimit,
     /// Other requests hold the memory, so a retry may succeed.
     MemoryBusy,
-    /// The request cannot run while a member has release 0.1.0.
-    NotUpgraded,
     /// Like `SessionLost`, for a session that had temporary tables.
     TemporaryTablesLost,
     /// The server does not accept the baton (the session's token), so the client must begin a new

@@ -14,9 +14,10 @@ use rusqlite::Connection;
 use super::checkpoint::Marked;
 use super::checksum::DatabaseChecksum;
 use super::mark::{self, Mark, MarkError, NAME_SUFFIX, Stamp, Standing, State, number_in};
-use super::{spare_mark, sums_table, verify, wal, wal_index};
+use super::{spare_mark, sums_table, wal, wal_index};
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
+use crate::migrate;
 use crate::replication::storage::durable;
 
 /// Size of a newly created database: one empty page.
@@ -113,7 +114,7 @@ pub(crate) fn examine(dir: &Path) -> Result<Marked, RecoveryError> {
     } else {
         checked?;
     }
-    let is_older = verify::is_from_older_release(dir);
+    let is_older = migrate::page_sums::is_old_directory(dir);
     let mut marked = Marked::with_checksum(dir.to_owned(), mark, checksum);
     if is_older {
         // The page checksums have just been converted to the current format, so the next start will
@@ -315,7 +316,7 @@ fn identify_state(
 ) -> Result<Option<(Mark, Option<DatabaseChecksum>)>, RecoveryError> {
     let database = mark.path(dir);
     // In a directory from an older release, only the page checksums can verify the file.
-    let mut sums = sums_table::read_version_1(dir).unwrap_or_default().into_iter();
+    let mut sums = migrate::page_sums::read(dir).unwrap_or_default().into_iter();
     let mut matches_sums = true;
     let checksum = DatabaseChecksum::compute(&database, |_, sum| {
         matches_sums &= sums.next() == Some(Some(sum));

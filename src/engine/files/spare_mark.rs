@@ -16,7 +16,7 @@ use crate::common::os::fs::{self, File};
 use crate::common::stats::{self, Stat};
 use crate::replication::storage::durable;
 
-pub(super) const NAME: &str = "mark.spare";
+pub(crate) const NAME: &str = "mark.spare";
 
 /// Replaces the file's content with the record `mark`. If that fails, the file is removed, because
 /// an outdated copy must not remain.

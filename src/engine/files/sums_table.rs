@@ -10,10 +10,6 @@
 //! | 0 | the line `{"page_bytes":4096,"version":2}` |
 //! | 4096 | a copy of page 1, which differs from node to node |
 //! | after page 1 | for each page its CRC32C, XOR that of a page of zeros; little-endian |
-//!
-//! Version 1 has the line `{"version":1,"mark":123,"pages":2}`, the CRC32C of each page or 0 if it
-//! is unknown, and the CRC32C of all that. It is valid only while the CRC32C of the file `mark`
-//! equals the field of that name.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,14 +21,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::checksum::{self, DatabaseChecksum, read_or_zero};
-use super::mark;
 use super::wal::FrameSummary;
 use crate::common::memory;
-use crate::common::os::fs::{self, File};
+use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 
 /// The file's name.
-pub(super) const NAME: &str = "sums";
+pub(crate) const NAME: &str = "sums";
 
 /// Version of the format.
 const VERSION: u64 = 2;
@@ -50,19 +45,14 @@ const GAP_BLOCKS_MAX: usize = 4;
 const CACHED_BYTES_MAX: usize = 8 << 20;
 
 /// The first line of the file.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct SumsHeader {
     version: u64,
     page_bytes: Option<u32>,
-    /// Only version 1 has `mark` and `pages`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mark: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pages: Option<usize>,
 }
 
 #[derive(Debug)]
-pub(super) struct SumsTable {
+pub(crate) struct SumsTable {
     /// `None` if the disk has no space for the file. All checksums are then kept in memory.
     file: Option<Arc<File>>,
     page_bytes: u32,
@@ -97,10 +87,10 @@ impl SumsTable {
     }
 
     /// Opens a saved table, which the caller must still verify.
-    pub(super) fn open(path: &Path) -> Option<Self> {
+    pub(crate) fn open(path: &Path) -> Option<Self> {
         let mut head = [0; BLOCK_BYTES];
         File::open(path).ok()?.read_exact_at(&mut head, 0).ok()?;
-        let (line, _) = first_line(&head).filter(|(line, _)| line.version == VERSION)?;
+        let line = first_line(&head).filter(|line| line.version == VERSION)?;
         let is_valid = |bytes: &u32| bytes.is_power_of_two() && (512..=65_536).contains(bytes);
         Self::open_as(path, line.page_bytes.filter(is_valid)?)
     }
@@ -110,7 +100,7 @@ impl SumsTable {
         let file = File::options().read(true).write(true).open(path).ok()?;
         let mut head = [0; BLOCK_BYTES];
         file.read_exact_at(&mut head, 0).ok()?;
-        if first_line(&head).is_some_and(|(line, _)| line.version == 1) {
+        if first_line(&head).is_some_and(|line| line.version == 1) {
             return None;
         }
         let length = file.metadata().ok()?.len();
@@ -146,7 +136,7 @@ impl SumsTable {
         Ok(entry ^ self.empty)
     }
 
-    pub(super) fn set(&mut self, page: u32, sum: u32) -> io::Result<()> {
+    pub(crate) fn set(&mut self, page: u32, sum: u32) -> io::Result<()> {
         let (index, entry) = (page as usize - 1, sum ^ self.empty);
         if index >= self.cached_max {
             return self.write(&entry.to_le_bytes(), self.offset(index));
@@ -209,7 +199,7 @@ impl SumsTable {
         }
         if !self.is_page_one_saved {
             let page_bytes = Some(self.page_bytes);
-            let line = json!(SumsHeader { version: VERSION, page_bytes, ..SumsHeader::default() });
+            let line = json!(SumsHeader { version: VERSION, page_bytes });
             let mut head = format!("{line}\n").into_bytes();
             head.resize(BLOCK_BYTES, 0);
             head.extend(&self.page_one);
@@ -253,27 +243,9 @@ impl SumsTable {
     }
 }
 
-/// Reads the checksums from a version 1 file, if it is intact and belongs to the checkpoint record
-/// in `dir`. An unknown checksum is `None`.
-pub(super) fn read_version_1(dir: &Path) -> Option<Vec<Option<u32>>> {
-    let mut head = [0; BLOCK_BYTES];
-    read_or_zero(&File::open(dir.join(NAME)).ok()?, 0, &mut head).ok()?;
-    let (line, start) = first_line(&head).filter(|(line, _)| line.version == 1)?;
-    let bytes = fs::read(dir.join(NAME)).ok()?;
-    let (content, check) = bytes.split_last_chunk::<4>()?;
-    let (sums, rest) = content.get(start..)?.as_chunks::<4>();
-    let is_valid = crc32c::crc32c(content) == u32::from_le_bytes(*check)
-        && line.pages == Some(sums.len())
-        && rest.is_empty()
-        && line.mark == Some(crc32c::crc32c(&fs::read(dir.join(mark::NAME)).ok()?));
-    let known = |sum: &[u8; 4]| Some(u32::from_le_bytes(*sum)).filter(|sum| *sum != 0);
-    is_valid.then(|| sums.iter().map(known).collect())
-}
-
-/// Parses the first line, and returns it with its length.
-fn first_line(head: &[u8]) -> Option<(SumsHeader, usize)> {
+fn first_line(head: &[u8]) -> Option<SumsHeader> {
     let end = head.iter().position(|byte| *byte == b'\n')?;
-    Some((serde_json::from_slice(&head[..end]).ok()?, end + 1))
+    serde_json::from_slice(&head[..end]).ok()
 }
 
 #[cfg(test)]
@@ -305,26 +277,5 @@ mod tests {
                 (&[9; 512][..], checksum)
             );
         }
-    }
-
-    #[test]
-    fn version_1_is_used_only_if_intact_and_matching_the_mark() {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, mark) = (dir.path().join(NAME), dir.path().join(mark::NAME));
-        fs::write(&mark, "one").unwrap();
-        let line = json!({"version": 1, "mark": crc32c::crc32c(b"one"), "pages": 2});
-        let mut bytes = format!("{line}\n").into_bytes();
-        bytes.extend([10, 0, 0, 0, 0, 0, 0, 0]);
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        for at in 0..bytes.len() {
-            let mut flipped = bytes.clone();
-            flipped[at] ^= 1;
-            fs::write(&path, flipped).unwrap();
-            assert_eq!(read_version_1(dir.path()), None, "byte {at}");
-        }
-        fs::write(&path, &bytes).unwrap();
-        assert_eq!(read_version_1(dir.path()), Some(vec![Some(10), None]));
-        fs::write(&mark, "two").unwrap();
-        assert_eq!(read_version_1(dir.path()), None);
     }
 }

@@ -12,12 +12,12 @@ use super::checksum::{self, DatabaseChecksum, PageId};
 use super::healing::Healer;
 use super::mark::{Mark, State};
 use super::page_sums::{ExpectedSums, PageSums, WalSums};
-use super::spare_mark;
-use super::sums_table::{self, NAME, SumsTable};
+use super::sums_table::{NAME, SumsTable};
 use super::wal::{self, FrameSummary};
-use crate::common::os::fs::{self, File};
+use crate::common::os::fs::File;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::run::connection::PAGE_BYTES;
+use crate::migrate;
 use crate::replication::storage::durable;
 
 /// The checksums of the database state that the checkpoint record describes.
@@ -41,7 +41,7 @@ pub(super) fn load_sums(
     let database = mark.path(dir);
     let expected_checksum =
         if planted(InjectedBug::SumsFromDisk) { None } else { expected_checksum };
-    let is_older = is_from_older_release(dir);
+    let is_older = migrate::page_sums::is_old_directory(dir);
     let (wal, frames) = match mark.state {
         // Recovery has read these frames. If that fails now, the database checksum will not match.
         State::Draining { frames, .. } => read_wal(&database, frames).unwrap_or_default(),
@@ -71,12 +71,6 @@ pub(super) fn load_sums(
     // too.
     let checksum = if is_corrupt { expected_checksum } else { actual };
     VerifiedSums { sums, checksum: checksum.unwrap_or(DatabaseChecksum(0)), marked }
-}
-
-/// Whether release 0.3.0 or earlier wrote the directory. In those releases, a checkpoint by another
-/// program left a wrong database checksum for intact pages.
-pub(super) fn is_from_older_release(dir: &Path) -> bool {
-    !fs::is_present(&dir.join(spare_mark::NAME)) && SumsTable::open(&dir.join(NAME)).is_none()
 }
 
 /// Compares page checksums with the database checksum in a checkpoint record.
@@ -122,7 +116,7 @@ impl SumsVerifier<'_> {
     fn compute(&self, file: Option<File>) -> io::Result<SumsTable> {
         let mut table = read_main(&self.mark.path(self.dir), file)?;
         if !self.matches(&table) && Mark::read(self.dir).is_ok_and(|stored| stored == *self.mark) {
-            add_version_1(&mut table, self.dir)?;
+            migrate::page_sums::copy_into(&mut table, self.dir)?;
         }
         Ok(table)
     }
@@ -162,13 +156,6 @@ fn read_main(database: &Path, mut file: Option<File>) -> io::Result<SumsTable> {
         table.set(number, checksum::sum(page))
     })?;
     Ok(table.unwrap_or_else(|| SumsTable::new(file, PAGE_BYTES)))
-}
-
-/// Overrides computed checksums with those from a version 1 `sums` file, which an older release
-/// computed before any damage that the database has now.
-fn add_version_1(table: &mut SumsTable, dir: &Path) -> io::Result<()> {
-    let mut known = (1..).zip(sums_table::read_version_1(dir).unwrap_or_default());
-    known.try_for_each(|(page, sum)| sum.map_or(Ok(()), |sum| table.set(page, sum)))
 }
 
 fn read_wal(database: &Path, frames: u32) -> io::Result<(WalSums, FrameSummary)> {

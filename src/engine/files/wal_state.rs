@@ -14,9 +14,10 @@ use super::checkpoint::Marked;
 use super::checksum::{self, DatabaseChecksum, PageId};
 use super::mark::{Mark, Standing, State};
 use super::page_sums::PageLocation;
-use super::verify::{self, VerifiedSums};
+use super::verify::VerifiedSums;
 use super::{spare_mark, wal};
 use crate::common::os::fs::File;
+use crate::migrate;
 
 /// What the WAL frames after the checkpoint record contain.
 #[derive(Default)]
@@ -90,7 +91,7 @@ impl UnmarkedFrames {
         let Ok((mark, checksum @ Some(_))) = Mark::read_with_checksum(dir) else {
             return Ok(Self::default());
         };
-        if verify::is_from_older_release(dir) {
+        if migrate::page_sums::is_old_directory(dir) {
             return Ok(Self::default());
         }
         let frames = Self::read(&Marked::with_checksum(dir.to_owned(), mark, checksum))?;

@@ -68,7 +68,7 @@ pub(crate) fn requests(index: u64, body: &[u8]) -> Vec<Vec<LoggedStatement>> {
         Work::Script { .. } => {
             return vec![vec![LoggedStatement { sql: SCRIPT.to_owned(), ..common }]];
         }
-        Work::Read | Work::Begin { .. } => Vec::new(),
+        Work::Read | Work::State(_) | Work::Begin { .. } => Vec::new(),
     };
     let has_records = Command::has_records(body);
     let mut all: Vec<_> =

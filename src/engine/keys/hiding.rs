@@ -67,7 +67,7 @@ fn with_hidden_name(connection: &Connection, sql: &str) -> Result<Option<String>
 /// not a query that may read the schema table, or must not be rewritten.
 fn without_keys(sql: &str) -> Option<String> {
     let may_read = || contains(sql, "qlite_master") || contains(sql, "qlite_schema");
-    // After a restore, the client of 0.4.0 compares the result of `SCHEMA_SQL` with its file.
+    // After a restore, the client compares the result of `SCHEMA_SQL` with its file.
     if StatementClass::from_sql(sql) != StatementClass::Query || !may_read() || sql == SCHEMA_SQL {
         return None;
     }

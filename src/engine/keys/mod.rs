@@ -6,8 +6,8 @@
 //!
 //! | name | when it is used |
 //! |---|---|
-//! | [`HIDDEN`] | once the cluster state (the replicated settings) is enabled |
-//! | [`PLAIN`] | before that, because a node of 0.4.0 may become leader; and in dumps |
+//! | [`HIDDEN`] | from the first write with a key |
+//! | [`PLAIN`] | in dumps and in databases of release 0.4.0, and while a schema object needs it |
 //! | [`SPARE`] | in a dump that has a user's own table with the plain name |
 //!
 //! SQLite refuses to drop or alter the table under its hidden name. A table is recognised as a
@@ -32,7 +32,7 @@ const COLUMNS: &str = "(place INTEGER PRIMARY KEY, user TEXT NOT NULL, key TEXT 
     at INTEGER NOT NULL, request BLOB NOT NULL, answer TEXT NOT NULL, UNIQUE(user, key))";
 
 /// A query for whether the database is empty. It ignores only the hidden name, because all nodes
-/// must agree and a node of 0.4.0 counts a table with the plain name.
+/// must agree and the loads in existing logs must keep their outcome.
 pub(crate) const IS_EMPTY: &str = "SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema \
     WHERE tbl_name IS NOT 'sqlite_quorlite_keys')";
 

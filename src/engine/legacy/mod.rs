@@ -1,8 +1,9 @@
 //! Support for log format 1. Release 0.1.0 logged SQL instead of changed pages, and every node ran
 //! that SQL.
 //!
-//! Old logs must still replay, and a cluster logs SQL during a rolling upgrade from that release.
-//! Code outside this module checks `is_legacy` where its behaviour must differ.
+//! Nothing writes such entries any more, but old logs and archives must still replay. They cannot
+//! be converted at startup, because the last entries of a log may not be committed yet. Code
+//! outside this module checks `is_legacy` where its behaviour must differ.
 //!
 //! | file | purpose |
 //! |---|---|

@@ -5,13 +5,12 @@
 //! *fence*, a number that rises with each acquisition. A *fenced write* checks that number to
 //! verify that its sender still holds the lock.
 //!
-//! Release 0.4.0 kept the locks in a real table, the *stored table*, and so does a cluster that has
-//! not yet enabled the cluster state. The first lock request after it is enabled *moves* the locks:
-//! one log entry copies the stored rows into the state. From then on, a stored table with a column
-//! `fence` is *outdated*, because a fenced write could mistake its rows for the current locks. Only
-//! restoring a backup brings one back. Queries are redirected to the cluster's locks, and no other
-//! SQL may read the outdated table. The next write drops it before running, unless the table
-//! belongs to the user.
+//! Release 0.4.0 kept the locks in a real table, the *stored table*. The first lock request *moves*
+//! the locks: one log entry copies the stored rows into the state. From then on, a stored table
+//! with a column `fence` is *outdated*, because a fenced write could mistake its rows for the
+//! current locks. Only restoring a backup brings one back. Queries are redirected to the cluster's
+//! locks, and no other SQL may read the outdated table. The next write drops it before running,
+//! unless the table belongs to the user.
 //!
 //! | file | purpose |
 //! |---|---|

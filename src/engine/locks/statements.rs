@@ -52,7 +52,7 @@ impl Executor<'_> {
                 self.has_outdated_locks()?
             }
         };
-        // After a restore, the client of 0.4.0 compares the result of `count_sql` with its file.
+        // After a restore, the client compares the result of `count_sql` with its file.
         let is_outdated = is_stored && *sql != count_sql(NAME);
         self.authorizer.outdated_locks.set(is_outdated);
         let redirected =

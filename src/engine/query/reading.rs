@@ -73,13 +73,13 @@ impl Reading {
                 let mut sink =
                     StreamingSink::new(receiver, &reader.cancel, options.result_bytes_max);
                 reader.authorizer.take_code();
-                let outcome = reader.outcome(options, |run| {
+                let mut outcome = reader.outcome(options, |run| {
                     let typed =
                         options.is_untyped.then(|| run.with_types(statement)).transpose()?;
                     run.execute_into(typed.as_ref().unwrap_or(statement), &mut sink)
                 })?;
                 if matches!(outcome.result, StatementResult::Failed(_)) {
-                    receiver.result_code(reader.authorizer.take_code());
+                    outcome.code = Some(reader.authorizer.take_code());
                 }
                 if receiver.end(outcome) && !send_buffered(receiver, &reader.cancel) {
                     return Err(reader.cancel.interrupted().err().unwrap_or(ReadError::Gone));
@@ -164,7 +164,7 @@ impl ReadConnection {
             Err(ExecError::Interrupted) => StatementResult::Failed(self.cancel.interrupted()?),
             Err(stop) => return Err(stop.into_fault().into()),
         };
-        Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
+        Ok(Outcome::new(result, Some(started.elapsed().as_secs_f64())))
     }
 
     /// Runs an internal statement uncached. Otherwise an identical user query would reuse it and

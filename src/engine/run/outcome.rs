@@ -14,6 +14,15 @@ pub struct Outcome<R = Rows> {
     pub result: StatementResult<R>,
     /// How long the statement took, or `None` if it never ran.
     pub seconds: Option<f64>,
+    /// SQLite's extended result code, if the statement has failed and its code is known.
+    pub code: Option<i32>,
+}
+
+impl<R> Outcome<R> {
+    /// An outcome without a result code.
+    pub(crate) fn new(result: StatementResult<R>, seconds: Option<f64>) -> Self {
+        Self { result, seconds, code: None }
+    }
 }
 
 impl Outcome {
@@ -131,7 +140,6 @@ pub trait Row {
 
     /// Returns the stored bytes of a text, which need not be UTF-8. Returns `None` for other types,
     /// and for a buffered row, which no longer has them.
-    #[doc(hidden)]
     fn text_bytes(&self, _column: usize) -> Option<&[u8]> {
         None
     }
@@ -149,14 +157,9 @@ pub trait Receiver {
     fn row(&mut self, row: &dyn Row) -> bool;
 
     /// Receives a row that is too large to buffer, and sends it as `send` does.
-    #[doc(hidden)]
     fn large_row(&mut self, row: &dyn Row, is_wanted: &dyn Fn() -> bool) -> bool {
         !self.row(row) || self.send(is_wanted)
     }
-
-    /// Receives SQLite's extended result code, before the outcome of a statement that has failed.
-    #[doc(hidden)]
-    fn result_code(&mut self, _code: i32) {}
 
     /// Receives a statement's outcome, which may be a failure even after some rows. Returns true if
     /// the buffer should be sent.

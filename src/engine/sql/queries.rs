@@ -1,6 +1,6 @@
 //! The queries with which the client compares a file with the live database, for example after a
-//! restore. The server recognises these queries from older clients by their text, so the text must
-//! never change.
+//! restore. The server recognises these queries by their text, so a change would break the client
+//! of the last release.
 
 use crate::engine::export::dump::literal::quote_name;
 

@@ -12,7 +12,8 @@ use super::error::{UndoError, UndoPoint};
 use super::records::UndoView;
 use super::segment::{self, SegmentCut, UndoSegment};
 use super::segment_list::UndoLog;
-use crate::common::{os, stats};
+use crate::common::os;
+use crate::common::stats::{self, Stat};
 use crate::replication::raft::Index;
 use crate::replication::storage::durable::TemporaryPath;
 
@@ -59,7 +60,7 @@ impl UndoLog {
             .create(&path)
             .and_then(|mut file| io::copy(&mut from.take(usable_bytes), &mut file));
         let copied = copied.map_err(UndoError::unavailable)?;
-        stats::add_written_undo_log(copied);
+        stats::add(Stat::WrittenUndoLog, copied);
         if copied == usable_bytes || copied == 0 {
             return Err(UndoError::TooOld { oldest });
         }

@@ -30,9 +30,10 @@ use super::packing;
 use super::retention::UndoLimits;
 use super::segment::{self, UndoSegment};
 use super::segment_list::{self, OpenReads, UndoLog};
+use crate::common::os;
 use crate::common::os::fs::File;
+use crate::common::stats::{self, Stat};
 use crate::common::util::clock_steps::ClockSteps;
-use crate::common::{os, stats};
 use crate::engine::files::mark::Standing;
 use crate::engine::write::changes::sums;
 
@@ -147,7 +148,7 @@ impl OpenBlock {
         let open = self.file.take().map_or_else(|| self.open_file(log), Ok)?;
         let open = self.file.insert(open);
         open.file.write_all_at(&self.pages, open.offset + at)?;
-        stats::add_written_undo_log(length);
+        stats::add(Stat::WrittenUndoLog, length);
         self.written += length;
         self.pages.clear();
         Ok(open)
@@ -167,7 +168,7 @@ impl OpenBlock {
             (block_span.after(older.map(|segment| segment.span)), *offset..offset + noted);
         let tail = BlockTrailer { span, first: block_span.first.entry, pages }.encode(&entries)?;
         file.write_all_at(&tail, offset + noted)?;
-        stats::add_written_undo_log(tail.len() as u64);
+        stats::add(Stat::WrittenUndoLog, tail.len() as u64);
         let bytes = offset + noted + tail.len() as u64;
         list.segments.push(UndoSegment { path: Arc::clone(path), bytes, span });
         list.end = Some(span.end);

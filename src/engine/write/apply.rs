@@ -19,7 +19,6 @@ use rusqlite::config::DbConfig;
 use super::calls::{ActiveSession, CallResult, SessionCall};
 use super::destination::WriteDestination;
 use super::idempotency::IdempotencyKey;
-use super::report::{RequestReport, ResultCodes};
 use super::size_limit::SizeLimit;
 use crate::common::{memory, os};
 use crate::engine::run::authorizer::ConnectionMode;
@@ -60,14 +59,24 @@ pub struct Task<'a> {
     pub batch: &'a Batch,
 }
 
+/// The options of a client's request that its log entry does not hold.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClientOptions {
+    /// The value to which the request sets the cluster's setting `fk`. The request consists of the
+    /// corresponding pragma, which makes it run alone and shows the change in the history.
+    pub(crate) new_foreign_keys: Option<bool>,
+    /// Whether the request ends at its first error, even outside a transaction.
+    pub(crate) stops_on_error: bool,
+}
+
 /// A request of any kind.
 #[derive(Clone, Copy)]
 pub(crate) enum DraftRequest<'a> {
-    /// An ordinary request, the report for the writer to fill in, and the handle through which it
+    /// An ordinary request, its options if a client has sent it, and the handle through which it
     /// can be killed.
-    Batch(Task<'a>, Option<&'a RequestReport>, &'a CurrentWork),
-    /// A request with an idempotency key, and the name that the table of keys should have.
-    Keyed(Task<'a>, &'a IdempotencyKey, &'static str, Option<&'a RequestReport>, &'a CurrentWork),
+    Batch(Task<'a>, Option<ClientOptions>, &'a CurrentWork),
+    /// A request with an idempotency key.
+    Keyed(Task<'a>, &'a IdempotencyKey, Option<ClientOptions>, &'a CurrentWork),
     /// A part of a session's batch.
     Call(Stamp, &'a SessionCall, &'a CurrentWork),
 }
@@ -127,8 +136,6 @@ pub struct Applier {
     pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
     /// Set while a request without `transaction` runs alone.
     pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
-    /// The result codes of the request that runs alone.
-    pub(super) codes: ResultCodes,
     pub(super) session: ActiveSession,
     /// What each SQL text of the running request has done, for the record in its log entry.
     pub(super) effects: RefCell<RequestEffects>,
@@ -176,7 +183,6 @@ impl Applier {
             session_foreign_keys: None,
             keys: None,
             uncommitted: None,
-            codes: ResultCodes::new(),
             session: ActiveSession::default(),
             effects: RefCell::default(),
             buffered_bytes: Cell::new(0),
@@ -228,16 +234,16 @@ impl Applier {
     pub(super) fn run_alone(
         &mut self,
         task: &Task<'_>,
-        report: Option<&RequestReport>,
+        client: Option<ClientOptions>,
     ) -> Result<CommittedGroup, Fault> {
         self.limit_growth(task.stamp)?;
         self.start(task.stamp);
         self.reset_changes()?;
-        self.unset_counters(report);
+        self.unset_counters(client);
         let result = if task.batch.transaction {
             self.run_atomically(task.batch)
         } else {
-            self.run_separately(task.batch, report.is_some_and(|report| report.stops_on_error))
+            self.run_separately(task.batch, client.is_some_and(|client| client.stops_on_error))
         };
         let is_bulk = self.is_bulk();
         self.writer.counters.set_origins(CounterOrigins::default());
@@ -312,7 +318,7 @@ impl Applier {
             Err(stop @ (ExecError::TransactionLost(_) | ExecError::Fault(_))) => return Err(stop),
         };
         self.note_rows(&statement.sql, total);
-        let outcome = Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) };
+        let outcome = Outcome::new(result, Some(started.elapsed().as_secs_f64()));
         self.end_text(statement, !has_failed(&outcome));
         memory::keep(outcome.bytes()).map_err(|short| ExecError::Fault(Fault::short_of(short)))?;
         Ok(outcome)

@@ -48,14 +48,17 @@ impl Applier {
             let count = requests.iter().zip(&*runs_alone).take_while(shares).count();
             if count <= 1 {
                 running::write_for(requests[0].work());
-                return match requests[0] {
-                    DraftRequest::Batch(task, report, _) => {
-                        self.reporting(report, |applier| applier.run_alone(&task, report))
+                let (mut committed, client) = match requests[0] {
+                    DraftRequest::Batch(task, client, _) => {
+                        (self.run_alone(&task, client)?, client)
                     }
-                    DraftRequest::Keyed(task, key, table, report, _) => self
-                        .reporting(report, |applier| applier.run_once(&task, key, table, report)),
-                    DraftRequest::Call(stamp, call, _) => self.call(call, stamp),
+                    DraftRequest::Keyed(task, key, client, _) => {
+                        (self.run_once(&task, key, client)?, client)
+                    }
+                    DraftRequest::Call(stamp, call, _) => return self.call(call, stamp),
                 };
+                self.complete(client, &mut committed.applied[0])?;
+                return Ok(committed);
             }
             // A replay of legacy SQL entries cannot discard spilled pages after a rollback, so it
             // keeps the large page cache.
@@ -138,8 +141,8 @@ impl Applier {
                 _ => INSTRUCTIONS_MAX,
             };
             let outcomes = match *request {
-                DraftRequest::Batch(Task { batch, .. }, report, _) => {
-                    self.unset_counters(report);
+                DraftRequest::Batch(Task { batch, .. }, client, _) => {
+                    self.unset_counters(client);
                     let outcomes =
                         self.shared_batch(batch, limit(batch.instructions_max), position == 0)?;
                     self.writer.counters.set_origins(CounterOrigins::default());

@@ -15,8 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Applied, Applier, CommittedGroup, Task};
-use super::report::RequestReport;
+use super::apply::{Applied, Applier, ClientOptions, CommittedGroup, Task};
 use crate::common::os;
 use crate::engine::keys::{self, gathering};
 use crate::engine::run::fault::{self, Fault, FaultKind};
@@ -127,8 +126,7 @@ impl Applier {
         &mut self,
         task: &Task<'_>,
         key: &IdempotencyKey,
-        table: &'static str,
-        report: Option<&RequestReport>,
+        client: Option<ClientOptions>,
     ) -> Result<CommittedGroup, Fault> {
         let now = task.stamp.unix_milliseconds / 1000;
         self.start(task.stamp);
@@ -144,10 +142,10 @@ impl Applier {
                 ..CommittedGroup::default()
             });
         }
-        let committed = self.run_alone(task, report)?;
+        let committed = self.run_alone(task, client)?;
         let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
         let skip_reason = match encode(outcomes) {
-            Some(answer) => self.store_key(key, table, now, &answer)?,
+            Some(answer) => self.store_key(key, now, &answer)?,
             None => Some(SkipReason::AnswerTooLarge),
         };
         let Some(skip_reason) = skip_reason else { return Ok(committed) };
@@ -158,7 +156,6 @@ impl Applier {
     fn store_key(
         &mut self,
         key: &IdempotencyKey,
-        table: &'static str,
         now: i64,
         answer: &str,
     ) -> Result<Option<SkipReason>, Fault> {
@@ -169,7 +166,7 @@ impl Applier {
         let connection = &self.writer.connection;
         let slots = i64::try_from(answer.len().div_ceil(SLOT_BYTES)).unwrap_or(SLOTS_MAX);
         let keep = || {
-            let table = self.gather_keys(table)?;
+            let table = self.gather_keys(keys::HIDDEN)?;
             let old = (EXPIRED_PER_INSERT.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
             prepare(connection, FORGET, table)?.execute(old)?;
             let row = (slots, &key.user, &key.name, now, key.request, answer);
@@ -181,8 +178,8 @@ impl Applier {
         self.clean_up().map(|()| skip_reason)
     }
 
-    /// Moves the keys back to the plain table name after a dump was loaded, because a node of
-    /// release 0.4.0 may become leader.
+    /// Moves the keys back to the plain table name after a dump was loaded, if they had that name
+    /// before.
     pub(super) fn end_dump(&self) -> rusqlite::Result<()> {
         let connection = &self.writer.connection;
         if connection.dump.take().has_taken_plain_name && !keys::tables(connection)?.is_empty() {
@@ -312,7 +309,7 @@ fn decode(answer: &str) -> Option<Vec<Outcome>> {
                 StatementResult::Rows(Rows { columns, declared: types, values, ..Rows::default() })
             }
         };
-        Some(Outcome { result, seconds: None })
+        Some(Outcome::new(result, None))
     };
     serde_json::from_str::<Vec<StoredResult>>(answer).ok()?.into_iter().map(outcome).collect()
 }
@@ -343,7 +340,7 @@ mod tests {
             StatementResult::Failed("no such table".to_owned()),
             StatementResult::Rows(rows),
         ];
-        let outcomes = outcomes.map(|result| Outcome { result, seconds: None });
+        let outcomes = outcomes.map(|result| Outcome::new(result, None));
         assert_eq!(decode(&encode(outcomes.iter()).unwrap()).unwrap(), outcomes);
         assert_eq!(decode(r#"[{"columns":[],"types":[],"values":[1]}]"#), None);
     }

@@ -23,7 +23,6 @@ mod page_writer;
 pub(crate) mod patched_file;
 pub(super) mod prepared;
 pub(crate) mod redact;
-pub(crate) mod report;
 mod resize;
 mod script;
 pub(super) mod size_limit;

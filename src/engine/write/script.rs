@@ -103,7 +103,7 @@ impl Applier {
         let is_refused = existing == ExistingTables::Refuse
             && self.as_trusted(has_user_tables).map_err(|error| Fault::from_sqlite(&error))?;
         let failed = || StatementResult::Failed(HAS_TABLES.to_owned());
-        Ok(is_refused.then(|| Outcome { result: failed(), seconds: None }))
+        Ok(is_refused.then(|| Outcome::new(failed(), None)))
     }
 
     /// Like `apply_script`, but leaves the connection unfit for another request.
@@ -135,7 +135,7 @@ impl Applier {
             }
             Err(stop) => return Err(stop.into_fault()),
         };
-        Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
+        Ok(Outcome::new(result, Some(started.elapsed().as_secs_f64())))
     }
 
     fn script(

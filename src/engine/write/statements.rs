@@ -11,9 +11,7 @@ use std::cell::RefCell;
 
 use rusqlite::ffi;
 
-use super::apply::{Applier, CommittedGroup, has_failed};
-use super::report::RequestReport;
-use crate::common::os;
+use super::apply::{Applied, Applier, ClientOptions, has_failed};
 use crate::engine::run::counters::UNSET_COUNTERS;
 use crate::engine::run::execute::ExecError;
 use crate::engine::run::fault::{self, Fault};
@@ -29,47 +27,41 @@ const ROLLED_BACK: &str = "rolled back, because a later statement of its transac
 const NOT_RUN: &str = "not run, because an earlier statement has failed in a transaction";
 
 impl Applier {
-    /// Runs one request by calling `run`, and fills in the request's report.
-    pub(super) fn reporting(
+    /// Completes a request that ran alone: applies its change of the setting `fk`, and gives each
+    /// failure a result code.
+    pub(super) fn complete(
         &mut self,
-        report: Option<&RequestReport>,
-        run: impl FnOnce(&mut Self) -> Result<CommittedGroup, Fault>,
-    ) -> Result<CommittedGroup, Fault> {
-        let committed = run(self);
-        let mut codes = std::mem::take(&mut self.codes);
-        let Some(report) = report else { return committed };
-        let mut committed = committed?;
-        let applied = &mut committed.applied[0];
+        client: Option<ClientOptions>,
+        applied: &mut Applied,
+    ) -> Result<(), Fault> {
+        let Some(client) = client else { return Ok(()) };
         // A repeated request with an idempotency key has no outcomes.
-        if let Some(is_on) = report.new_foreign_keys
+        if let Some(is_on) = client.new_foreign_keys
             && applied.outcomes.last().is_some_and(|outcome| !has_failed(outcome))
         {
             self.enforce_foreign_keys(is_on)?;
             (self.foreign_keys, applied.foreign_keys) = (is_on, is_on);
         }
-        for (position, _) in
-            applied.outcomes.iter().enumerate().filter(|(_, outcome)| has_failed(outcome))
-        {
+        for outcome in applied.outcomes.iter_mut().filter(|outcome| has_failed(outcome)) {
             // A failed statement without its own error code was rolled back or not run.
-            codes.entry(position).or_insert(ffi::SQLITE_ABORT);
+            outcome.code.get_or_insert(ffi::SQLITE_ABORT);
         }
-        *os::lock(&report.codes) = codes;
-        Ok(committed)
+        Ok(())
     }
 
-    /// Makes the counters of a client's request unset. SQL without a report is replayed or is the
-    /// server's own, and starts at 0.
-    pub(super) fn unset_counters(&self, report: Option<&RequestReport>) {
-        if report.is_some() {
+    /// Makes the counters of a client's request unset. Other SQL is replayed or is the server's
+    /// own, and starts at 0.
+    pub(super) fn unset_counters(&self, client: Option<ClientOptions>) {
+        if client.is_some() {
             self.writer.counters.set_origins(UNSET_COUNTERS);
         }
     }
 
     /// Runs the statement at `position`, and records its result code if it fails.
-    fn run_at(&mut self, batch: &Batch, position: usize) -> Result<Outcome, ExecError> {
-        let outcome = self.outcome(batch, &batch.statements[position], None)?;
+    fn run_at(&self, batch: &Batch, position: usize) -> Result<Outcome, ExecError> {
+        let mut outcome = self.outcome(batch, &batch.statements[position], None)?;
         if has_failed(&outcome) {
-            self.codes.insert(position, self.writer.authorizer.take_code());
+            outcome.code = Some(self.writer.authorizer.take_code());
         }
         Ok(outcome)
     }
@@ -114,7 +106,7 @@ impl Applier {
                 if !stops_on_error {
                     writes.borrow().fail(&mut outcomes, ROLLED_BACK);
                     let result = StatementResult::Failed(NOT_RUN.to_owned());
-                    outcomes.resize(texts.len(), Outcome { result, seconds: None });
+                    outcomes.resize(texts.len(), Outcome::new(result, None));
                 }
                 break;
             }
@@ -148,8 +140,9 @@ impl Applier {
             self.rollback()?;
             self.effects.get_mut().roll_back();
             self.forget_written();
-            let code = error.sqlite_extended_error_code();
-            self.codes.extend(outcomes.len().checked_sub(1).zip(code));
+            if let Some(last) = outcomes.last_mut() {
+                last.code = error.sqlite_extended_error_code();
+            }
             fail_last(&mut outcomes, &fault::classify(&error)?);
         }
         Ok(outcomes)

@@ -42,13 +42,7 @@ pub(in crate::node) enum ChangeRequest {
         cluster: Option<String>,
         /// Whether a new node may replace an unresponsive member that has the same Raft address.
         may_replace: bool,
-        /// Whether the node's release supports the cluster state (replicated users, settings and
-        /// locks).
-        is_upgraded: bool,
     },
-    /// Records whether the member with the Raft id `node` runs a release that supports the cluster
-    /// state.
-    SetUpgraded { node: String, is_upgraded: bool },
     /// Removes a member. If forced, it does so even if the cluster loses its quorum.
     Remove { id: String, is_forced: bool },
     /// Turns a learner that has caught up into a voter.
@@ -72,17 +66,6 @@ pub(in crate::node) enum NextChange {
 #[error("{0}")]
 pub(in crate::node) struct ChangeRefused(pub(in crate::node) String);
 
-impl ChangeRefused {
-    /// The refusal for a node whose release cannot apply entries that hold pages.
-    pub(in crate::node) fn older_release(member: &Member) -> Self {
-        Self(format!(
-            "node {} runs an older release, which cannot read the log of this cluster: upgrade it \
-             first",
-            member.id
-        ))
-    }
-}
-
 /// How long members may be unreachable before they are reaped (removed automatically). `None`
 /// disables reaping.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,7 +82,7 @@ pub(in crate::node) fn next_change(
     is_responsive: impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     let mut change = match request {
-        ChangeRequest::Join { member, cluster, may_replace, is_upgraded } => {
+        ChangeRequest::Join { member, cluster, may_replace } => {
             if let Some(other) = cluster.as_ref().filter(|name| **name != membership.cluster) {
                 return Err(ChangeRefused(format!(
                     "node {} belongs to cluster {other}, and this is cluster {}: start it with an \
@@ -107,17 +90,7 @@ pub(in crate::node) fn next_change(
                     member.id, membership.cluster
                 )));
             }
-            let mut change =
-                join(membership, member, *may_replace && cluster.is_none(), &is_responsive)?;
-            if let NextChange::Propose(after) = &mut change {
-                after.set_upgraded(&member.node_id(), *is_upgraded);
-            }
-            change
-        }
-        ChangeRequest::SetUpgraded { node, is_upgraded } => {
-            let mut after = membership.clone();
-            after.set_upgraded(node, *is_upgraded);
-            if after == *membership { NextChange::Nothing } else { NextChange::Propose(after) }
+            join(membership, member, *may_replace && cluster.is_none(), &is_responsive)?
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
         ChangeRequest::Promote { id } => promote(membership, id),
@@ -188,9 +161,6 @@ fn join(
     is_responsive: &impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     validate(member)?;
-    if !membership.is_legacy() && !member.writes_pages {
-        return Err(ChangeRefused::older_release(member));
-    }
     let same_address =
         |other: &&Member| other.id != member.id && other.raft_address == member.raft_address;
     let known = membership.members.get(&member.id);
@@ -385,12 +355,7 @@ mod tests {
     }
 
     fn join_request(member: &Member) -> ChangeRequest {
-        ChangeRequest::Join {
-            member: member.clone(),
-            cluster: None,
-            may_replace: true,
-            is_upgraded: true,
-        }
+        ChangeRequest::Join { member: member.clone(), cluster: None, may_replace: true }
     }
 
     #[test]
@@ -453,12 +418,8 @@ mod tests {
             run_to_end(&cluster(&["a", "b", "c", "d"]), &join_request(&member), &heard).0,
             all
         );
-        let returns = ChangeRequest::Join {
-            member,
-            cluster: Some("c".to_owned()),
-            may_replace: true,
-            is_upgraded: true,
-        };
+        let returns =
+            ChangeRequest::Join { member, cluster: Some("c".to_owned()), may_replace: true };
         let steps = |heard| run_to_end(&cluster(&["a", "b", "c"]), &returns, heard).0;
         assert_eq!(steps(&heard), all);
         assert!(steps(&["a/i", "c/i"])[0].contains("which is alive"));
@@ -488,13 +449,11 @@ mod tests {
                 member: member.clone(),
                 cluster: cluster_name,
                 may_replace: true,
-                is_upgraded: true,
             };
             let result = next_change(&cluster(&["a"]), &request, |_| false);
             assert_eq!(result.is_ok(), is_accepted, "{own_cluster:?}: {result:?}");
         }
         for invalid in [
-            Member { writes_pages: false, ..member.clone() },
             Member { incarnation: String::new(), ..member.clone() },
             Member { id: String::new(), ..member.clone() },
             Member { id: "x".repeat(1000), ..member.clone() },

@@ -36,7 +36,6 @@ pub(in crate::node) fn reason(
         ChangeRequest::Remove { is_forced: true, .. } => "the removal was forced".to_owned(),
         ChangeRequest::Remove { .. } if is_external => "its removal was requested".to_owned(),
         ChangeRequest::Remove { .. } => "it has not answered for too long".to_owned(),
-        ChangeRequest::SetUpgraded { .. } => "a node runs another release".to_owned(),
         ChangeRequest::Promote { .. } => "it has caught up".to_owned(),
         ChangeRequest::Assign { is_voter: true, .. } => "its promotion was requested".to_owned(),
         ChangeRequest::Assign { is_voter: false, .. } => "its demotion was requested".to_owned(),
@@ -76,6 +75,14 @@ fn role(member: &Member) -> &'static str {
     } else {
         "a read replica"
     }
+}
+
+/// Explains why the node `id`, whose release is too old, is ignored.
+pub(in crate::node) fn unsupported_release(id: &str) -> String {
+    format!(
+        "node {id} runs a release before 0.7.0 and is ignored. Stop all nodes to upgrade, and \
+         start them again with this release: quorlite help upgrading"
+    )
 }
 
 #[cfg(test)]

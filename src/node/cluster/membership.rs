@@ -54,12 +54,10 @@ pub(in crate::node) struct Membership {
     /// The last takeover, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,
-    /// The members that are known to support the cluster state (replicated users, settings and
-    /// locks). A leader of an older release drops the list.
+    /// All members. A leader of release 0.7.0 changes no users or settings unless they are listed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::node) upgraded: BTreeSet<NodeId>,
-    /// The voters whose Raft messages must carry the history tags that detect forked logs; see
-    /// `raft::forks`. A leader of an older release drops the list.
+    /// All voters, unless a release before 0.7.0 may have been among them when this was written.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::node) tagging: BTreeSet<NodeId>,
     /// The nodes that were removed or replaced, oldest first. The members ignore a takeover by any
@@ -180,26 +178,6 @@ impl Membership {
         Configuration::new(ids(true), ids(false))
     }
 
-    /// Whether a member runs release 0.1.0, which cannot apply changed pages.
-    pub(in crate::node) fn is_legacy(&self) -> bool {
-        self.members.values().any(|member| !member.writes_pages)
-    }
-
-    /// Returns the ids of the members that are not known to support the cluster state. `own_id` is
-    /// the id of the calling node, which does support it.
-    pub(in crate::node) fn not_upgraded(&self, own_id: &str) -> Vec<String> {
-        let is_unknown =
-            |member: &&Member| member.id != own_id && !self.upgraded.contains(&member.node_id());
-        self.members.values().filter(is_unknown).map(|member| member.id.clone()).collect()
-    }
-
-    /// Records whether the member with the Raft id `node` supports the cluster state, and drops
-    /// former members from `upgraded`.
-    pub(in crate::node) fn set_upgraded(&mut self, node: &str, is_upgraded: bool) {
-        let stays = |id: &NodeId| if id == node { is_upgraded } else { self.upgraded.contains(id) };
-        self.upgraded = self.members.values().map(Member::node_id).filter(stays).collect();
-    }
-
     /// The member with this Raft id.
     pub(in crate::node) fn find(&self, node: &str) -> Option<&Member> {
         self.members.values().find(|member| member.node_id() == node)
@@ -210,7 +188,7 @@ impl Membership {
         self.members.values().map(Member::node_id).eq([node])
     }
 
-    /// Whether every voter must send the history tags that detect forked logs.
+    /// Whether every voter was known to send the history tags that detect forked logs.
     pub(in crate::node) fn are_all_voters_tagging(&self) -> bool {
         self.tagging.len() >= self.voters()
     }
@@ -266,7 +244,7 @@ pub struct Member {
     /// Whether it becomes a voter once it has caught up.
     #[serde(rename = "joining", default, skip_serializing_if = "is_default")]
     pub is_joining: bool,
-    /// Whether it understands entries that hold pages: release 0.1.0 does not.
+    /// Set by every release after 0.1.0. Without it, a leader of 0.7.0 logs SQL instead of pages.
     #[serde(rename = "pages", default, skip_serializing_if = "is_default")]
     pub writes_pages: bool,
 }

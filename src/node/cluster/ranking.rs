@@ -54,27 +54,13 @@ pub(in crate::node) struct RankReport {
     pub(in crate::node) priority: u32,
     /// Whether the voter could accept writes as the leader.
     pub(in crate::node) is_fit: bool,
-    /// Whether the voter may have lost log entries or its vote. `is_fit` is then false. Release
-    /// 0.4.0 omits the field.
-    #[serde(default)]
+    /// Whether the voter may have lost log entries or its vote. `is_fit` is then false.
     pub(in crate::node) is_in_doubt: bool,
     pub(in crate::node) applied: Index,
     /// Whether the current leader was elected as a result of this voter's recent `stepdown`.
     pub(in crate::node) has_stepped_down: bool,
     /// Whether the voter can reach all members that the leader listed in its request.
     pub(in crate::node) reaches_all: bool,
-}
-
-impl RankReport {
-    /// The report that is assumed for a release that does not support the `rank` call.
-    pub(in crate::node) const FOR_OLDER_RELEASE: Self = Self {
-        priority: PRIORITY_DEFAULT,
-        is_fit: true,
-        is_in_doubt: false,
-        applied: Index::MAX,
-        has_stepped_down: false,
-        reaches_all: true,
-    };
 }
 
 /// Why a voter should not lead now.
@@ -280,7 +266,14 @@ mod tests {
     use super::*;
 
     fn report(priority: u32) -> RankReport {
-        RankReport { priority, applied: 5, ..RankReport::FOR_OLDER_RELEASE }
+        RankReport {
+            priority,
+            is_fit: true,
+            is_in_doubt: false,
+            applied: 5,
+            has_stepped_down: false,
+            reaches_all: true,
+        }
     }
 
     /// Simulates a leader for up to `timeouts` election timeouts. Returns the chosen successor with
@@ -314,7 +307,7 @@ mod tests {
 
     #[test]
     fn equal_voters_are_asked_once_and_never_take_over() {
-        let voters = [("a", report(1)), ("b", RankReport::FOR_OLDER_RELEASE), ("c", report(0))];
+        let voters = [("a", report(1)), ("b", report(PRIORITY_DEFAULT)), ("c", report(0))];
         assert_eq!(lead(&mut Ranking::default(), 1, &voters, 1000), (None, 3));
         assert_eq!(choice(0, &[("a", report(0))]), None);
     }
@@ -322,7 +315,7 @@ mod tests {
     #[test]
     fn the_eligible_voter_with_the_highest_priority_takes_over() {
         assert_eq!(choice(1, &[("a", report(3)), ("b", report(2))]), Some(("a".into(), 10)));
-        assert_eq!(choice(0, &[("a", RankReport::FOR_OLDER_RELEASE)]), Some(("a".into(), 2)));
+        assert_eq!(choice(0, &[("a", report(PRIORITY_DEFAULT))]), Some(("a".into(), 2)));
         for ineligible in [
             RankReport { is_fit: false, ..report(3) },
             RankReport { applied: 4, ..report(3) },

@@ -5,10 +5,8 @@
 //! each message carries a history tag that identifies its sender's last committed entry.
 //!
 //! When the core finds that a leader does not have this node's committed entries, this module
-//! publishes that fact, and `node::identity` decides what follows from it. The
-//! module also records in the membership which voters send history tags.
+//! publishes that fact, and `node::identity` decides what follows from it.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Consensus;
@@ -17,13 +15,33 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::Standing;
 use crate::engine::files::verdict::CopyVerdict;
 use crate::node::clocks::is_due;
-use crate::node::cluster::membership::{Membership, id_of};
-use crate::replication::raft::{Message, NodeId, Provenance};
+use crate::node::cluster::describe;
+use crate::node::cluster::membership::id_of;
+use crate::replication::raft::{HistoryTag, Message, NodeId, Provenance};
 
 /// Interval between log lines about dropped messages, so that a bad peer cannot fill the disk.
 const LOG_DROPPED_EVERY: Duration = Duration::from_mins(1);
 
 impl Consensus {
+    /// Returns the tag of a peer's message, or `None` if the message must be dropped.
+    ///
+    /// This is the only place that refuses a peer for its release. Releases before 0.7.0 send no
+    /// tags, and every Raft request and response passes here. Such a peer therefore neither leads
+    /// this node nor counts towards its majority.
+    pub(super) fn require_tag(
+        &mut self,
+        from: &NodeId,
+        tag: Option<HistoryTag>,
+    ) -> Option<HistoryTag> {
+        if tag.is_none() {
+            stats::add(Stat::TransportRefused, 1);
+            if self.is_log_line_due() {
+                log::error!("{}", describe::unsupported_release(id_of(from)));
+            }
+        }
+        tag
+    }
+
     /// Whether a message may be passed to the core.
     pub(super) fn admits(
         &mut self,
@@ -37,13 +55,6 @@ impl Consensus {
             self.carry_out_all();
         }
         if !self.core.admit(from, message, provenance) {
-            if self.core.is_outdated(from) && self.is_log_line_due() {
-                log::error!(
-                    "node {} runs an older release than before, as after a restore from a disk \
-                     image. It is ignored until you upgrade it",
-                    id_of(from)
-                );
-            }
             return false;
         }
         if !self.core.is_impossible(from, message) {
@@ -96,28 +107,5 @@ impl Consensus {
         }
         self.shared.ignored_leader.set(leader.cloned());
         self.state.ignored_leader = leader.cloned();
-    }
-
-    /// Returns the value of [`Membership::tagging`] for a new membership. Voters are added to that
-    /// set only once all of them send tags, so that an incomplete upgrade can be rolled back.
-    pub(super) fn tagging_voters(&self, members: &Membership) -> BTreeSet<NodeId> {
-        let voters = members.configuration().voters().clone();
-        let (own_id, recorded) = (self.own_member.node_id(), &self.memberships.latest().tagging);
-        let sends_tags = |id: &NodeId| {
-            *id == own_id || recorded.contains(id) || self.core.sends_tags(id) == Some(true)
-        };
-        if voters.len() > 1 && voters.iter().all(sends_tags) { voters } else { recorded & &voters }
-    }
-
-    /// On a leader, proposes a new membership once all voters have been upgraded to send history
-    /// tags.
-    pub(super) fn record_tagging_voters(&mut self) {
-        let members = self.memberships.latest();
-        if self.core.is_established()
-            && !members.are_all_voters_tagging()
-            && self.tagging_voters(members) != members.tagging
-        {
-            self.propose_members(members.clone(), "all voters identify their leaderships");
-        }
     }
 }

@@ -276,11 +276,7 @@ impl Consensus {
     }
 
     /// Records a voter's report. `None` means that the query failed.
-    pub(super) fn record_report(&mut self, from: &NodeId, mut report: Option<RankReport>) {
-        // An older release does not report its applied index, so cap the value at its match index.
-        if let Some(report) = &mut report {
-            report.applied = report.applied.min(self.core.matched(from).unwrap_or(0));
-        }
+    pub(super) fn record_report(&mut self, from: &NodeId, report: Option<RankReport>) {
         let (own_priority, catch_up_index) = (self.shared.priority(), self.catch_up_index());
         if let Some(reason) =
             self.transfer.ranking.record_report(own_priority, from, report, catch_up_index)

@@ -19,7 +19,6 @@
 //! * `divergence`: a leader that does not have this node's committed entries.
 //! * `page_chain`: detection of page changes that were computed from an outdated database.
 //! * `clock_watch`: steps of the leader's clock.
-//! * `upgrades`: members that run an older release.
 
 mod addresses;
 mod body_transfers;
@@ -33,7 +32,6 @@ mod peers;
 mod proposing;
 mod reconfiguration;
 mod tracking;
-mod upgrades;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -219,7 +217,6 @@ impl Consensus {
         self.check_peers();
         self.changes.tick();
         self.advance_changes();
-        self.record_tagging_voters();
         self.transfer_when_drained();
         self.follow_priorities();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
@@ -231,12 +228,11 @@ impl Consensus {
     fn step(&mut self, event: ConsensusEvent) {
         self.wake_for(&event);
         self.read_shared_state();
-        if matches!(event, ConsensusEvent::Propose(_) | ConsensusEvent::ProposeAsIs(_)) {
+        if matches!(event, ConsensusEvent::Propose(_)) {
             self.watch_clock();
         }
         match event {
             ConsensusEvent::Propose(proposal) => self.propose(proposal),
-            ConsensusEvent::ProposeAsIs(proposal) => self.propose_as_is(proposal),
             ConsensusEvent::Read { reply } => {
                 self.state.next_read += 1;
                 self.state.reads.insert(self.state.next_read, reply);

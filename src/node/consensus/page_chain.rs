@@ -45,7 +45,7 @@ impl PendingPages {
     pub(super) fn record(&mut self, id: EntryId, work: &Work) {
         self.enter_term(id.term);
         let after = match work {
-            Work::Read => return,
+            Work::Read | Work::State(_) => return,
             Work::Pages(pages) => Some(pages.to),
             Work::Batch(_) | Work::Script { .. } | Work::Load { .. } | Work::Begin { .. } => None,
         };

@@ -128,6 +128,7 @@ impl Consensus {
     /// Passes a peer's message to the core.
     pub(super) fn receive(&mut self, incoming: IncomingMessage) {
         let IncomingMessage { from, message, tag, entries, reply } = incoming;
+        let Some(tag) = self.require_tag(&from, tag) else { return };
         let noops = entries.iter().filter(|entry| entry.kind == EntryKind::Noop);
         let noops = noops.map(|noop| (noop.id.index, leadership_in(&noop.body))).collect();
         let provenance = Provenance { tag, noops, snapshot: None };
@@ -164,6 +165,9 @@ impl Consensus {
         snapshot: LeaderSnapshot,
         reply: ReplySlot,
     ) {
+        let Some(tag) = self.require_tag(from, tag) else {
+            return self.notify_writer(WriterMessage::Discard(snapshot.file));
+        };
         let last = snapshot.applied_state.applied;
         let Some(members) = Membership::decode(snapshot.applied_state.membership.as_bytes()) else {
             log::error!("{from} has sent a database without members: it is of another version");
@@ -215,7 +219,7 @@ impl Consensus {
     pub(super) fn start_snapshot(&self, to: &NodeId) {
         let term = self.core.term();
         let tag = self.core.tag_for(to, term, None);
-        self.links.snapshot_tagged(to, term, self.memberships.index(), Some(tag));
+        self.links.snapshot(to, term, self.memberships.index(), tag);
     }
 
     fn record_leader_contact(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
@@ -261,7 +265,7 @@ impl Consensus {
             None => Some(message),
         };
         if let Some(message) = unsent {
-            self.links.send_tagged(to, message, self.memberships.index(), Some(tag));
+            self.links.send(to, message, self.memberships.index(), tag);
         }
     }
 
@@ -275,7 +279,7 @@ impl Consensus {
         let trusted = recent.last().map_or(self.core.durable(), |entry| entry.id.index);
         append.last = append.last.min(trusted).max(append.prev.index);
         let tag = self.core.tag_for(&append.to, append.term, Some(append.prev));
-        self.links.append_tagged(append, recent, self.memberships.index(), Some(tag));
+        self.links.append(append, recent, self.memberships.index(), tag);
     }
 
     /// Publishes the replication progress, advances body transfers, and probes a silent leader.

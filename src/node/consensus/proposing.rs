@@ -65,7 +65,7 @@ impl Consensus {
     }
 
     /// Appends a command to the log without running it first.
-    pub(super) fn propose_as_is(&mut self, mut proposal: Proposal) {
+    fn propose_as_is(&mut self, mut proposal: Proposal) {
         if let ReplyTo::Each(batch) = &proposal.reply
             && batch.required_term.is_some_and(|term| term != self.core.term())
         {
@@ -73,11 +73,6 @@ impl Consensus {
         }
         if proposal.follows().is_some_and(|last| last != self.core.last()) {
             return proposal.refuse(ProposeError::LogHasGrown);
-        }
-        if Command::is_state_change(&proposal.body)
-            && let Err(error) = self.admit_state_change()
-        {
-            return proposal.refuse(error);
         }
         match self.core.propose() {
             Err(refusal) => proposal.refuse(to_propose_error(refusal)),
@@ -153,10 +148,8 @@ impl Consensus {
             }
             NewEntry { entry: Entry { id, kind, body }, is_local: false, waiting: None }
         };
-        // A change of the cluster state is not read-only, because a query can read the locks in it.
         let is_read =
-            new.waiting.as_ref().is_some_and(|reply| matches!(reply.command.work, Work::Read))
-                && !Command::is_state_change(&new.entry.body);
+            new.waiting.as_ref().is_some_and(|reply| matches!(reply.command.work, Work::Read));
         self.state.read_only_tail.record(id.index, is_read || kind == EntryKind::Membership);
         self.peers.keep_recent(&new.entry, self.core.durable());
         new
@@ -274,10 +267,11 @@ mod tests {
     use crate::node::consensus::peers::PeerTracker;
     use crate::node::consensus::reconfiguration::ChangeQueue;
     use crate::node::consensus::tracking::Memberships;
-    use crate::node::legacy;
     use crate::node::messages::{ConsensusEvent, IncomingMessage, WriterMessage};
     use crate::node::peer_requests::{PeerInbox, SnapshotProvider};
-    use crate::replication::raft::{Content, Core, HardState, Head, Message, Payload, Start};
+    use crate::replication::raft::{
+        Content, Core, HardState, Head, HistoryTag, Message, Payload, Start,
+    };
     use crate::replication::storage::{Log, Options};
     use crate::replication::transport::{Links, Own};
 
@@ -291,7 +285,7 @@ mod tests {
             http_address: "localhost:1".to_owned(),
             is_voter: true,
             is_joining: false,
-            writes_pages: false,
+            writes_pages: true,
         };
         let membership = Membership::alone("c".to_owned(), member.clone());
         let core = Core::new(Start {
@@ -359,14 +353,13 @@ mod tests {
         answer
     }
 
-    /// Acts as the writer thread of a legacy cluster, which proposes each request as SQL without
-    /// running it first.
-    fn log_sql(consensus: &mut Consensus, writer_queue: &Receiver<WriterMessage>) {
+    /// Acts as the writer thread, but proposes an empty entry in place of each request.
+    fn run_requests(consensus: &mut Consensus, writer_queue: &Receiver<WriterMessage>) {
         for order in writer_queue.try_iter() {
-            if let WriterMessage::Run(request) = order {
-                consensus.step(ConsensusEvent::ProposeAsIs(
-                    legacy::sql_entry(request, &consensus.shared).unwrap(),
-                ));
+            if let WriterMessage::Run(WriterRequest { reply, bytes, .. }) = order {
+                consensus.shared.remove_in_flight(bytes);
+                let proposal = Proposal::new(Work::Read, b"[]", reply, Allowance::Reserve);
+                consensus.step(ConsensusEvent::Propose(proposal));
             }
         }
     }
@@ -391,8 +384,13 @@ mod tests {
             Message { term: own_term, payload: Payload::Heartbeat { commit: 9, round: 1 } },
         ] {
             let from = "z/i".into();
-            let arrival =
-                IncomingMessage { from, message, tag: None, entries: Vec::new(), reply: None };
+            let arrival = IncomingMessage {
+                from,
+                message,
+                tag: Some(HistoryTag::default()),
+                entries: Vec::new(),
+                reply: None,
+            };
             consensus.step(ConsensusEvent::Message(arrival));
             consensus.process_ready();
             assert!(consensus.core.is_leader() && consensus.core.last() == last, "unmoved");
@@ -404,13 +402,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut consensus, writer_queue) = leader(dir.path());
         consensus.process_ready();
-        log_sql(&mut consensus, &writer_queue);
+        run_requests(&mut consensus, &writer_queue);
         consensus.process_ready();
         assert!(consensus.core.is_leader());
         // The other leader has a different no-op at index 2, and so do the leaders of its later
         // terms.
         for term in [2, 3, 4] {
-            let tag = crate::replication::raft::HistoryTag::parse("c=2:bb:2 l=bb");
+            let tag = HistoryTag::parse("c=2:bb:2 l=bb");
             let message = Message { term, payload: Payload::Heartbeat { commit: 9, round: 1 } };
             let from = "z/i".into();
             let arrival = IncomingMessage { from, message, tag, entries: Vec::new(), reply: None };
@@ -433,7 +431,7 @@ mod tests {
             "node": "z", "address": "z:4002", "since": 3, "histories": [], "is_rival": false,
         });
         consensus.shared.supersede(serde_json::from_value(successor).unwrap());
-        log_sql(&mut consensus, &writer_queue);
+        run_requests(&mut consensus, &writer_queue);
         assert_eq!(consensus.core.last(), last);
         assert_eq!(answer.try_recv().unwrap().err(), Some(ProposeError::NotLeader));
     }
@@ -443,13 +441,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut consensus, writer_queue) = leader(dir.path());
         consensus.process_ready();
-        log_sql(&mut consensus, &writer_queue);
+        run_requests(&mut consensus, &writer_queue);
         consensus.process_ready();
         assert_eq!(consensus.core.last().index, 3, "it has introduced itself");
         let unsaved: Vec<WriterMessage> = writer_queue.try_iter().collect();
         // The failure arrives after a further proposal that the writer has not seen.
         let answer = propose(&mut consensus);
-        log_sql(&mut consensus, &writer_queue);
+        run_requests(&mut consensus, &writer_queue);
         let before = consensus.shared.bytes_in_flight();
         consensus.step(ConsensusEvent::AppendFailed { last: EntryId { term: 2, index: 2 } });
         assert!(matches!(answer.try_recv(), Ok(Err(ProposeError::NoRoom(_)))), "nobody waits");
@@ -463,7 +461,7 @@ mod tests {
         drop(unsaved);
         consensus.poll_flags_answer();
         consensus.propose_flags();
-        log_sql(&mut consensus, &writer_queue);
+        run_requests(&mut consensus, &writer_queue);
         assert_eq!(consensus.core.last().index, 3);
     }
 
@@ -475,16 +473,12 @@ mod tests {
         let (term, prev) = (consensus.core.term() + 1, consensus.core.last());
         let entries = vec![Head { term, content: Content::Command }];
         let payload = Payload::Append { prev, entries, commit: 2, round: 1 };
-        let (reply, response) = unbounded();
-        let (from, message, reply) = (
-            "z/i".into(),
-            Message { term, payload },
-            Some(crate::replication::transport::ReplySlot::from_sender(reply)),
-        );
+        let (reply, response) = crate::replication::transport::ReplySlot::open();
+        let (from, message, reply) = ("z/i".into(), Message { term, payload }, Some(reply));
         consensus.step(ConsensusEvent::Message(IncomingMessage {
             from,
             message,
-            tag: None,
+            tag: Some(HistoryTag::default()),
             entries: Vec::new(),
             reply,
         }));

@@ -27,7 +27,7 @@ use crate::node::joining::leave;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
-use crate::replication::raft::{EntryId, EntryKind, Index, NodeId, Refusal, Term};
+use crate::replication::raft::{EntryId, EntryKind, Index, NodeId, Refusal};
 
 /// Limit on queued requests, far above the size of a cluster.
 const WAITING_MAX: usize = 64;
@@ -60,9 +60,6 @@ pub(super) struct ChangeQueue {
     stops_when_removed: bool,
     /// The marker file that exists while this node has left the cluster at its own request.
     leave_marker: PathBuf,
-    /// The last term in which this node proposed a change of the cluster state (users, settings and
-    /// locks).
-    pub(super) state_proposed_in: Option<Term>,
 }
 
 impl ChangeQueue {
@@ -110,9 +107,6 @@ impl Consensus {
         }
         while self.changes.pending.is_none() && !self.core.is_transferring() {
             let Some((request, _)) = self.changes.waiting.front() else { return };
-            if self.awaits_cluster_state(request) {
-                return;
-            }
             let needs_liveness = matches!(
                 request,
                 ChangeRequest::Remove { is_forced: false, .. } | ChangeRequest::Assign { .. }
@@ -193,7 +187,6 @@ impl Consensus {
             id == self.own_member.node_id() || self.has_heard(&id, TICKS_PER_ELECTION)
         };
         let members = self.memberships.latest();
-        self.check_release(request)?;
         let change = changes::next_change(members, request, is_heard)?;
         if let (ChangeRequest::Assign { id, is_voter: true }, NextChange::Propose(_)) =
             (request, &change)
@@ -274,8 +267,8 @@ impl Consensus {
     }
 
     fn accept_members(&mut self, id: EntryId, mut members: Membership, reason: &str) {
-        members.set_upgraded(&self.own_member.node_id(), true);
-        members.tagging = self.tagging_voters(&members);
+        members.upgraded = members.members.values().map(Member::node_id).collect();
+        members.tagging = members.configuration().voters().iter().cloned().collect();
         let before = self.memberships.latest();
         let is_same = before.configuration() == members.configuration();
         members.changed = if is_same { before.changed_by(id.index) } else { id.index };
@@ -335,7 +328,6 @@ impl Consensus {
         if !members.cluster.is_empty() {
             self.transport.set_cluster(&members.cluster);
         }
-        self.core.require_tags(&members.tagging);
         self.transport.set_recovery(members.since);
         self.links.set_peers(&others);
     }

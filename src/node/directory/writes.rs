@@ -7,6 +7,9 @@ use crate::replication::command::{Command, Pages, Work};
 pub(crate) fn may_write(body: &[u8]) -> bool {
     !matches!(
         Command::decode(body).map(|command| command.work),
-        Ok(Work::Read | Work::Begin { .. } | Work::Pages(Pages { has_changes: false, .. }))
+        Ok(Work::Read
+            | Work::State(_)
+            | Work::Begin { .. }
+            | Work::Pages(Pages { has_changes: false, .. }))
     )
 }

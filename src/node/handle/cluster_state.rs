@@ -30,8 +30,6 @@ const TRANSFER_POLL_EVERY: Duration = Duration::from_millis(100);
 pub(crate) enum StateError<E> {
     /// The `edit` closure returned this error.
     Refused(E),
-    /// These members may run an older release.
-    NotUpgraded(Vec<String>),
     /// The state would exceed [`STATE_BYTES_MAX`].
     TooLarge,
     Propose(ProposeError),
@@ -84,13 +82,11 @@ impl Handle {
                 let proposed = self.propose_change(before.change_to(&after), options);
                 log_change(author, &proposed, &before.describe_change_to(&after));
                 match proposed {
-                    Err(StateError::Propose(ProposeError::Transferring))
-                        if os::since(began) < WAIT_MAX =>
-                    {
+                    Err(ProposeError::Transferring) if os::since(began) < WAIT_MAX => {
                         std::thread::sleep(TRANSFER_POLL_EVERY);
                         false
                     }
-                    result => result?,
+                    result => result.map_err(StateError::Propose)?,
                 }
             };
             if is_final {
@@ -99,25 +95,13 @@ impl Handle {
         }
     }
 
-    /// Creates the cluster state unless it exists. No older release can be a member afterwards.
-    pub(crate) fn begin_cluster_state<E>(
-        &self,
-        options: &WriteOptions,
-    ) -> Result<(), StateError<E>> {
+    /// Creates the cluster state unless it exists.
+    pub(crate) fn begin_cluster_state(&self, options: &WriteOptions) -> Result<(), ProposeError> {
         let empty = ClusterState::default();
         if !self.cluster_state().get().has_begun() {
             self.propose_change(empty.change_to(&empty), options)?;
         }
         Ok(())
-    }
-
-    /// The ids of the members that are not known to understand the cluster state.
-    pub(crate) fn members_not_upgraded(&self) -> Vec<String> {
-        if self.cluster_state().get().has_begun() {
-            return Vec::new();
-        }
-        let own_id = &self.inner.monitor.join_state.own().id;
-        self.inner.shared.consensus.with_raft(|view| view.membership.not_upgraded(own_id))
     }
 
     /// Whether this node has joined a cluster that has settings, and has not received them yet. The
@@ -136,34 +120,28 @@ impl Handle {
     }
 
     /// Proposes `change` and waits for the outcome. Returns false if another change came first.
-    fn propose_change<E>(
+    fn propose_change(
         &self,
         change: StateChange,
         options: &WriteOptions,
-    ) -> Result<bool, StateError<E>> {
-        let older = self.members_not_upgraded();
-        if !older.is_empty() {
-            return Err(StateError::NotUpgraded(older));
-        }
+    ) -> Result<bool, ProposeError> {
         if let Some(reason) = self.monitor().wiped_member_error() {
-            return Err(StateError::Propose(ProposeError::NotReady(reason)));
+            return Err(ProposeError::NotReady(reason));
         }
-        self.open_reserve_if_short().map_err(StateError::Propose)?;
+        self.open_reserve_if_short()?;
         let _permit = self.inner.shared.request_gate.enter();
-        self.check_fault(false).map_err(StateError::Propose)?;
+        self.check_fault(false)?;
         let (reply, answer) = oneshot::channel();
         let request = WriterRequest::for_state_change(change, reply, options.clone());
-        let sent = self.inner.writer.send(WriterMessage::Run(request));
-        sent.map_err(|_| StateError::Propose(ProposeError::Stopped))?;
-        let answer = writes::wait(self, &answer, WAIT_MAX);
-        Ok(answer.map_err(StateError::Propose)?.index > 0)
+        self.inner.writer.send(WriterMessage::Run(request)).map_err(|_| ProposeError::Stopped)?;
+        Ok(writes::wait(self, &answer, WAIT_MAX)?.index > 0)
     }
 }
 
-fn log_change<E>(author: &str, proposed: &Result<bool, StateError<E>>, changes: &[String]) {
+fn log_change(author: &str, proposed: &Result<bool, ProposeError>, changes: &[String]) {
     let verb = match proposed {
         Ok(true) => "has",
-        Err(StateError::Propose(ProposeError::OutcomeUnknown(_))) => "may have",
+        Err(ProposeError::OutcomeUnknown(_)) => "may have",
         Ok(false) | Err(_) => return,
     };
     changes.iter().for_each(|change| log::info!("{author} {verb} {change}"));

@@ -32,7 +32,7 @@ impl Handle {
             let payload = serde_json::json!([sql]).to_string();
             let options = WriteOptions { wipes, ..WriteOptions::default() };
             let answer = self
-                .execute_by(batch, payload.as_bytes(), wait_max, Allowance::Reserve, &options)
+                .execute(batch, payload.as_bytes(), wait_max, Allowance::Reserve, &options)
                 .map_err(|error| error.to_string())?;
             match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
                 Some(StatementResult::Failed(reason)) => Err(format!("{sql}: {reason}")),

@@ -1,8 +1,8 @@
 //! Submits requests that acquire, renew or release the named locks that clients can use.
 //!
-//! Older releases keep the locks in a table of the database. Once all members are upgraded, the
-//! locks move to the cluster state (the replicated map of users, settings and locks), and the table
-//! is dropped. `engine::locks` describes both locations.
+//! Release 0.4.0 kept the locks in a table of the database. The first lock request moves them to
+//! the cluster state (the replicated map of users, settings and locks), and the table is dropped.
+//! `engine::locks` describes both locations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,9 +67,7 @@ impl Handle {
         if !self.inner.shared.consensus.is_leading() {
             return Err(ProposeError::NotLeader);
         }
-        // If the cluster state cannot be created, the lock is stored in the table that older
-        // releases use.
-        self.begin_cluster_state::<()>(options).ok();
+        self.begin_cluster_state(options)?;
         let _under_way = Arc::clone(&self.inner.shared.writes);
         let lock_options = WriteOptions { is_lock_request: true, ..options.clone() };
         // Allow the use of the reserved disk space, because the job that frees a full disk may need

@@ -76,7 +76,7 @@ impl MirrorSteps {
                 continue;
             }
             let pages = match Command::decode(&entry.body).ok()?.work {
-                Work::Read => continue,
+                Work::Read | Work::State(_) => continue,
                 Work::Pages(pages) if pages.from == reached.chain => pages,
                 _ => return None,
             };

@@ -37,7 +37,6 @@ use crossbeam_channel::Sender;
 use self::backups::BackupTracker;
 use super::consensus::EventSender;
 use super::identity::monitor::IdentityMonitor;
-use super::legacy;
 use super::loads::UploadStore;
 use super::messages::{ConsensusEvent, ScrubTask, WriterMessage, ask};
 use super::request_context::RequestContext;
@@ -139,12 +138,6 @@ impl Handle {
     /// Returns the notifier on which threads wait for the database to change.
     pub(crate) fn changes(&self) -> &ChangeNotifier {
         &self.inner.shared.writer.changes
-    }
-
-    /// Whether a member runs release 0.1.0, in which case the log must hold SQL instead of pages.
-    /// Cheap.
-    pub(crate) fn is_legacy(&self) -> bool {
-        legacy::is_legacy(&self.inner.shared)
     }
 
     /// Whether this node may have lost log entries or its vote, and therefore does not vote

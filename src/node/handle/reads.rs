@@ -128,10 +128,7 @@ impl Handle {
     /// ignores the outcome.
     fn await_earlier_writes(&self, wait_max: Duration) {
         let shared = &self.inner.shared;
-        if shared.consensus.is_leading()
-            && Arc::strong_count(&shared.writes) > 1
-            && !self.is_legacy()
-        {
+        if shared.consensus.is_leading() && Arc::strong_count(&shared.writes) > 1 {
             let options =
                 WriteOptions { barrier_since: Some(os::now()), ..WriteOptions::default() };
             let options = (Allowance::Reserve, None, &options);

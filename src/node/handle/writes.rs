@@ -27,9 +27,8 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::keys::IS_EMPTY;
 use crate::engine::locks::is_lock_request;
 use crate::engine::run::fault::{Fault, FaultKind};
-use crate::engine::run::outcome::{Outcome, StatementResult};
+use crate::engine::run::outcome::StatementResult;
 use crate::engine::running;
-use crate::engine::write::drafting::{ExistingTables, HAS_TABLES};
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
 use crate::node::proposals::{
@@ -71,19 +70,9 @@ impl Drop for WaiterGuard {
 impl Handle {
     /// Replicates and applies `batch`. `payload` is the request as a JSON array of statements,
     /// which the log keeps for inspection. Long statements do not time out. Returns
-    /// `OutcomeUnknown` if a fault stalls the writer for longer than `wait_max`.
-    pub fn execute(
-        &self,
-        batch: Batch,
-        payload: &[u8],
-        wait_max: Duration,
-    ) -> Result<Answer, ProposeError> {
-        self.execute_by(batch, payload, wait_max, Allowance::Usual, &WriteOptions::default())
-    }
-
-    /// Like `execute`, with a disk space allowance and options. A write that is dropped from the
-    /// queue because of `options`, such as its deadline, fails with `NotReady`.
-    pub(crate) fn execute_by(
+    /// `OutcomeUnknown` if a fault stalls the writer for longer than `wait_max`, and `NotReady` if
+    /// the write is dropped from the queue because of `options`, such as its deadline.
+    pub(crate) fn execute(
         &self,
         batch: Batch,
         payload: &[u8],
@@ -101,11 +90,6 @@ impl Handle {
             && stored != StoredLocks::UserDefined
         {
             return self.write_locks(batch, payload, wait_max, options, stored);
-        }
-        if options.key.is_some() && self.is_leader() {
-            // If the cluster state cannot be created, the idempotency key is stored in the table
-            // that older releases use.
-            self.begin_cluster_state::<()>(options).ok();
         }
         // The clone counts this write as in progress, so that a strong read waits for it.
         let _under_way = Arc::clone(&self.inner.shared.writes);
@@ -203,16 +187,8 @@ impl Handle {
         if !is_replacement {
             self.check_not_rolled_back().map_err(LoadError::Propose)?;
         }
-        let is_run_here = matches!(work, Work::Script { .. }) && !self.is_legacy();
-        if !is_run_here {
-            // An entry that holds SQL cannot carry this condition.
-            if matches!(work, Work::Script { .. })
-                && options.existing_tables == ExistingTables::Refuse
-                && !self.is_empty().map_err(LoadError::Failed)?
-            {
-                let result = StatementResult::Failed(HAS_TABLES.to_owned());
-                return Ok(Answer { index: 0, outcomes: vec![Outcome { result, seconds: None }] });
-            }
+        // SQL text runs only on the leader, so the other nodes do not need its file.
+        if is_replacement {
             replicate_body(self, &staged).map_err(LoadError::Propose)?;
         }
         let mut origin = if is_replacement { origin.cloned() } else { None };
@@ -505,7 +481,8 @@ mod tests {
     use crate::engine::files::lineage::Lineage;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
-    use crate::node::requests::{Format, ProposeError};
+    use crate::node::proposals::WriteOptions;
+    use crate::node::requests::{Allowance, Format, ProposeError};
     use crate::node::settings::Settings;
     use crate::node::start::Node;
     use crate::replication::command::{Batch, Statement};
@@ -526,7 +503,14 @@ mod tests {
 
     fn write(node: &Handle, sql: &str) -> Result<(), ProposeError> {
         let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
-        node.execute(batch, format!("[\"{sql}\"]").as_bytes(), WAIT_MAX).map(drop)
+        node.execute(
+            batch,
+            format!("[\"{sql}\"]").as_bytes(),
+            WAIT_MAX,
+            Allowance::Usual,
+            &WriteOptions::default(),
+        )
+        .map(drop)
     }
 
     #[test]

@@ -11,8 +11,8 @@ use std::cmp::Reverse;
 
 use super::facts::{NodeFacts, PeerAnswers};
 use crate::common::util::advice::advice;
+use crate::node::cluster::describe;
 use crate::node::cluster::membership::{Member, Membership};
-use crate::node::joining::info::NodeInfo;
 use crate::replication::raft::{Elector, LogSummary};
 
 /// A member that responds, and could vote if a candidate counted it as a voter.
@@ -48,7 +48,7 @@ impl NodeFacts {
         is_superseded: bool,
     ) -> Vec<Participant<'a>> {
         let others = self.on_same_timeline(answers);
-        let others = others.filter(|info| !info.superseded && !self.is_outdated(info));
+        let others = others.filter(|info| !info.superseded && info.is_supported());
         let others = others.map(|info| Participant {
             member: &info.member,
             membership: info.membership.as_ref().unwrap_or(&self.membership),
@@ -80,13 +80,6 @@ impl NodeFacts {
         all.iter().any(|candidate| candidate.can_win(&all))
     }
 
-    /// Whether a member is ignored because it has been downgraded, as after a restore from a disk
-    /// image. `Membership::tagging` records that it once ran a release that detects forks, but its
-    /// answer has no log summary, which such a release always sends.
-    fn is_outdated(&self, info: &NodeInfo) -> bool {
-        info.log.is_none() && self.membership.tagging.contains(&info.member.node_id())
-    }
-
     /// Explains why this node will get no leader and what to do, if waiting cannot help.
     pub(super) fn stalemate(&self, answers: &PeerAnswers) -> Option<String> {
         let mut members = self.on_same_timeline(answers);
@@ -100,12 +93,8 @@ impl NodeFacts {
         if self.can_elect(answers, false) {
             return None;
         }
-        if let Some(NodeInfo { member, .. }) = members.find(|info| self.is_outdated(info)) {
-            return Some(format!(
-                "node {} runs an older release than before, as after a restore from a disk image, \
-                 so its vote does not count. Upgrade it",
-                member.id
-            ));
+        if let Some(old) = members.find(|info| !info.is_supported()) {
+            return Some(describe::unsupported_release(&old.member.id));
         }
         // A replica remembers its last leader, even if that node no longer leads.
         let is_deposed = |leader: &String| {

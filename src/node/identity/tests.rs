@@ -55,7 +55,16 @@ fn facts_for(ids: &[&str]) -> NodeFacts {
 fn answer(id: &str, last: (Term, Index)) -> NodeInfo {
     let info =
         json!({ "member": member(id), "cluster": "c", "members": 2, "version": "", "last": last });
-    NodeInfo::from_json(&info).unwrap()
+    let log = LogSummary::new(History::starting_at(EntryId { term: last.0, index: last.1 }), 0);
+    NodeInfo { log: Some(LogInfo::new(&log)), ..NodeInfo::from_json(&info).unwrap() }
+}
+
+#[test]
+fn a_node_among_peers_of_an_old_release_reports_the_upgrade_step() {
+    let own = facts_for(&["a", "b", "c"]);
+    let old = |id| NodeInfo { log: None, leader: Some("b".to_owned()), ..answer(id, (2, 10)) };
+    let reason = own.stalemate(&peer_answers(&[old("b"), old("c")])).unwrap();
+    assert!(reason.contains("node b") && reason.contains("Stop all nodes"), "{reason}");
 }
 
 #[test]

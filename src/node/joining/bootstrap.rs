@@ -50,7 +50,7 @@
 //! claims every voter that responds, and those voters must be a majority of the list. Two founders
 //! that see a common node, or the same list, then need the same node, and only one founder gets it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::json;
 
@@ -122,9 +122,6 @@ struct BootstrapPoll {
     binding: Option<ClusterBinding>,
     /// Voters without a membership, by incarnation: one node may respond at several addresses.
     candidates: BTreeMap<String, Member>,
-    /// The Raft ids of the candidates that support the cluster state (replicated users and
-    /// settings).
-    upgraded: BTreeSet<String>,
     /// Whether a candidate runs a release without cluster keys.
     has_keyless_release: bool,
     /// The cluster that each incarnation is bound to.
@@ -165,7 +162,6 @@ impl BootstrapPoll {
                 poll.in_cluster.push((info, address));
             } else if info.member.is_voter {
                 poll.has_keyless_release |= info.has_key.is_none();
-                poll.upgraded.extend(info.upgraded.then(|| info.member.node_id()));
                 poll.candidates.insert(info.member.incarnation.clone(), info.member);
             }
         }
@@ -332,6 +328,5 @@ fn claim(
     }
     let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());
-    let upgraded = poll.upgraded.clone();
-    node.host.found(Membership { cluster, members, upgraded, ..Membership::default() })
+    node.host.found(Membership { cluster, members, ..Membership::default() })
 }

@@ -13,8 +13,8 @@
 //! from a copy of another node's directory, and so shares its incarnation. A node is *bound* to the
 //! cluster that its identity file specifies.
 //!
-//! From release 0.5.0 on, `join` has `"upgraded":true`, and its response includes the version of
-//! the cluster's `settings`, if there are any. From 0.8.0 on, it also includes the cluster `key`.
+//! The response to `join` also includes the version of the cluster's `settings`, if there are any.
+//! From 0.8.0 on, it also includes the cluster `key`.
 //!
 //! Other modules handle further calls. `scrub::compare` handles `digest`. `scrub::repair` handles
 //! `state` and `body`, which request the whole database or a detached body (an entry's payload that
@@ -311,9 +311,8 @@ fn join(
     join_state: &JoinState,
     host: &dyn JoinHost,
 ) -> Result<MemberAnswer, CallRefusal> {
-    let MemberRequest {
-        member, cluster, known: was_listed, left: has_left, history, upgraded, ..
-    } = MemberRequest::from_json(question)?;
+    let MemberRequest { member, cluster, known: was_listed, left: has_left, history, .. } =
+        MemberRequest::from_json(question)?;
     if let Some(message) = host.wiped_member_error() {
         return Err(CallRefusal::WipedMember(message));
     }
@@ -349,7 +348,7 @@ fn join(
     }
     let (id, address) = (member.id.clone(), member.raft_address.clone());
     let may_replace = !host.is_discovered();
-    let request = ChangeRequest::Join { member, cluster, may_replace, is_upgraded: upgraded };
+    let request = ChangeRequest::Join { member, cluster, may_replace };
     change(host, request, || {
         if !is_known {
             log::info!("node {id} at {address} belongs to the cluster");

@@ -54,7 +54,6 @@ impl Neighbours {
     }
 
     fn read_clocks(&self, answers: &PeerAnswers) -> SkewReading {
-        // Older versions omit the time.
         let times: Vec<i64> = answers.iter().filter_map(|(_, info)| info.time).collect();
         let stamped = self.handle.inner.shared.writer.disk().applied_unix_milliseconds;
         SkewReading::new(clocks::local_time(), &times, stamped)

@@ -16,7 +16,7 @@
 //! member.
 
 use super::calls::JoinHost;
-use super::error::{CLONE_MESSAGE_PREFIX, CloneConflict, JoinError, STATUS_CLONE, STATUS_REFUSED};
+use super::error::{CloneConflict, JoinError, STATUS_CLONE};
 use super::info::{LastEntry, NodeInfo};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::replication::transport::CallError;
@@ -64,13 +64,7 @@ pub(in crate::node) fn check(
 
 /// Whether `error` means that the leader has refused this node as a clone.
 pub(in crate::node) fn is_refusal(error: &JoinError) -> bool {
-    let JoinError::Call(CallError::Refused { status, text }) = error else { return false };
-    match *status {
-        STATUS_CLONE => true,
-        // Releases up to 0.4.0 send this status for a clone too.
-        STATUS_REFUSED => text.starts_with(CLONE_MESSAGE_PREFIX),
-        _ => false,
-    }
+    matches!(error, JoinError::Call(CallError::Refused { status: STATUS_CLONE, .. }))
 }
 
 fn listed_elsewhere<'a>(member: &Member, membership: &'a Membership) -> Option<&'a Member> {

@@ -109,12 +109,10 @@ pub(in crate::node) struct ClusterSeen {
 /// The HTTP status of a refused call that has no more specific status.
 pub(super) const STATUS_REFUSED: u16 = 409;
 
-/// The HTTP status with which a caller is refused as a clone. Releases up to 0.4.0 treat it like
-/// any other refusal.
+/// The HTTP status with which a caller is refused as a clone.
 pub(super) const STATUS_CLONE: u16 = 423;
 
-/// Releases up to 0.4.0 recognise the refusal of a clone by these words, so they must not change.
-pub(super) const CLONE_MESSAGE_PREFIX: &str = "two nodes run from copies of one data directory";
+const CLONE_MESSAGE_PREFIX: &str = "two nodes run from copies of one data directory";
 
 /// Why a node counts as a clone, which runs from a copy of a member's data directory; see `clones`.
 #[derive(Debug, thiserror::Error)]

@@ -59,21 +59,21 @@ pub(in crate::node) struct NodeInfo {
     pub(in crate::node) leader: Option<String>,
     /// The number of members that the node knows, which is 0 before it has joined.
     pub(in crate::node) members: u64,
-    /// See `Membership::removed`. Older versions omit it.
+    /// See `Membership::removed`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::node) removed: Vec<NodeId>,
     pub(in crate::node) version: String,
-    /// See `Membership::since`. Older versions omit it.
+    /// See `Membership::since`.
     pub(in crate::node) since: Option<Term>,
-    /// The node's clock, in Unix milliseconds. Older versions omit it.
+    /// The node's clock, in Unix milliseconds.
     pub(in crate::node) time: Option<i64>,
-    /// The last entry of the node's log. Older versions omit it.
+    /// The last entry of the node's log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) last: Option<LastEntry>,
-    /// Whether the node's cluster was never written to. Older versions omit it.
+    /// Whether the node's cluster was never written to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) unused: bool,
-    /// Whether the node holds nothing but a backup that it has restored. Older versions omit it.
+    /// Whether the node holds nothing but a backup that it has restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) restored: bool,
     /// The takeover that began the node's timeline, if any.
@@ -82,11 +82,10 @@ pub(in crate::node) struct NodeInfo {
     /// Whether another node has taken over without this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) superseded: bool,
-    /// Whether the node may have lost log entries or its vote. Older versions omit it.
+    /// Whether the node may have lost log entries or its vote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) in_doubt: bool,
-    /// Whether the node supports the cluster state (replicated users, settings and locks). Older
-    /// versions omit it.
+    /// Only release 0.7.0 reads this. It takes a node without it for 0.4.0 or older.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) upgraded: bool,
     /// Whether the node has its cluster's key. Releases up to 0.7.0, which have no keys, omit it.
@@ -142,11 +141,16 @@ fn entry_id((term, index): LastEntry) -> EntryId {
 }
 
 impl NodeInfo {
-    /// Returns the summary of the node's log. For an older release, it has only the last entry.
+    /// Returns the summary of the node's log. Without `log`, it has only the last entry.
     pub(in crate::node) fn log_summary(&self) -> LogSummary {
         self.log.as_ref().and_then(LogInfo::summary).unwrap_or_else(|| {
             LogSummary::new(History::starting_at(entry_id(self.last.unwrap_or_default())), 0)
         })
+    }
+
+    /// Whether the node runs release 0.7.0 or later. Consensus ignores the messages of any other.
+    pub(in crate::node) fn is_supported(&self) -> bool {
+        self.log.is_some()
     }
 
     pub(in crate::node) fn leads(&self) -> bool {

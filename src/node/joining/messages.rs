@@ -19,7 +19,7 @@ pub(in crate::node) struct MemberRequest {
     /// Whether the caller left the cluster voluntarily at its last shutdown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) left: bool,
-    /// Whether the caller supports the cluster state (replicated users, settings and locks).
+    /// Only a leader of release 0.7.0 reads this. It takes a caller without it for 0.4.0 or older.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) upgraded: bool,
     /// The incarnation (the random name of the data directory) of the called node.

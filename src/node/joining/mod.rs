@@ -34,7 +34,6 @@ pub(super) mod permissions;
 mod priorities;
 #[cfg(test)]
 mod tests;
-mod upgrades;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -321,8 +320,7 @@ impl Joiner<'_> {
         };
         let is_voter = self.leave_marker.role().unwrap_or(own.is_voter);
         let (member, cluster) = (Member { is_voter, ..own.clone() }, self.join_state.cluster());
-        let request =
-            ChangeRequest::Join { member, cluster, may_replace: false, is_upgraded: true };
+        let request = ChangeRequest::Join { member, cluster, may_replace: false };
         match self.host.change(request) {
             Ok(()) => watch.was_member = true,
             Err(error @ (MemberError::Refused(_) | MemberError::TransferTimedOut)) => {

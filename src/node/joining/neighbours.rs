@@ -150,7 +150,6 @@ impl Neighbours {
             let mut space_watch = FreeSpaceWatch::new(&node.handle);
             let mut poll = || {
                 node.handle.monitor().poll(&mut poll_state);
-                node.poll_upgrades();
                 node.maintain_key();
                 node.deltas.expire();
                 space_watch.poll(&node.handle);

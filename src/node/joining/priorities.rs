@@ -5,9 +5,7 @@
 //! is a [`RankReport`]. The call changes nothing.
 //!
 //! A member that starts sends the same call to the others, with
-//! `{"started":"2/9a3e...","upgraded":true}`. The leader then asks that member for a new report,
-//! and records whether its release supports the cluster state (replicated users, settings and
-//! locks).
+//! `{"started":"2/9a3e...","upgraded":true}`. The leader then asks that member for a new report.
 
 use std::thread;
 
@@ -22,10 +20,6 @@ use crate::node::cluster::membership::Member;
 use crate::node::cluster::ranking::RankReport;
 use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::shared::RankQuery;
-use crate::replication::transport::CallError;
-
-/// The status with which a release refuses a call that it does not know.
-const UNKNOWN_CALL: u16 = 409;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -36,6 +30,7 @@ struct RankQuestion {
     /// The caller's Raft id, if the call announces that the caller has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     started: Option<String>,
+    /// Only a leader of release 0.7.0 reads this. It takes a caller without it for 0.4.0 or older.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     upgraded: bool,
 }
@@ -65,24 +60,18 @@ impl Neighbours {
             };
             let Some(RankQuery { id, address, reached }) = query else { return };
             let question = json!(RankQuestion { reached, ..RankQuestion::default() });
-            let report = match self.call(&address, "rank", &question) {
-                Ok(answer) => serde_json::from_value(answer).ok(),
-                Err(JoinError::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
-                    Some(RankReport::FOR_OLDER_RELEASE)
-                }
-                Err(_) => None,
-            };
+            let answer = self.call(&address, "rank", &question).ok();
+            let report = answer.and_then(|answer| serde_json::from_value(answer).ok());
             drop(self.handle.inner.events.send(ConsensusEvent::Reported { from: id, report }));
         }
     }
 
     pub(super) fn answer_rank(&self, question: &Value) -> Result<Value, JoinError> {
-        let RankQuestion { reached, started, upgraded } =
+        let RankQuestion { reached, started, .. } =
             RankQuestion::deserialize(question).unwrap_or_default();
         if let Some(id) = started {
-            let event = ConsensusEvent::Restarted { id: id.clone() };
+            let event = ConsensusEvent::Restarted { id };
             self.handle.inner.events.send(event).map_err(|_| JoinError::Stopping)?;
-            self.record_upgrade(id, upgraded);
             return Ok(json!({}));
         }
         let members = self.membership().members;

@@ -153,7 +153,7 @@ impl DeltaSource {
         let (orders, readers) = (inner.writer.clone(), inner.readers.clone());
         let provider =
             SnapshotProvider { writer_queue: orders, readers, shared: inner.shared.clone() };
-        let stream = provider.open_for(&node)?;
+        let stream = provider.open(&node)?;
         let standing = String::from_utf8_lossy(&stream.settings).into_owned();
         let answer = json!(DeltaHead { bytes: stream.bytes, standing });
         let (ticket, last_call_at) = (ticket.to_owned(), os::now());

@@ -66,7 +66,7 @@ struct DigestQuestion {
     session: Option<String>,
     /// The log entry as of which the digest is to be computed.
     index: Option<Index>,
-    /// The version of the dump format. Releases up to 0.2.0 omit it.
+    /// The version of the dump format.
     text: Option<u64>,
 }
 

@@ -7,8 +7,7 @@
 //!
 //! A peer requests the database with the call `state`, and a detached body (an entry's payload that
 //! is stored outside the log) with `body`. It may also request a single page with `page`, and ask
-//! with `sound` whether this node is free of damage. A node of an older release refuses the last
-//! two calls, which counts as no answer.
+//! with `sound` whether this node is free of damage.
 
 use std::time::{Duration, Instant};
 

@@ -308,9 +308,11 @@ impl Writer {
         let outcomes = match &command.work {
             Work::Read => {
                 self.machine.apply_read(id, stamp, &entry.body);
-                if let Some(change) = Command::state_change(&entry.body) {
-                    self.apply_state_change(change);
-                }
+                Vec::new()
+            }
+            Work::State(change) => {
+                self.machine.skip(id, Some(stamp));
+                self.apply_state_change(change.clone());
                 Vec::new()
             }
             // Check at apply time, so that every node sees the same earlier writes and agrees.
@@ -488,5 +490,5 @@ fn command_of(pending: &NewEntry) -> Option<Cow<'_, Command>> {
 }
 
 fn failed(text: String) -> Outcome {
-    Outcome { result: StatementResult::Failed(text), seconds: None }
+    Outcome::new(StatementResult::Failed(text), None)
 }

@@ -61,9 +61,12 @@ impl Writer {
         entries: impl IntoIterator<Item = (&'e Entry, &'e Command)>,
     ) -> Result<(), Fault> {
         let mut entries = entries.into_iter().peekable();
-        // Do not open the outbox for a read entry, because a full disk must not block the entry
-        // that turns the capture off.
-        if entries.peek().is_some_and(|(_, first)| !matches!(first.work, Work::Read)) {
+        // Do not open the outbox for an entry without a write, because a full disk must not block
+        // the entry that turns the capture off.
+        if entries
+            .peek()
+            .is_some_and(|(_, first)| !matches!(first.work, Work::Read | Work::State(_)))
+        {
             self.open_outbox()?;
         }
         let Some(outbox) = self.outbox.clone() else { return Ok(()) };

@@ -9,7 +9,7 @@ use super::Writer;
 use crate::common::settings::StateChange;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
-use crate::replication::command::Command;
+use crate::replication::command::Work;
 
 impl Writer {
     /// Whether the log is certain to contain no unapplied change of the cluster state.
@@ -49,9 +49,8 @@ impl Writer {
         self.required_term = depends_on_state.then(|| self.machine.applied().term);
         let WriteJob::State(change) = &request.job else { return Some(request) };
         if let Some(change) = change.rebase_onto(&state) {
-            let (command, body) = Command::for_state_change(&change);
             let ran = vec![ExecutedRequest { request, outcomes: Vec::new() }];
-            self.propose(PreparedEntry { command, body, ran }, None);
+            self.propose(PreparedEntry::new(Work::State(change), ran), None);
         } else {
             request.answer_without_entry();
         }

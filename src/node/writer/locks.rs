@@ -1,14 +1,14 @@
 //! Turns a request for a named lock into a change of the cluster state (the replicated map of
 //! users, settings and locks).
 //!
-//! Older releases store the locks in a database table, and the first lock request after the cluster
-//! state exists moves them there. A lock request runs only while no entry is in flight, so that the
-//! move misses no write to that table, and every later request sees the move.
+//! Release 0.4.0 stored the locks in a database table, and the first lock request moves them. A
+//! lock request runs only while no entry is in flight, so that the move misses no write to that
+//! table, and every later request sees the move.
 
 use super::Writer;
 use crate::engine::running;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
-use crate::replication::command::Command;
+use crate::replication::command::Work;
 
 impl Writer {
     /// Handles `request` if it is a lock request, and returns `None`. Returns the request unchanged
@@ -19,9 +19,6 @@ impl Writer {
             _ => return Some(request),
         };
         let state = self.shared.writer.cluster_state.get();
-        if !state.has_begun() {
-            return Some(request);
-        }
         let stamp = self.shared.next_stamp(&mut self.seed);
         self.shared.running.note_writing(crate::common::os::now());
         running::write_for(request.work.clone());
@@ -33,10 +30,10 @@ impl Writer {
             // Propose an entry even if nothing changed, because only its commit shows that the
             // request saw the current locks.
             Ok(Some((outcomes, after))) => {
-                let (command, body) = Command::for_state_change(&state.change_to(&after));
+                let work = Work::State(state.change_to(&after));
                 let ran = vec![ExecutedRequest { request, outcomes }];
                 self.has_proposed_state = true;
-                self.propose(PreparedEntry { command, body, ran }, None);
+                self.propose(PreparedEntry::new(work, ran), None);
             }
             Err(fault) => self.refuse_first(vec![request], &fault),
         }

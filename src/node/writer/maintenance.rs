@@ -41,8 +41,8 @@ const READ_AGE_MIN: Duration = Duration::from_secs(1);
 /// Interval between attempts to repair a diverged database.
 const REPAIR_EVERY: Duration = Duration::from_mins(1);
 
-/// Interval between comparisons of the nodes' data, while a cluster that replicates SQL waits to
-/// switch to replicating pages.
+/// Interval between comparisons of the nodes' data, until page replication can start; see
+/// `first_pages`.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Maintenance {

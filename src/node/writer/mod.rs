@@ -35,6 +35,7 @@ mod disk_space;
 mod entry;
 mod entry_bodies;
 mod erasing;
+mod first_pages;
 mod free_space;
 mod locks;
 mod maintenance;

@@ -22,13 +22,11 @@ use crate::common::os::UndoTrimming;
 use crate::common::settings::overrides_foreign_keys;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::common::{memory, os};
-use crate::engine::keys;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::running::{self, WorkPhase};
 use crate::engine::write::apply::{self, Task};
 use crate::engine::write::drafting::Drafted;
-use crate::node::legacy::{self, WriteRoute};
 use crate::node::loads::StagedBody;
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{
@@ -92,28 +90,7 @@ impl Writer {
         if self.serve_transaction() || self.detaching.is_some() {
             return;
         }
-        let has_requests = !self.saver().requests.is_empty();
-        match legacy::route(
-            &self.shared,
-            self.machine.standing(),
-            has_requests,
-            self.is_ready_to_run(),
-        ) {
-            WriteRoute::Run => self.run_queued(),
-            WriteRoute::LogSql => self.log_sql(),
-            WriteRoute::LogSqlAndCompare => {
-                self.maintenance.request_comparison();
-                self.log_sql();
-            }
-            WriteRoute::BeginPages => match legacy::begin_entry(&mut self.machine) {
-                Ok(prepared) => self.propose(prepared, None),
-                Err(fault) => {
-                    let requests = std::mem::take(&mut self.saver().requests);
-                    self.refuse_first(requests.into(), &fault);
-                }
-            },
-            WriteRoute::Wait => {}
-        }
+        if self.machine.standing().is_legacy() { self.begin_pages() } else { self.run_queued() }
     }
 
     fn run_queued(&mut self) {
@@ -213,17 +190,6 @@ impl Writer {
         let count_max = if self.one_by_one > 0 { 1 } else { REQUESTS_PER_ENTRY };
         let count = saver.requests.iter().enumerate().take(count_max).take_while(shares).count();
         saver.requests.drain(..count.max(1)).collect()
-    }
-
-    /// Proposes the queued requests as SQL without running them, for a cluster that does not
-    /// replicate pages yet.
-    fn log_sql(&self) {
-        let requests = std::mem::take(&mut self.saver().requests);
-        for proposal in
-            requests.into_iter().filter_map(|request| legacy::sql_entry(request, &self.shared))
-        {
-            self.saver().send_event(ConsensusEvent::ProposeAsIs(proposal));
-        }
     }
 
     /// Runs requests and proposes their entry. Returns whether some of them did not fit into it and
@@ -368,7 +334,6 @@ impl Writer {
         requests: &[WriterRequest],
     ) -> Result<(Vec<Drafted>, usize), Fault> {
         let state = self.shared.writer.cluster_state.get();
-        let key_table = if state.has_begun() { keys::HIDDEN } else { keys::PLAIN };
         let callback =
             &mut snapshots::statement_callback(&self.saver, watch_leadership(&self.shared));
         let mut all = Vec::with_capacity(requests.len());
@@ -384,10 +349,9 @@ impl Writer {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
                     // Decided here, because only the writer has applied all earlier entries.
                     let is_overridden = options.is_from_flag && overrides_foreign_keys(&state);
-                    let report = if is_overridden { None } else { options.report.as_deref() };
-                    let keyed =
-                        |key| apply::DraftRequest::Keyed(task, key, key_table, report, work);
-                    key.as_deref().map_or(apply::DraftRequest::Batch(task, report, work), keyed)
+                    let client = options.client_options.filter(|_| !is_overridden);
+                    let keyed = |key| apply::DraftRequest::Keyed(task, key, client, work);
+                    key.as_deref().map_or(apply::DraftRequest::Batch(task, client, work), keyed)
                 }
                 WriteJob::Call(session_request) => {
                     apply::DraftRequest::Call(stamp, &session_request.call, work)

@@ -474,8 +474,7 @@ fn received_bytes(append: &AppendBatch) -> Option<u64> {
 }
 
 fn is_read(new: &NewEntry) -> bool {
-    let command = new.entry.command().filter(|body| !Command::is_state_change(body));
-    matches!(command.map(Command::decode), Some(Ok(Command { work: Work::Read, .. })))
+    matches!(new.entry.command().map(Command::decode), Some(Ok(Command { work: Work::Read, .. })))
 }
 
 /// Exits the process on an error from the log, because only a restart can determine what the disk

@@ -44,13 +44,6 @@ const WARNINGS: &[FindingKind] = &[
     FindingKind::LifecycleRule,
 ];
 
-/// The keys of the overview in which a member of release 0.5.0 looks for findings.
-const RELEASED_KEYS: [(&str, &[FindingKind]); 3] = [
-    ("doubt", &[FindingKind::BackupInDoubt, FindingKind::NotRestorable]),
-    ("present_warning", WARNINGS),
-    ("keep_warning", &[FindingKind::KeptForMinutes]),
-];
-
 /// A handle to one target's status. Clones are cheap and share their state.
 #[derive(Clone)]
 pub(super) struct TargetStatus {
@@ -409,11 +402,7 @@ impl TargetStatus {
             })
         };
         overview["copies"] = backups.iter().map(describe).collect();
-        let findings = self.findings();
-        for (key, kinds) in RELEASED_KEYS {
-            overview[key] = json!(texts_of(&findings, kinds));
-        }
-        overview["findings"] = json!(findings);
+        overview["findings"] = json!(self.findings());
         overview["verifies"] = json!(self.plan.verify);
         overview["before_takeover"] = json!(self.with(|state| state.earlier));
         overview

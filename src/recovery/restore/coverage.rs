@@ -203,7 +203,7 @@ pub(super) fn change_of(entry: &storage::Entry) -> Option<(EntryId, u64)> {
     let is_change = match command.work {
         Work::Pages(pages) => pages.has_changes,
         Work::Batch(_) | Work::Load { .. } | Work::Script { .. } => true,
-        Work::Read | Work::Begin { .. } => false,
+        Work::Read | Work::State(_) | Work::Begin { .. } => false,
     };
     is_change.then_some((entry.id, command.stamp.seed))
 }

@@ -23,6 +23,7 @@ use super::presence::{UnreadTarget, check_access};
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
+use crate::migrate;
 use crate::recovery::backends::{BackendKind, BoxedReader};
 use crate::replication::storage::durable;
 
@@ -283,7 +284,9 @@ impl BackupCandidates {
         let all = TimelineStates::all(&contents.states);
         let chosen =
             all.iter().find(|timeline| timeline.0.iter().any(|state| state.backup == *backup));
-        if chosen.is_some_and(|chosen| all.iter().any(|old| chosen.may_be_restored_from(old))) {
+        if chosen.is_some_and(|chosen| {
+            all.iter().any(|old| migrate::restores::may_be_restored_from(chosen, old))
+        }) {
             log::warn!(
                 "the backups are of several clusters, and an older release has not recorded whether \
                  the last one was restored. quorlite backups lists the others"

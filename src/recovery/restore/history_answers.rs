@@ -21,7 +21,8 @@ pub(crate) struct HistoryAnswer {
     /// Whether another page may follow, because the node may still have the entry `next`.
     #[serde(rename = "more")]
     pub(crate) has_more: bool,
-    /// Whether writes that changed nothing are listed. Before release 0.5.0, a node left them out.
+    /// Whether writes that changed nothing are listed, which they always are. The client of release
+    /// 0.7.0 checks this before a revert.
     #[serde(default)]
     pub(crate) lists_unchanged: bool,
     /// The recorded steps (jumps) of the clock. Absent unless requested, and null if the node has

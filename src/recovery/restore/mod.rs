@@ -53,7 +53,6 @@
 //! | `fetch`, `download` | fetching the newest intact backup; unpacking one |
 //! | `checksum` | finding a backup's checksum in a sidecar or a local catalogue |
 //! | `sidecar` | `FILE.json`, the record of a backup that the client has written |
-//! | `old_sidecars` | the hidden forms of that record in earlier releases |
 //! | `downloads` | the cache of one command's downloads |
 //! | `moment`, `zones` | parsing points in time; time zones |
 //! | `pins` | named backups that retention never deletes |
@@ -80,7 +79,7 @@ mod choices;
 mod closed;
 mod contents;
 mod coverage;
-mod descent;
+pub(crate) mod descent;
 mod divergence;
 mod download;
 mod downloads;
@@ -101,7 +100,6 @@ pub(crate) mod loss;
 mod lost_index;
 mod moment;
 mod named;
-pub(crate) mod old_sidecars;
 mod pins;
 mod planner;
 mod presence;

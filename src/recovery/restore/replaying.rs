@@ -54,7 +54,7 @@ impl ReplayedBackup {
     fn patch(&mut self, entry: &Entry, body_of: BodyOf<'_>) -> Result<bool, Unapplied> {
         let (stamp, pages) = match entry.command().map(Command::decode).transpose() {
             Ok(Some(Command { stamp, work: Work::Pages(pages) })) => (stamp, pages),
-            Ok(idle @ (None | Some(Command { work: Work::Read, .. }))) => {
+            Ok(idle @ (None | Some(Command { work: Work::Read | Work::State(_), .. }))) => {
                 self.file.applied_state.advance(entry.id, idle.map(|command| command.stamp), false);
                 return Ok(true);
             }

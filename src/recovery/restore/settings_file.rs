@@ -28,6 +28,7 @@ use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::engine::files::lineage::{Ancestor, Lineage};
+use crate::migrate;
 use crate::recovery::backends::{self, BackendError, BackendKind, BackendPurpose, LOG};
 
 pub(crate) const SETTINGS_FORMAT: u64 = 2;
@@ -303,7 +304,7 @@ impl StoredSettings {
         };
         Ok(plaintext.and_then(|bytes| Self::parse(&bytes)).map(|mut all| {
             if all.version == ENCRYPTED_FORMAT {
-                all.anonymous = AnonymousAccess::from_stored_users(&all.users, &all.file_users);
+                all.anonymous = migrate::settings::anonymous_access(&all.users, &all.file_users);
             }
             Self { secrets: StoredSecrets::Read, ..all }
         }))

@@ -7,7 +7,7 @@
 //! An edit cannot be distinguished from damage, so the user declares it by removing the sidecar.
 //!
 //! A file of that name that is not a sidecar belongs to the user and is never touched.
-//! `old_sidecars` finds the records that earlier releases stored in other places.
+//! `migrate::sidecars` finds the records that earlier releases stored in other places.
 
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::old_sidecars;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::streams;
 use crate::engine::files::lineage::{Ancestor, Lineage, SOURCES_MAX};
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::write::mirror::with_suffix;
+use crate::migrate;
 
 /// The read limit. Real sidecars have at most 4 KiB.
 const BYTES_MAX: u64 = 64 << 10;
@@ -147,7 +147,7 @@ fn is_damaged(text: &[u8]) -> bool {
 }
 
 /// Reads a file that may be a sidecar.
-pub(super) fn read(path: &Path) -> Option<Vec<u8>> {
+pub(crate) fn read(path: &Path) -> Option<Vec<u8>> {
     // Opening a FIFO would otherwise block.
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).ok()?;
     file.metadata().ok()?.is_file().then(|| read_text(file).ok())?
@@ -171,7 +171,7 @@ impl Sidecar {
     pub(crate) fn find(backup: &Path) -> Option<(Sidecar, SidecarLocation)> {
         let path = path_for(backup);
         let current = Sidecar::read_at(&path).map(|sidecar| (sidecar, SidecarLocation::File(path)));
-        current.or_else(|| old_sidecars::find(backup))
+        current.or_else(|| migrate::sidecars::find(backup))
     }
 
     /// Reads the sidecar that is stored in the file `path`.
@@ -179,7 +179,7 @@ impl Sidecar {
         read(path).as_deref().and_then(Sidecar::parse)
     }
 
-    pub(super) fn parse(text: &[u8]) -> Option<Sidecar> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Sidecar> {
         let stored: Map<_, _> = serde_json::from_slice(text).ok()?;
         // Drop invalid fields individually, so that one of them cannot hide the checksum.
         let mut usable = stored.clone();

@@ -104,21 +104,12 @@ impl Command {
                 entry(KIND_SCRIPT, 0, 0, json!({ "sha256": sha256 }).to_string().as_bytes())
             }
             Work::Read => entry(KIND_READ, 0, 0, payload),
+            Work::State(change) => entry(KIND_STATE, 0, 0, &change.encode()),
             Work::Begin { changed, pages } => {
                 entry(KIND_BEGIN, 0, 0, [changed.to_le_bytes(), pages.to_le_bytes()].as_flattened())
             }
             Work::Pages(_) => unreachable!("pages are written with what changed them"),
         }
-    }
-
-    /// Returns the command and the encoded entry for a change of the cluster state (users, backup
-    /// targets, settings and locks). The command is a read, because the database does not change.
-    pub(crate) fn for_state_change(change: &StateChange) -> (Self, Vec<u8>) {
-        let stamp = Stamp::default();
-        (
-            Self { stamp, work: Work::Read },
-            [head(KIND_STATE, 0, stamp, 0), change.encode()].concat(),
-        )
     }
 
     /// The change of the cluster state that an entry holds, if any.
@@ -272,7 +263,7 @@ impl Command {
             },
             KIND_SCRIPT => Work::Script { sha256: digest(payload)? },
             KIND_READ => Work::Read,
-            KIND_STATE if StateChange::decode(payload).is_some() => Work::Read,
+            KIND_STATE if let Some(change) = StateChange::decode(payload) => Work::State(change),
             KIND_PAGES | KIND_PAGES_IN_BODY | KIND_BEGIN => pages::decode(head, payload)?.0,
             kind => return Err(BadEntry::Kind(kind)),
         };

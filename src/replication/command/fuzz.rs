@@ -16,7 +16,7 @@ pub(crate) fn entry(data: &[u8]) {
     let expected_body = match &command.work {
         Work::Load { sha256, .. } | Work::Script { sha256 } => Some(sha256.clone()),
         Work::Pages(Pages { changes: Changes::InBody(sha256), .. }) => Some(sha256.clone()),
-        Work::Pages(_) | Work::Batch(_) | Work::Read | Work::Begin { .. } => None,
+        Work::Pages(_) | Work::Batch(_) | Work::Read | Work::State(_) | Work::Begin { .. } => None,
     };
     assert_eq!(body, Ok(expected_body), "the body that is named");
     if matches!(command.work, Work::Pages(_)) {

@@ -47,6 +47,8 @@ pub use pages::{Asked, Changes, Pages, PagesEntry, split_user, with_user};
 pub(crate) use pages::{SUMMARY_SEPARATOR, split_json};
 pub(crate) use parameters::hex_literal;
 
+use crate::common::settings::StateChange;
+
 /// One SQL value, as SQLite stores it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
@@ -70,7 +72,6 @@ pub enum Parameters {
     /// Names without their prefix: `n` binds to `:n`, `@n` and `$n`.
     Named(Vec<(String, Value)>),
     /// Named and positional values. The positional ones fill the remaining parameters in order.
-    /// Release 0.1.0 cannot parse this form: see [`Statement::is_for_first_releases`].
     Mixed {
         /// The named values of all JSON objects.
         names: Vec<(String, Value)>,
@@ -92,12 +93,6 @@ impl Statement {
     /// A statement without parameters.
     pub fn plain(sql: impl Into<String>) -> Self {
         Self { sql: sql.into(), parameters: Parameters::Positional(Vec::new()) }
-    }
-
-    /// Whether release 0.1.0 parses this statement's JSON the same way. That matters while such a
-    /// node is a member, because the cluster then replicates SQL instead of pages.
-    pub fn is_for_first_releases(&self) -> bool {
-        !matches!(self.parameters, Parameters::Mixed { .. })
     }
 }
 
@@ -154,6 +149,8 @@ pub enum Work {
     },
     /// A no-op. A strong read waits until it is applied, then reads.
     Read,
+    /// Change users, backup targets, settings or locks. The database stays unchanged.
+    State(StateChange),
     /// Switch from replicating SQL to replicating changed pages. All nodes must have identical
     /// pages at this point.
     Begin {

@@ -111,8 +111,7 @@ impl Core {
     /// Returns the most up-to-date voter among those that have replied recently, or among all
     /// voters if none has.
     fn best_successor(&self) -> Option<&NodeId> {
-        let may_lead = |id: &NodeId| self.configuration().is_voter(id) && !self.is_outdated(id);
-        let voters = self.peers.iter().filter(|(id, _)| may_lead(id));
+        let voters = self.peers.iter().filter(|(id, _)| self.configuration().is_voter(id));
         let active = voters.clone().filter(|(_, peer)| peer.silent_ticks < self.election_ticks / 2);
         let (best, _) = active
             .max_by_key(|(_, peer)| peer.matched)

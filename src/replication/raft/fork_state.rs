@@ -8,7 +8,7 @@
 //! Raft alone rules out both forks and two leaders in one term, but only if no node forgets what it
 //! has stored. A disk that is restored from an image breaks that assumption.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::history::{History, LeadershipId, Point};
 use super::injected_bugs::{RaftBug, planted};
@@ -29,14 +29,11 @@ pub(super) struct ForkDetector {
     pub(super) leadership: Option<LeadershipId>,
     /// The leadership id that this node will use if it wins an election.
     pub(super) next_leadership: LeadershipId,
-    /// Each member's last committed entry, according to its last message; `None` if that message
-    /// had no tag.
-    pub(super) reported: BTreeMap<NodeId, Option<Point>>,
+    /// Each member's last committed entry, according to its last message.
+    pub(super) reported: BTreeMap<NodeId, Point>,
     /// The last index that this node applied before its restart. It may exceed the commit index,
     /// because a database that awaits repair may be at an older entry.
     pub(super) applied_before_start: Index,
-    /// The members that are known to send tags. Untagged messages from them are dropped.
-    pub(super) tagging: BTreeSet<NodeId>,
     /// The fork that this node has detected, until it is resolved.
     pub(super) fork: Option<Fork>,
 }
@@ -44,13 +41,8 @@ pub(super) struct ForkDetector {
 impl ForkDetector {
     /// Whether the replies of `peer` would be dropped, so that sending it entries is useless.
     pub(super) fn excludes(&self, peer: &NodeId, history: &History) -> bool {
-        match self.reported.get(peer) {
-            Some(Some(committed)) => {
-                // `planted` injects a bug in unit tests, and is false otherwise.
-                history.lacks(*committed) && !planted(RaftBug::CountsForkedMembers)
-            }
-            Some(None) => self.tagging.contains(peer),
-            None => false,
-        }
+        // `planted` injects a bug in unit tests, and is false otherwise.
+        self.reported.get(peer).is_some_and(|committed| history.lacks(*committed))
+            && !planted(RaftBug::CountsForkedMembers)
     }
 }

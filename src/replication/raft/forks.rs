@@ -17,13 +17,6 @@
 //!    the driver (the core's caller) stops it because the other side has a newer membership.
 //! 3. A node that sees two leadership ids in one term moves to the next term, which deposes both
 //!    leaders.
-//!
-//! Releases up to 0.6.0 send no tags, so their entries are matched by term alone. The log records
-//! when all voters have sent tags. If one of them later sends an untagged message, it is ignored,
-//! because it has probably been restored from an old disk image, which is exactly when terms cannot
-//! be trusted.
-
-use std::collections::BTreeSet;
 
 use super::core::{Core, Role};
 use super::fork_state::Fork;
@@ -52,21 +45,6 @@ impl Core {
         self.forks.next_leadership = id;
     }
 
-    /// Sets the members whose messages must carry a tag, as recorded in the log.
-    pub(crate) fn require_tags(&mut self, members: &BTreeSet<NodeId>) {
-        self.forks.tagging.clone_from(members);
-    }
-
-    /// Whether the last message of `peer` had a tag; `None` if there was no message.
-    pub(crate) fn sends_tags(&self, peer: &NodeId) -> Option<bool> {
-        self.forks.reported.get(peer).map(Option::is_some)
-    }
-
-    /// Whether `peer` is ignored because it has stopped sending tags.
-    pub(crate) fn is_outdated(&self, peer: &NodeId) -> bool {
-        self.forks.tagging.contains(peer) && self.sends_tags(peer) == Some(false)
-    }
-
     pub(crate) fn history(&self) -> &History {
         self.log.history()
     }
@@ -87,7 +65,7 @@ impl Core {
     /// Builds the tag for a message of `term`. For an append, `prev` is the entry that precedes the
     /// appended entries.
     pub(crate) fn tag_for(&self, to: &NodeId, term: Term, prev: Option<EntryId>) -> HistoryTag {
-        let reported = self.forks.reported.get(to).copied().flatten();
+        let reported = self.forks.reported.get(to).copied();
         HistoryTag {
             committed: self.committed_point(),
             leadership: if term == self.term() { self.forks.leadership } else { None },
@@ -108,7 +86,6 @@ impl Core {
             self.record_peer_commit(from, tag);
         }
         match message.payload {
-            _ if tag.is_none() && self.forks.tagging.contains(from) => false,
             // The core answers with its term, which deposes a stale leader or candidate.
             _ if message.term < self.term() => true,
             Payload::PreVote { .. } | Payload::Vote { .. } | Payload::TimeoutNow => true,
@@ -123,14 +100,13 @@ impl Core {
             // this node sent in the same term before its disk was restored.
             Payload::HeartbeatReply { .. } | Payload::Appended { .. } | Payload::Refused { .. } => {
                 self.shares_history(tag)
-                    && (tag.is_none_or(|tag| tag.leadership == self.forks.leadership)
-                        || planted(RaftBug::MatchesByTerm))
+                    && (tag.leadership == self.forks.leadership || planted(RaftBug::MatchesByTerm))
             }
         }
     }
 
-    fn record_peer_commit(&mut self, from: &NodeId, tag: Option<HistoryTag>) {
-        let committed = tag.map(|tag| tag.committed);
+    fn record_peer_commit(&mut self, from: &NodeId, tag: HistoryTag) {
+        let committed = tag.committed;
         if let Some(known) = self.forks.reported.get_mut(from) {
             *known = committed;
             return;
@@ -140,15 +116,13 @@ impl Core {
         self.forks.reported.insert(from.clone(), committed);
     }
 
-    /// Whether this node's log may contain the sender's last committed entry. True for a message
-    /// without a tag.
-    fn shares_history(&self, tag: Option<HistoryTag>) -> bool {
-        tag.is_none_or(|tag| !self.history().lacks(tag.committed))
-            || planted(RaftBug::CountsForkedMembers)
+    /// Whether this node's log may contain the sender's last committed entry.
+    fn shares_history(&self, tag: HistoryTag) -> bool {
+        !self.history().lacks(tag.committed) || planted(RaftBug::CountsForkedMembers)
     }
 
-    fn has_other_leadership(&self, tag: Option<HistoryTag>) -> bool {
-        let ids = self.forks.leadership.zip(tag.and_then(|tag| tag.leadership));
+    fn has_other_leadership(&self, tag: HistoryTag) -> bool {
+        let ids = self.forks.leadership.zip(tag.leadership);
         ids.is_some_and(|(known, sent)| known != sent) && !planted(RaftBug::MatchesByTerm)
     }
 
@@ -161,11 +135,8 @@ impl Core {
         });
         if is_known_fork || self.shows_fork(message, provenance) {
             self.reject_leader(from, message.term, provenance);
-            if provenance.tag.is_some() {
-                // The tag on the reply makes the leader stop sending entries. An untagged leader
-                // gets no reply, because an older release would count any reply as support.
-                self.answer_stale(from, &message.payload);
-            }
+            // The tag on the reply makes the leader stop sending entries.
+            self.answer_stale(from, &message.payload);
             return false;
         }
         if message.term == self.term() && self.has_other_leadership(provenance.tag) {
@@ -182,10 +153,8 @@ impl Core {
         let is_committed = |point: Point| point.entry.index <= committed.entry.index;
         let conflicts = |point: Point| is_committed(point) && local.lacks(point);
         let is_held = |point: Point| is_committed(point) && local.contains(point) == Some(true);
-        let shown_by_tag = provenance
-            .tag
-            .is_some_and(|tag| conflicts(tag.committed) || tag.lacks.is_some_and(is_held));
-        shown_by_tag
+        conflicts(provenance.tag.committed)
+            || provenance.tag.lacks.is_some_and(is_held)
             || match &message.payload {
                 Payload::Append { prev, entries, .. }
                     if prev.index <= committed.entry.index
@@ -254,7 +223,8 @@ mod tests {
     /// Delivers a message of node `b`, and returns whether it was admitted.
     fn deliver(core: &mut Core, term: Term, payload: Payload, tag: &str) -> bool {
         let (from, message) = ("b".to_owned(), Message { term, payload });
-        let provenance = Provenance { tag: HistoryTag::parse(tag), ..Provenance::default() };
+        let provenance =
+            Provenance { tag: HistoryTag::parse(tag).unwrap(), ..Provenance::default() };
         let is_admitted = core.admit(&from, &message, &provenance);
         if is_admitted {
             core.step_admitted(&from, message, &provenance);
@@ -275,8 +245,8 @@ mod tests {
             (append(3, 3), "c=1:0:1 l=cc p=aa", false),
             (append(3, 3), "c=1:0:1 l=cc p=bb", true),
             (append(3, 4), "c=1:0:1 l=cc p=bb", false),
-            (append(3, 3), "", false),
-            (append(2, 3), "", true),
+            (append(3, 3), "c=1:0:1", false),
+            (append(2, 3), "c=1:0:1", true),
             (HEARTBEAT, "c=3:bb:2 l=cc", true),
             (HEARTBEAT, "c=4:cc:9 l=cc", false),
             (HEARTBEAT, "c=4:cc:9 l=cc x=3:aa:3", true),
@@ -294,14 +264,6 @@ mod tests {
         let mut core = member();
         deliver(&mut core, 3, HEARTBEAT, "c=1:0:1 l=bb");
         assert_eq!((core.term(), core.leader(), core.fork()), (4, None, None));
-    }
-
-    #[test]
-    fn a_voter_that_has_stopped_sending_tags_is_ignored_until_it_sends_them_again() {
-        let (mut core, peer) = (member(), "b".to_owned());
-        core.require_tags(&[peer.clone()].into());
-        assert!(!deliver(&mut core, 4, HEARTBEAT, "") && core.is_outdated(&peer));
-        assert!(deliver(&mut core, 4, HEARTBEAT, "c=1:0:1 l=cc") && !core.is_outdated(&peer));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl RaftInput<'_> {
         let (committed, lacks) = (point(), point());
         let tag = format!("c={committed} x={lacks} l={} p={}", self.byte() % 3, self.byte() % 3);
         let noops = [(self.number(), u64::from(self.byte() % 3))].into();
-        Provenance { tag: HistoryTag::parse(&tag), noops, snapshot: None }
+        Provenance { tag: HistoryTag::parse(&tag).unwrap_or_default(), noops, snapshot: None }
     }
 
     fn payload(&mut self) -> Payload {

@@ -57,7 +57,7 @@ impl Core {
     /// transfer ends or an election timeout passes.
     pub fn transfer(&mut self, to: &NodeId) -> Result<(), Refusal> {
         self.check_leads()?;
-        if *to == self.id || !self.configuration().is_voter(to) || self.is_outdated(to) {
+        if *to == self.id || !self.configuration().is_voter(to) {
             return Err(Refusal::NoSuchVoter);
         }
         self.transfer = Some(LeaderTransfer { to: to.clone(), ticks: 0, is_sent: false });

@@ -4,8 +4,8 @@
 //! therefore has a random *leadership id* (see `history`). The types here carry those ids and the
 //! sender's last committed entry, and `forks` evaluates them.
 //!
-//! They are not part of [`super::Message`], because its fields and wire format are released and
-//! cannot change.
+//! They are not part of [`super::Message`], because they travel in an HTTP header and not in its
+//! frame.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use super::types::{EntryId, Index};
 /// A summary of the sender's log history, attached to every message.
 ///
 /// The text form consists of words such as `c=7:5f0c:120`. Unknown words are ignored, so that later
-/// releases can add more. The type is public only because the transport's traits mention it.
+/// releases can add more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryTag {
     /// The sender's last committed entry.
@@ -63,8 +63,7 @@ impl fmt::Display for HistoryTag {
 /// Everything that arrives with a message and identifies its entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Provenance {
-    /// `None` if the sender runs an older release.
-    pub(crate) tag: Option<HistoryTag>,
+    pub(crate) tag: HistoryTag,
     /// The leadership ids in the no-ops of an append, by index.
     pub(crate) noops: BTreeMap<Index, LeadershipId>,
     /// The history of a snapshot.
@@ -73,7 +72,7 @@ pub(crate) struct Provenance {
 
 impl Provenance {
     pub(super) fn prev_point(&self, prev: EntryId) -> Point {
-        Point { entry: prev, leadership: self.tag.and_then(|tag| tag.prev) }
+        Point { entry: prev, leadership: self.tag.prev }
     }
 
     /// Returns the term, index and leadership id of each entry of an append.
@@ -97,6 +96,6 @@ impl Provenance {
     /// The leadership id of the sender, for a message from a leader. `NO_ID` if the sender did not
     /// specify one.
     pub(super) fn leadership(&self) -> LeadershipId {
-        self.tag.and_then(|tag| tag.leadership).unwrap_or(NO_ID)
+        self.tag.leadership.unwrap_or(NO_ID)
     }
 }

@@ -5,8 +5,7 @@
 //! append refers to a body that the peer does not have, the peer requests the body, and the append
 //! is sent again after the transfer.
 //!
-//! A large entry that was lost in transit is resent like a body, in resumable pieces. A peer of an
-//! older release refuses that, and gets the entry in one request.
+//! A large entry that was lost in transit is resent like a body, in resumable pieces.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,7 +19,6 @@ use super::limits::{
 };
 use super::links::MESSAGE_PATH;
 use super::peer::{Bulk, Lane, QueuedAppend, QueuedSnapshot};
-use super::receiving::MALFORMED;
 use super::sending::{AdaptiveSize, BodyStep, BodyUpload, SnapshotStep, SnapshotUpload};
 use crate::common::stats::{self, Stat};
 use crate::common::util::hex;
@@ -96,7 +94,7 @@ impl BulkSender {
         }
         peer.append_ended();
         if let Ok(PeerReply::Message(message, tag)) = reply {
-            shared.events.received_tagged(&peer.id, message, tag);
+            shared.events.received(&peer.id, message, tag);
         }
         shared.events.append_ended(&peer.id);
     }
@@ -123,9 +121,7 @@ impl BulkSender {
         if let Some(in_pieces) = self.as_large_append(contents) {
             let reply = self.deliver(queued, &in_pieces);
             self.large_entry = None;
-            if !matches!(reply, Err(PeerRequestError::Refused(MALFORMED))) {
-                return reply;
-            }
+            return reply;
         }
         let reply = self.deliver(queued, contents);
         let is_large = contents.entry_bytes() > ENTRY_BYTES_WHOLE;
@@ -165,7 +161,8 @@ impl BulkSender {
             self.connection.peer.count(|counters| counters.appends += 1);
             stats::add(Stat::TransportAppendsSent, 1);
             let began = Instant::now();
-            let reply = self.connection.exchange(MESSAGE_PATH, &envelope, contents, queued.tag);
+            let reply =
+                self.connection.exchange(MESSAGE_PATH, &envelope, contents, Some(queued.tag));
             self.request_size.record_result(&reply, contents.entry_bytes(), began);
             match reply? {
                 PeerReply::BodyNeeded(sha256) if sent_body.as_ref() != Some(&sha256) => {
@@ -311,7 +308,7 @@ impl BulkSender {
         }
         shared.events.snapshot_ended(&peer.id, sent.as_ref().map(|(last, _)| *last));
         if let Some((_, PeerReply::Message(message, tag))) = sent {
-            shared.events.received_tagged(&peer.id, message, tag);
+            shared.events.received(&peer.id, message, tag);
         }
     }
 

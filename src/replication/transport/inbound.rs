@@ -24,7 +24,7 @@ use super::limits::{
     URGENT_REPLY_MAX,
 };
 use super::links::MESSAGE_PATH;
-use super::local_node::{HISTORY_HEADER, OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
+use super::local_node::{HISTORY_HEADER, Own, RECOVERY_HEADER, SECRET_HEADER};
 use super::quiescence::QUIESCE_HEADER;
 use super::receiving::{
     BUSY, FilePiece, InboundError, IncomingTransfers, MALFORMED, NO_SPACE, SnapshotMeta,
@@ -61,7 +61,7 @@ pub struct Inbound {
 enum InboundReply {
     Nothing,
     Contents(FrameContents<'static>),
-    Message(Message, Option<HistoryTag>),
+    Message(Message, HistoryTag),
 }
 
 impl Inbound {
@@ -142,7 +142,7 @@ impl Inbound {
             && request.header(QUIESCE_HEADER).is_some()
             && !self.local.quiescence().wants_heartbeats()
         {
-            let headers = with_tag((QUIESCE_HEADER, "1".into()), *tag);
+            let headers = with_tag((QUIESCE_HEADER, "1".into()), Some(*tag));
             return Ok(marked(Reply { status: 204, headers, content: Content::Empty }));
         }
         Ok(self.reply(&envelope, response))
@@ -157,7 +157,7 @@ impl Inbound {
         }
         if *envelope.cluster != *cluster {
             self.local.warn_other_cluster(&envelope.from, &envelope.to);
-            return Err(InboundError::new(403, OTHER_CLUSTER));
+            return Err(InboundError::new(403, "this node belongs to another cluster"));
         }
         if envelope.to != *self.local.id() {
             let text = format!("this node is {}, and not {}", self.local.id(), envelope.to);
@@ -242,7 +242,7 @@ impl Inbound {
                 let snapshot = self.receiving.end_snapshot(&envelope.from, session, &sha256)?;
                 stats::add(Stat::TransportSnapshotsReceived, 1);
                 let (from, (slot, receiver)) = (envelope.from.clone(), ReplySlot::open());
-                self.inbox.snapshot_received_tagged(from, envelope.term, snapshot, tag, slot);
+                self.inbox.snapshot_received(from, envelope.term, snapshot, tag, slot);
                 Ok(wait_for(&receiver, BULK_REPLY_MAX))
             }
             _ => Err(InboundError::new(MALFORMED, "this message has no meaning under this path")),
@@ -272,9 +272,6 @@ impl Inbound {
             Ok(body) if body.len() <= BODY_BYTES_MAX => Ok(Some(body)),
             Ok(_) => Err(InboundError::new(MALFORMED, "the entry exceeds the maximum size")),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) if error.kind() == ErrorKind::Unsupported => {
-                Err(InboundError::new(MALFORMED, "this node does not accept entries in pieces"))
-            }
             Err(error) => {
                 Err(InboundError::new(500, format!("cannot read the received body: {error}")))
             }
@@ -307,7 +304,7 @@ impl Inbound {
         // request that follows `TimeoutNow`. Close the channel first if this request will not read
         // it.
         let receiver = (!wait_max.is_zero()).then_some(receiver);
-        self.inbox.deliver_tagged(envelope.from.clone(), message, entries, tag, slot);
+        self.inbox.deliver(envelope.from.clone(), message, entries, tag, slot);
         receiver.map_or(InboundReply::Nothing, |receiver| wait_for(&receiver, wait_max))
     }
 
@@ -337,7 +334,7 @@ impl Inbound {
             }
             InboundReply::Contents(contents) => (0, contents, None),
             InboundReply::Message(message, tag) => {
-                (message.term, FrameContents::Message(message.payload), tag)
+                (message.term, FrameContents::Message(message.payload), Some(tag))
             }
         };
         let envelope = FrameEnvelope {
@@ -403,7 +400,7 @@ pub(crate) fn heads(inbox: &dyn Inbox, entries: &[Entry]) -> Option<Vec<Head>> {
         let content = match entry.kind {
             EntryKind::Noop => raft::Content::Noop,
             EntryKind::Command => raft::Content::Command,
-            EntryKind::Membership => raft::Content::Configuration(inbox.configuration_by(entry)?),
+            EntryKind::Membership => raft::Content::Configuration(inbox.configuration(entry)?),
         };
         Some(Head { term: entry.id.term, content })
     };
@@ -411,8 +408,8 @@ pub(crate) fn heads(inbox: &dyn Inbox, entries: &[Entry]) -> Option<Vec<Head>> {
 }
 
 fn wait_for(receiver: &ReplyReceiver, wait_max: Duration) -> InboundReply {
-    let message = receiver.message.recv_timeout(wait_max);
-    message.map_or(InboundReply::Nothing, |message| InboundReply::Message(message, receiver.tag()))
+    let reply = receiver.recv_timeout(wait_max);
+    reply.map_or(InboundReply::Nothing, |(message, tag)| InboundReply::Message(message, tag))
 }
 
 fn with_tag(header: Header, tag: Option<HistoryTag>) -> Vec<Header> {

@@ -5,13 +5,12 @@
 //! *body* here is a detached body: a file that a log entry refers to by SHA-256 instead of
 //! containing it.
 //!
-//! The hidden methods whose names end in `_tagged` also carry a [`HistoryTag`], which describes the
-//! sender's committed history. By default they drop the tag, so that implementations written for
-//! release 0.6.0 keep working.
+//! Every Raft message travels with a [`HistoryTag`], which describes its sender's committed history.
+//! A message arrives without one only if its sender's release is no longer supported.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -25,12 +24,7 @@ use crate::replication::storage::Entry;
 /// Callbacks from the peer threads. They must not block.
 pub trait Events: Send + Sync {
     /// A Raft message arrived in a response.
-    fn received(&self, from: &NodeId, message: Message);
-
-    #[doc(hidden)]
-    fn received_tagged(&self, from: &NodeId, message: Message, _: Option<HistoryTag>) {
-        self.received(from, message);
-    }
+    fn received(&self, from: &NodeId, message: Message, tag: Option<HistoryTag>);
 
     /// An append has ended, delivered or not, so the next may be queued. Called after `received`.
     fn append_ended(&self, to: &NodeId);
@@ -63,46 +57,19 @@ pub trait Outbound: Send {
     fn set_peers(&mut self, peers: &[(NodeId, String)]);
 
     /// Sends a small message.
-    fn send(&self, to: &NodeId, message: Message, membership_index: Index);
+    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: HistoryTag);
 
     /// Queues an append. Returns false if one is still pending or the peer is unknown.
-    fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool;
-
-    /// Queues a snapshot transfer.
-    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index);
-
-    #[doc(hidden)]
-    fn send_tagged(
-        &self,
-        to: &NodeId,
-        message: Message,
-        membership_index: Index,
-        _: Option<HistoryTag>,
-    ) {
-        self.send(to, message, membership_index);
-    }
-
-    #[doc(hidden)]
-    fn append_tagged(
+    fn append(
         &self,
         append: Append,
         recent: Vec<Entry>,
         membership_index: Index,
-        _: Option<HistoryTag>,
-    ) -> bool {
-        self.append(append, recent, membership_index)
-    }
+        tag: HistoryTag,
+    ) -> bool;
 
-    #[doc(hidden)]
-    fn snapshot_tagged(
-        &self,
-        to: &NodeId,
-        term: Term,
-        membership_index: Index,
-        _: Option<HistoryTag>,
-    ) {
-        self.snapshot(to, term, membership_index);
-    }
+    /// Queues a snapshot transfer.
+    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index, tag: HistoryTag);
 
     /// Queues a body ahead of its entry. Returns false if it cannot be queued.
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool;
@@ -128,14 +95,8 @@ pub trait Outbound: Send {
 
 /// Provides the snapshots to send to peers.
 pub trait SnapshotSource: Send + Sync {
-    /// Opens a snapshot of the current state. After an error it is called again later.
-    fn open(&self) -> io::Result<SnapshotStream>;
-
-    /// Like [`Self::open`], for a given peer.
-    fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
-        let _ = to;
-        self.open()
-    }
+    /// Opens a snapshot of the current state for a peer. After an error it is called again later.
+    fn open(&self, to: &NodeId) -> io::Result<SnapshotStream>;
 }
 
 /// A snapshot being read.
@@ -178,43 +139,28 @@ pub trait Inbox: Send + Sync {
     /// Classifies `sender`, whose own membership is the entry at `membership_index`.
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known;
 
-    /// Parses the body of a membership entry; `None` if it is invalid.
-    fn configuration(&self, membership: &[u8]) -> Option<Configuration>;
-
     /// The configuration that a membership entry puts in force; `None` if it is invalid.
-    fn configuration_by(&self, entry: &Entry) -> Option<Configuration> {
-        self.configuration(&entry.body)
-    }
+    fn configuration(&self, entry: &Entry) -> Option<Configuration>;
 
     /// Delivers a message, with its entries if it is an append. Send the reply to `reply`. If that
     /// fails, the request has timed out, and the reply must be sent as a separate message. Drop
     /// `reply` to end the request without a reply.
-    fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>);
-
-    #[doc(hidden)]
-    fn deliver_tagged(
+    fn deliver(
         &self,
         from: NodeId,
         message: Message,
         entries: Vec<Entry>,
-        _: Option<HistoryTag>,
+        tag: Option<HistoryTag>,
         reply: ReplySlot,
-    ) {
-        self.deliver(from, message, entries, reply.message);
-    }
+    );
 
     /// Whether this node has the body, or no longer needs it.
     fn holds_body(&self, sha256: &str) -> bool;
 
     /// Reads the stored body of an entry that was sent in pieces.
     ///
-    /// # Errors
-    /// `NotFound` if the body is missing or corrupt. `Unsupported` if only whole entries are
-    /// accepted.
-    fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
-        let _ = sha256;
-        Err(io::ErrorKind::Unsupported.into())
-    }
+    /// # Errors `NotFound` if the body is missing or corrupt.
+    fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>>;
 
     /// Accepts a received body, which is synced, verified and named by its SHA-256. An error goes
     /// to the sender, which retries.
@@ -236,57 +182,26 @@ pub trait Inbox: Send + Sync {
         from: NodeId,
         term: Term,
         snapshot: ReceivedSnapshot,
-        reply: Sender<Message>,
-    );
-
-    #[doc(hidden)]
-    fn snapshot_received_tagged(
-        &self,
-        from: NodeId,
-        term: Term,
-        snapshot: ReceivedSnapshot,
-        _: Option<HistoryTag>,
+        tag: Option<HistoryTag>,
         reply: ReplySlot,
-    ) {
-        self.snapshot_received(from, term, snapshot, reply.message);
-    }
+    );
 }
 
-/// The slot for the response to an open request. It is public only because [`Inbox`] mentions it.
-pub struct ReplySlot {
-    message: Sender<Message>,
-    tag: Arc<OnceLock<HistoryTag>>,
-}
+/// The slot for the response to an open request.
+pub struct ReplySlot(Sender<(Message, HistoryTag)>);
 
-/// Receives what is put into a [`ReplySlot`]. The tag is set before the message arrives.
-pub(crate) struct ReplyReceiver {
-    pub(crate) message: Receiver<Message>,
-    tag: Arc<OnceLock<HistoryTag>>,
-}
+/// Receives what is put into a [`ReplySlot`].
+pub(crate) type ReplyReceiver = Receiver<(Message, HistoryTag)>;
 
 impl ReplySlot {
     pub(crate) fn open() -> (Self, ReplyReceiver) {
-        let (sender, message) = bounded(1);
-        let slot = Self::from_sender(sender);
-        let tag = Arc::clone(&slot.tag);
-        (slot, ReplyReceiver { message, tag })
-    }
-
-    /// Creates a slot whose receiver gets only the message, without a tag.
-    pub(crate) fn from_sender(message: Sender<Message>) -> Self {
-        Self { message, tag: Arc::default() }
+        let (sender, receiver) = bounded(1);
+        (Self(sender), receiver)
     }
 
     /// Sends the response. Returns the message to the caller if the request is no longer waiting.
-    pub(crate) fn fill(self, message: Message, tag: HistoryTag) -> Option<Message> {
-        self.tag.get_or_init(|| tag);
-        self.message.try_send(message).err().map(crossbeam_channel::TrySendError::into_inner)
-    }
-}
-
-impl ReplyReceiver {
-    pub(crate) fn tag(&self) -> Option<HistoryTag> {
-        self.tag.get().copied()
+    pub fn fill(&self, message: Message, tag: HistoryTag) -> Option<Message> {
+        self.0.try_send((message, tag)).err().map(|unsent| unsent.into_inner().0)
     }
 }
 

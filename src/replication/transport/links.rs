@@ -53,9 +53,41 @@ impl Links {
         Self { shared, peers: BTreeMap::new(), threads: Vec::new() }
     }
 
+    fn start(&mut self, id: &NodeId, address: &str) -> io::Result<Arc<Peer>> {
+        let peer = Arc::new(Peer::new(id, address));
+        // Thread names cannot contain NUL, and the system truncates them.
+        let name: String = id.chars().filter(char::is_ascii_graphic).collect();
+        for lane in [Lane::Urgent, Lane::Bulk] {
+            let connection = PeerConnection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
+            let (name, work): (_, fn(PeerConnection)) = match lane {
+                Lane::Urgent => (format!("now-{name}"), run_urgent),
+                Lane::Bulk => (format!("bulk-{name}"), bulk::run),
+            };
+            let thread = os::spawn_with_stack(&name, STACK_BYTES, move || work(connection));
+            self.threads.push(thread.inspect_err(|_| peer.stop())?);
+        }
+        Ok(peer)
+    }
+
+    /// Cancels queued appends, snapshots and bodies when this node stops leading. They produce no
+    /// events, but an append in flight still reports its end.
+    ///
+    /// Call this before another leader's entries truncate the log. It discards any append that is
+    /// being read from the log, which might otherwise include the new leader's entries.
+    pub fn withdraw(&self) {
+        self.withdraw_for(Duration::ZERO);
+    }
+
+    fn withdraw_for(&self, kept: Duration) {
+        self.shared.epoch.fetch_add(1, Ordering::SeqCst);
+        self.peers.values().for_each(|peer| peer.withdraw(kept));
+    }
+}
+
+impl Outbound for Links {
     /// Sets the peers and their addresses, starting and stopping threads as needed. A removed peer
     /// produces no further events. This node's own ID is ignored.
-    pub fn set_peers(&mut self, peers: &[(NodeId, String)]) {
+    fn set_peers(&mut self, peers: &[(NodeId, String)]) {
         let mut wanted: BTreeMap<_, _> = peers.iter().map(|(id, address)| (id, address)).collect();
         wanted.retain(|id, _| *id != self.shared.local.id() && id.len() <= NAME_BYTES_MAX);
         let removed = self.peers.extract_if(.., |id, _| !wanted.contains_key(id));
@@ -75,122 +107,9 @@ impl Links {
         }
     }
 
-    fn start(&mut self, id: &NodeId, address: &str) -> io::Result<Arc<Peer>> {
-        let peer = Arc::new(Peer::new(id, address));
-        // Thread names cannot contain NUL, and the system truncates them.
-        let name: String = id.chars().filter(char::is_ascii_graphic).collect();
-        for lane in [Lane::Urgent, Lane::Bulk] {
-            let connection = PeerConnection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
-            let (name, work): (_, fn(PeerConnection)) = match lane {
-                Lane::Urgent => (format!("now-{name}"), run_urgent),
-                Lane::Bulk => (format!("bulk-{name}"), bulk::run),
-            };
-            let thread = os::spawn_with_stack(&name, STACK_BYTES, move || work(connection));
-            self.threads.push(thread.inspect_err(|_| peer.stop())?);
-        }
-        Ok(peer)
-    }
-
     /// Queues a message on the urgent connection. A heartbeat replaces a queued heartbeat. A full
     /// queue drops its oldest message. An append or a snapshot makes the peer's thread panic.
-    pub fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
-        self.send_tagged(to, message, membership_index, None);
-    }
-
-    /// Queues an append. Returns false if one is still pending or the peer is unknown. `recent`
-    /// holds entries directly after `prev`, which then need not be read from the log.
-    pub fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool {
-        self.append_tagged(append, recent, membership_index, None)
-    }
-
-    /// Queues a snapshot transfer. `Events::snapshot_ended` reports its outcome.
-    pub fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index) {
-        self.snapshot_tagged(to, term, membership_index, None);
-    }
-
-    /// Queues a body ahead of its entry. The transfer is retried until the peer has the body or the
-    /// body is withdrawn. Returns false if the peer is unknown or its queue is full.
-    pub fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
-        self.peers.get(to).is_some_and(|peer| peer.queue_body(sha256))
-    }
-
-    /// Cancels `hand_body` for this body on all peers.
-    pub fn withdraw_body(&self, sha256: &str) {
-        self.peers.values().for_each(|peer| peer.withdraw_body(sha256));
-    }
-
-    /// Cancels queued appends, snapshots and bodies when this node stops leading. They produce no
-    /// events, but an append in flight still reports its end.
-    ///
-    /// Call this before another leader's entries truncate the log. It discards any append that is
-    /// being read from the log, which might otherwise include the new leader's entries.
-    pub fn withdraw(&self) {
-        self.withdraw_for(Duration::ZERO);
-    }
-
-    /// Like `withdraw`, but keeps an open snapshot for a while, so that it resumes on re-election.
-    pub fn suspend(&self) {
-        self.withdraw_for(SNAPSHOT_KEPT);
-    }
-
-    fn withdraw_for(&self, kept: Duration) {
-        self.shared.epoch.fetch_add(1, Ordering::SeqCst);
-        self.peers.values().for_each(|peer| peer.withdraw(kept));
-    }
-
-    /// Time since this peer's last response; `None` if it has never responded.
-    pub fn silent_for(&self, id: &NodeId) -> Option<Duration> {
-        self.peers.get(id)?.silent_for()
-    }
-
-    /// Checks whether the peer's process is listening. `Events::unreachable` reports a failure.
-    pub fn probe(&self, to: &NodeId) {
-        if let Some(peer) = self.peers.get(to) {
-            peer.request_probe();
-        }
-    }
-
-    /// The status of each peer, sorted by ID.
-    pub fn status(&self) -> Vec<PeerStatus> {
-        self.peers.values().map(|peer| peer.status()).collect()
-    }
-
-    /// Aborts all requests and joins the threads.
-    pub fn stop(&mut self) {
-        self.peers.values().for_each(|peer| peer.stop());
-        self.peers.clear();
-        for thread in self.threads.drain(..) {
-            if thread.join().is_err() {
-                log::error!("a thread of a peer's connection panicked");
-            }
-        }
-    }
-}
-
-impl Outbound for Links {
-    fn set_peers(&mut self, peers: &[(NodeId, String)]) {
-        Self::set_peers(self, peers);
-    }
-
-    fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
-        Self::send(self, to, message, membership_index);
-    }
-
-    fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool {
-        Self::append(self, append, recent, membership_index)
-    }
-
-    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index) {
-        Self::snapshot(self, to, term, membership_index);
-    }
-
-    fn send_tagged(
-        &self,
-        to: &NodeId,
-        message: Message,
-        membership_index: Index,
-        tag: Option<HistoryTag>,
-    ) {
+    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: HistoryTag) {
         if let Some(peer) = self.peers.get(to)
             && !peer.push(QueuedMessage { message, membership_index, tag })
         {
@@ -198,57 +117,70 @@ impl Outbound for Links {
         }
     }
 
-    fn append_tagged(
+    /// Queues an append. Returns false if one is still pending or the peer is unknown. `recent`
+    /// holds entries directly after `prev`, which then need not be read from the log.
+    fn append(
         &self,
         append: Append,
         recent: Vec<Entry>,
         membership_index: Index,
-        tag: Option<HistoryTag>,
+        tag: HistoryTag,
     ) -> bool {
         let Some(peer) = self.peers.get(&append.to) else { return false };
         let epoch = self.shared.epoch();
         peer.queue_append(QueuedAppend { append, recent, membership_index, tag, epoch })
     }
 
-    fn snapshot_tagged(
-        &self,
-        to: &NodeId,
-        term: Term,
-        membership_index: Index,
-        tag: Option<HistoryTag>,
-    ) {
+    /// Queues a snapshot transfer. `Events::snapshot_ended` reports its outcome.
+    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index, tag: HistoryTag) {
         if let Some(peer) = self.peers.get(to) {
             let epoch = self.shared.epoch();
             peer.queue_snapshot(QueuedSnapshot { term, membership_index, tag, epoch });
         }
     }
 
+    /// Queues a body ahead of its entry. The transfer is retried until the peer has the body or the
+    /// body is withdrawn. Returns false if the peer is unknown or its queue is full.
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
-        Self::hand_body(self, to, sha256)
+        self.peers.get(to).is_some_and(|peer| peer.queue_body(sha256))
     }
 
+    /// Cancels `hand_body` for this body on all peers.
     fn withdraw_body(&self, sha256: &str) {
-        Self::withdraw_body(self, sha256);
+        self.peers.values().for_each(|peer| peer.withdraw_body(sha256));
     }
 
+    /// Like `withdraw`, but keeps an open snapshot for a while, so that it resumes on re-election.
     fn suspend(&self) {
-        Self::suspend(self);
+        self.withdraw_for(SNAPSHOT_KEPT);
     }
 
+    /// Time since this peer's last response; `None` if it has never responded.
     fn silent_for(&self, id: &NodeId) -> Option<Duration> {
-        Self::silent_for(self, id)
+        self.peers.get(id)?.silent_for()
     }
 
+    /// Checks whether the peer's process is listening. `Events::unreachable` reports a failure.
     fn probe(&self, to: &NodeId) {
-        Self::probe(self, to);
+        if let Some(peer) = self.peers.get(to) {
+            peer.request_probe();
+        }
     }
 
+    /// The status of each peer, sorted by ID.
     fn status(&self) -> Vec<PeerStatus> {
-        Self::status(self)
+        self.peers.values().map(|peer| peer.status()).collect()
     }
 
+    /// Aborts all requests and joins the threads.
     fn stop(&mut self) {
-        Self::stop(self);
+        self.peers.values().for_each(|peer| peer.stop());
+        self.peers.clear();
+        for thread in self.threads.drain(..) {
+            if thread.join().is_err() {
+                log::error!("a thread of a peer's connection panicked");
+            }
+        }
     }
 }
 
@@ -277,9 +209,9 @@ fn send(connection: &mut PeerConnection, queued: QueuedMessage) {
     let contents = FrameContents::Message(message.payload);
     connection.peer.count(|counters| counters.messages += 1);
     stats::add(Stat::TransportMessagesSent, 1);
-    match connection.exchange(MESSAGE_PATH, &envelope, &contents, tag) {
+    match connection.exchange(MESSAGE_PATH, &envelope, &contents, Some(tag)) {
         Ok(PeerReply::Message(reply, tag)) if !connection.peer.is_stopping() => {
-            connection.shared.events.received_tagged(&connection.peer.id, reply, tag);
+            connection.shared.events.received(&connection.peer.id, reply, tag);
         }
         Ok(_) => {}
         Err(_) => {

@@ -28,16 +28,11 @@ use crate::replication::raft::{NodeId, Term};
 pub const SECRET_HEADER: &str = "x-quorlite-secret";
 
 /// The header that carries the term of the last manual recovery (`peers.json`) known to the sender.
-/// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
-/// The header that carries a [`crate::replication::raft::HistoryTag`], in requests and responses. The tag is not
-/// part of the frame, because releases up to 0.6.0 refuse a frame with additional fields.
+/// The header that carries a [`crate::replication::raft::HistoryTag`], in requests and responses.
+/// The tag is not part of the frame, because release 0.7.0 refuses a frame with additional fields.
 pub(super) const HISTORY_HEADER: &str = "x-quorlite-history";
-
-/// The error text for a message from another cluster. It must not change, because a sender of
-/// release 0.3.0 recognises the error by these words.
-pub(super) const OTHER_CLUSTER: &str = "this node belongs to another cluster";
 
 /// The minimum interval between two warnings of one kind, so that they cannot fill the disk.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);

@@ -88,10 +88,9 @@ pub(crate) use cluster_key::KEY_HEADER;
 pub use inbound::Inbound;
 #[cfg(test)]
 pub(crate) use interfaces::ReplyReceiver;
-pub(crate) use interfaces::ReplySlot;
 pub use interfaces::{
-    BodySource, Events, Inbox, Known, Outbound, PeerStatus, ReceivedSnapshot, SnapshotSource,
-    SnapshotStream,
+    BodySource, Events, Inbox, Known, Outbound, PeerStatus, ReceivedSnapshot, ReplySlot,
+    SnapshotSource, SnapshotStream,
 };
 pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
 pub use links::Links;

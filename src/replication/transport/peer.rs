@@ -37,7 +37,7 @@ pub(super) enum Lane {
 pub(super) struct QueuedMessage {
     pub(super) message: Message,
     pub(super) membership_index: Index,
-    pub(super) tag: Option<HistoryTag>,
+    pub(super) tag: HistoryTag,
 }
 
 /// A queued append.
@@ -47,7 +47,7 @@ pub(super) struct QueuedAppend {
     /// Entries directly after `append.prev`, which then need not be read from the log.
     pub(super) recent: Vec<Entry>,
     pub(super) membership_index: Index,
-    pub(super) tag: Option<HistoryTag>,
+    pub(super) tag: HistoryTag,
     /// The value of `OutboundState::epoch` when the append was queued.
     pub(super) epoch: u64,
 }
@@ -57,7 +57,7 @@ pub(super) struct QueuedAppend {
 pub(super) struct QueuedSnapshot {
     pub(super) term: Term,
     pub(super) membership_index: Index,
-    pub(super) tag: Option<HistoryTag>,
+    pub(super) tag: HistoryTag,
     pub(super) epoch: u64,
 }
 

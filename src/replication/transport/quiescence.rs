@@ -3,7 +3,7 @@
 //! A leader sends [`QUIESCE_HEADER`] with each heartbeat. A follower that holds the whole log and
 //! does not need frequent heartbeats responds with status 204 and the same header. That empty
 //! response stands for the Raft reply `FrameContents::unchanged_reply`. Any other response is an
-//! objection, so a follower of an older release gets every heartbeat.
+//! objection.
 //!
 //! A quiescent follower cannot conclude from a short silence that its leader has died. Instead it
 //! watches the connection on which the heartbeats arrive, which closes when the leader's process

@@ -81,7 +81,7 @@ pub(super) struct SnapshotUpload {
 impl SnapshotUpload {
     pub(super) fn open(source: &dyn SnapshotSource, to: &NodeId) -> io::Result<Self> {
         Ok(Self {
-            stream: source.open_for(to)?,
+            stream: source.open(to)?,
             session: os::random_u64(),
             stage: SnapshotStage::Beginning,
             hash: Sha256::new(),
@@ -110,7 +110,8 @@ impl SnapshotUpload {
         connection.peer.count(|counters| counters.snapshot = Some((offset, bytes)));
         let began = Instant::now();
         let envelope = connection.envelope(queued.term, queued.membership_index);
-        let reply = connection.exchange(SNAPSHOT_PATH, &envelope, &self.request(), queued.tag);
+        let reply =
+            connection.exchange(SNAPSHOT_PATH, &envelope, &self.request(), Some(queued.tag));
         if self.stage == SnapshotStage::Pieces {
             self.request_size.record_result(&reply, self.piece().len(), began);
         }

@@ -30,7 +30,6 @@ use super::{
     AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS,
     NODE_NAME, OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupDir, SetupError, USERS,
 };
-use crate::common::config::extras::ExtraConfig;
 use crate::common::config::{self, Config, Parsed, remembered};
 use crate::common::os;
 use crate::common::os::fs::{self, File};
@@ -387,7 +386,7 @@ impl SetupJob {
         let checked = remembered::lines(&flags).filter(is_checked);
         let checked = checked.map(|line| remembered::anchored(line, &directory.join(SETUP)));
         let arguments: Vec<_> = checked.chain([directory.clone().into()]).collect();
-        let (parsed, values) = config::parse(&arguments).map_err(SetupError::Flags)?;
+        let (parsed, _) = config::parse(&arguments).map_err(SetupError::Flags)?;
         let Parsed::Start(config) = parsed else {
             return Err(SetupError::Reserved("-help".into()));
         };
@@ -397,7 +396,6 @@ impl SetupJob {
         if old_flags.as_ref() != Some(&flags) || !given.is_empty() {
             // The Unix socket's user and directory are not checked, because they may be created
             // later. For example, systemd creates the directory at startup.
-            ExtraConfig::new(&values).map_err(SetupError::Flags)?;
             check_start(&config)?;
         }
         Ok(Self { directory, flags, old_flags, config: *config })

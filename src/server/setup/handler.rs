@@ -48,15 +48,14 @@ const PROOF_BYTES_MAX: u64 = 64;
 pub(super) struct SetupGrant {
     /// The Raft and HTTP address of each member, beginning with the one that responds.
     pub(super) members: Vec<(String, String)>,
-    /// All addresses of the members. Release 0.4.0 does not send this field.
+    /// All addresses of the members.
     #[serde(default)]
     pub(super) further: Vec<(String, String)>,
     pub(super) files: SetupFiles,
-    /// The Raft ids of the members. Release 0.4.0 does not send this field.
+    /// The Raft ids of the members.
     #[serde(default)]
     pub(super) nodes: Option<Vec<String>>,
-    /// The settings that are not in effect, for commands that run on the node's own host. Release
-    /// 0.4.0 does not send this field.
+    /// The settings that are not in effect, for commands that run on the node's own host.
     #[serde(default)]
     pub(super) pending: Option<PendingReasons>,
 }

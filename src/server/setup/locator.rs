@@ -5,9 +5,9 @@
 //! tries the addresses that LAN discovery finds. The node then sends its traffic for each member to
 //! the address at which that member responded.
 //!
-//! The Raft membership lists only one address for each member, as release 0.4.0 expects. If another
-//! address of this host works better, the node restarts with that address, and announces it like
-//! any other change of address.
+//! The Raft membership lists only one address for each member. If another address of this host
+//! works better, the node restarts with that address, and announces it like any other change of
+//! address.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -17,7 +17,6 @@ use serde_json::{Value, json};
 use super::token::TokenSecret;
 use super::{SECRET, SetupDir, SetupError};
 use crate::api::Api;
-use crate::api::forward::NodeCallError;
 use crate::common::os;
 use crate::node::{Handle, Member};
 
@@ -90,13 +89,8 @@ impl SecretRegister {
         if member.id == self.node.cluster().id {
             return Some(SecretAnswer::Stored(offer.secret.clone()));
         }
-        let call = |name, body| self.api.ask_within(&member.raft_address, name, &body, ASK_MAX);
-        let answer = match call("secret", json!(offer)) {
-            Err(NodeCallError::Status(_)) if self.may_have_older_member() => {
-                SecretAnswer::Stored(call("token", json!(offer.secret)).ok()?.as_str()?.to_owned())
-            }
-            answer => SecretAnswer::deserialize(&answer.ok()?).ok()?,
-        };
+        let answer = self.api.ask_within(&member.raft_address, "secret", &json!(offer), ASK_MAX);
+        let answer = SecretAnswer::deserialize(&answer.ok()?).ok()?;
         if let SecretAnswer::Stored(secret) = &answer {
             self.store(Some(TokenSecret::parse(secret)?)).ok()?;
         }
@@ -112,15 +106,9 @@ impl SecretRegister {
         self.setup.write(SECRET, &newest.text()).map(|()| newest)
     }
 
-    /// Handles a call to `/node/secret`, or to `/node/token` from release 0.4.0, which does not
-    /// identify the caller.
+    /// Handles a call to `/node/secret`.
     pub(in crate::server) fn answer(&self, question: &Value) -> Result<Value, SetupError> {
         let store = |text| self.store(TokenSecret::parse(text)).map(|newest| newest.text());
-        if let Some(secret) = question.as_str()
-            && self.may_have_older_member()
-        {
-            return Ok(json!(store(secret)?));
-        }
         let offer = SecretOffer::deserialize(question).map_err(|_| SetupError::Removed)?;
         let members = self.node.raft_ids();
         let is_listed = members.contains(&offer.node);
@@ -133,9 +121,5 @@ impl SecretRegister {
         } else {
             SecretAnswer::OtherMembers
         }))
-    }
-
-    fn may_have_older_member(&self) -> bool {
-        !self.node.members_not_upgraded().is_empty()
     }
 }

@@ -32,7 +32,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// The number of addresses that are probed at a time. Each needs a thread.
 const PARALLEL_MAX: usize = 16;
 
-/// What a host reports about its addresses. Release 0.4.0 does not send this.
+/// What a host reports about its addresses.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HostAddresses {
     pub(super) node: String,

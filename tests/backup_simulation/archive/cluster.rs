@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::common::os::simulated::{self, Machine};
 use crate::engine::files::lineage::Lineage;
-use crate::node::{Accept, Handle, Node, test_settings};
+use crate::node::{Accept, Allowance, Handle, Node, WriteOptions, test_settings};
 use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, Peers};
 use crate::recovery::backup::config;
 use crate::recovery::backup::run::BackupRunner;
@@ -168,11 +168,12 @@ impl Drop for Cluster {
 
 fn execute(node: &Handle, sql: &str) {
     let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
-    node.execute(batch, Value::from([sql]).to_string().as_bytes(), WAIT_MAX).unwrap();
+    let (payload, options) = (Value::from([sql]).to_string(), WriteOptions::default());
+    node.execute(batch, payload.as_bytes(), WAIT_MAX, Allowance::Usual, &options).unwrap();
 }
 
 fn load(node: &Handle, file: &Path, origin: &Lineage) {
-    let (mut file, options) = (File::open(file).unwrap(), crate::node::WriteOptions::default());
+    let (mut file, options) = (File::open(file).unwrap(), WriteOptions::default());
     node.load_from(&mut file, Accept::File, WAIT_MAX, Some(origin), &options).unwrap();
 }
 

@@ -133,7 +133,7 @@ fn sqlite3_reads_every_real_of_an_insert_exactly() {
 }
 
 #[test]
-fn an_older_server_changes_no_value_silently() {
+fn rqlite_changes_no_value_silently() {
     let query = |value: &str| {
         let body =
             format!(r#"{{"results":[{{"columns":["a"],"types":["real"],"values":[[{value}]]}}]}}"#);

@@ -56,41 +56,29 @@ impl SettingsInEffect {
 pub(in crate::api) struct MemberSettings {
     pub(in crate::api) id: String,
     pub(in crate::api) is_voter: bool,
-    pub(in crate::api) has_targets: bool,
-    /// `None` for a release before 0.5.0, which does not report its settings.
-    pub(in crate::api) in_effect: Option<SettingsInEffect>,
+    pub(in crate::api) in_effect: SettingsInEffect,
 }
 
 impl MemberSettings {
     fn targets(&self) -> &[TargetSummary] {
-        self.in_effect.as_ref().map_or(&[], |settings| &settings.targets)
+        &self.in_effect.targets
     }
-}
-
-type Reported<'a> = (&'a MemberSettings, &'a SettingsInEffect);
-
-/// Iterates over the members that have reported their settings.
-fn reported(all: &[MemberSettings]) -> impl Iterator<Item = Reported<'_>> + Clone {
-    all.iter().filter_map(|member| Some((member, member.in_effect.as_ref()?)))
 }
 
 /// Returns the ids of the members that have not applied the latest change to the cluster's
 /// settings, and so cannot be compared.
 pub(in crate::api) fn lagging(all: &[MemberSettings]) -> Vec<&str> {
-    let newest = reported(all)
-        .map(|(_, settings)| (settings.version, &settings.basis))
-        .max()
-        .map(|(_, basis)| basis);
-    reported(all)
-        .filter(|(_, settings)| Some(&settings.basis) != newest)
-        .map(|(member, _)| &*member.id)
+    let versions = all.iter().map(|member| (member.in_effect.version, &member.in_effect.basis));
+    let newest = versions.max().map(|(_, basis)| basis);
+    all.iter()
+        .filter(|member| Some(&member.in_effect.basis) != newest)
+        .map(|member| &*member.id)
         .collect()
 }
 
 pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
     let lagging = lagging(all);
-    let mut current: Vec<_> =
-        reported(all).filter(|(member, _)| !lagging.contains(&&*member.id)).collect();
+    let mut current: Vec<_> = all.iter().filter(|member| !lagging.contains(&&*member.id)).collect();
     let mut findings = Vec::from_iter(USER_ASPECTS.iter().enumerate().find_map(|(at, aspect)| {
         let groups = describe_groups(&current, &|settings| settings.users.get(at))?;
         let text = format!("the users differ in their {aspect} between {groups}");
@@ -100,12 +88,12 @@ pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
     // The disks that hold backup directories are also compared on read replicas, because a replica
     // may become a cluster of its own in a takeover.
     findings.extend(super::disks::unexpected_disks(
-        current.iter().map(|(member, _)| (&*member.id, member.targets())),
+        current.iter().map(|member| (&*member.id, member.targets())),
     ));
     // The remaining checks matter only on a node that can become leader.
-    current.retain(|(member, _)| member.is_voter);
+    current.retain(|member| member.is_voter);
     let names: BTreeSet<_> =
-        current.iter().flat_map(|(_, settings)| settings.values.keys()).collect();
+        current.iter().flat_map(|member| member.in_effect.values.keys()).collect();
     findings.extend(names.into_iter().filter_map(|name| {
         let groups = describe_groups(&current, &|settings| settings.values.get(name))?;
         let text = format!("the setting {name} differs between {groups}");
@@ -119,12 +107,11 @@ pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
 /// Groups the members by a value. If there are several groups, returns a description such as "nodes
 /// a, b and node c".
 fn describe_groups<'a>(
-    all: &[Reported<'a>],
+    all: &[&'a MemberSettings],
     value: &dyn Fn(&'a SettingsInEffect) -> Option<&'a String>,
 ) -> Option<String> {
     let mut groups: Vec<(&String, Vec<&str>)> = Vec::new();
-    for (member, value) in
-        all.iter().filter_map(|(member, settings)| Some((member, value(settings)?)))
+    for (member, value) in all.iter().filter_map(|member| Some((member, value(&member.in_effect)?)))
     {
         match groups.iter_mut().find(|(known, _)| *known == value) {
             Some((_, ids)) => ids.push(&member.id),
@@ -148,11 +135,7 @@ pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>)
     };
     let voters = || all.iter().filter(|member| member.is_voter);
     let shortfall = |member: &MemberSettings, other: &MemberSettings| {
-        let (Some(member_settings), Some(other_settings)) = (&member.in_effect, &other.in_effect)
-        else {
-            return (other.has_targets && !member.has_targets)
-                .then(|| "takes no backups".to_owned());
-        };
+        let (member_settings, other_settings) = (&member.in_effect, &other.in_effect);
         // `wanted` are the targets of `other`, and `offered` those of `member` that may cover them.
         let mut wanted = other_settings.targets.clone();
         wanted.retain(|target| {
@@ -169,17 +152,13 @@ pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>)
     let describe = |member: &MemberSettings| {
         let (other, how) = voters().find_map(|other| Some((other, shortfall(member, other)?)))?;
         let text = format!("as the leader, node {} {how}, unlike node {}", member.id, other.id);
-        Some(Finding::new(FindingKind::FewerBackups, &text, &shortfall_fix(member, other, all)))
+        Some(Finding::new(FindingKind::FewerBackups, &text, &shortfall_fix(member, other)))
     };
     voters().filter_map(describe).collect()
 }
 
 /// Returns the advice for a `member` that would take fewer backups than `other`.
-fn shortfall_fix(
-    member: &MemberSettings,
-    other: &MemberSettings,
-    all: &[MemberSettings],
-) -> String {
+fn shortfall_fix(member: &MemberSettings, other: &MemberSettings) -> String {
     // Whether the member `file` has other options for one of the cluster's targets than the member
     // `shared`, which takes that target from the cluster state.
     let overrides = |file: &MemberSettings, shared: &MemberSettings| {
@@ -200,7 +179,7 @@ fn shortfall_fix(
             "the -auto-backup file of node {id} overrides the cluster's target: correct that file, \
              or, if it is right, run on that machine: quorlite backups add FILE"
         )
-    } else if has_no_file && all.iter().all(|member| member.in_effect.is_some()) {
+    } else if has_no_file {
         format!("on the machine of node {other}: quorlite settings import")
     } else {
         format!("give node {id} the -auto-backup file of node {other}; then: quorlite doctor")
@@ -224,8 +203,8 @@ fn is_transient(targets: &[TargetSummary], wanted: &TargetSummary) -> bool {
 
 /// Returns a finding for each destination whose options, such as `keep`, differ because of a host's
 /// own configuration file.
-fn option_differences(voters: &[Reported<'_>]) -> Vec<Finding> {
-    let all = voters.iter().flat_map(|(_, settings)| &settings.targets);
+fn option_differences(voters: &[&MemberSettings]) -> Vec<Finding> {
+    let all = voters.iter().flat_map(|voter| voter.targets());
     let from_files: BTreeMap<_, _> = all
         .filter(|target| target.source != TargetSource::Cluster)
         .map(|target| (&target.id, target))

@@ -27,7 +27,6 @@ use serde_json::{Value, json};
 use self::cache::ComparisonInputs;
 use self::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::api::Api;
-use crate::api::forward::NodeCallError;
 use crate::common::findings::Finding;
 use crate::common::os::{self, Sleeper, Worker};
 use crate::node::Member;
@@ -35,9 +34,6 @@ use crate::node::Member;
 /// The polling interval of the thread. A change is logged on all members within two intervals, and
 /// an idle node rarely wakes.
 const POLL_EVERY: Duration = Duration::from_secs(3);
-
-/// The HTTP status with which an older release refuses a call that it does not know.
-const UNKNOWN_CALL: u16 = 409;
 
 #[derive(Serialize, Deserialize)]
 struct InEffectRequest {
@@ -48,7 +44,7 @@ struct InEffectRequest {
 #[derive(Serialize, Deserialize)]
 struct InEffectResponse {
     id: String,
-    in_effect: Option<SettingsInEffect>,
+    in_effect: SettingsInEffect,
 }
 
 impl Api {
@@ -57,10 +53,7 @@ impl Api {
         if InEffectRequest::deserialize(request).is_ok_and(|request| request.changed) {
             self.settings_cache.announcements.fetch_add(1, Ordering::Relaxed);
         }
-        json!(InEffectResponse {
-            id: self.node.cluster().id,
-            in_effect: Some(self.settings_in_effect())
-        })
+        json!(InEffectResponse { id: self.node.cluster().id, in_effect: self.settings_in_effect() })
     }
 
     /// Summarises this node's effective settings. Retries if the cluster's settings change
@@ -117,25 +110,14 @@ impl Api {
     /// Fetches one member's settings. Returns `None` if the member does not respond.
     fn fetch_settings(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
         let Member { id, raft_address, is_voter, .. } = member.clone();
-        let in_effect: Option<SettingsInEffect> = if id == self.node.cluster().id {
-            Some(self.settings_in_effect())
+        let in_effect = if id == self.node.cluster().id {
+            self.settings_in_effect()
         } else {
-            match self.ask(&raft_address, "in-effect", &json!(InEffectRequest { changed })) {
-                Ok(body) => {
-                    InEffectResponse::deserialize(body)
-                        .ok()
-                        .filter(|reply| reply.id == id)?
-                        .in_effect
-                }
-                Err(NodeCallError::Status(UNKNOWN_CALL)) => None,
-                Err(_) => return None,
-            }
+            let body =
+                self.ask(&raft_address, "in-effect", &json!(InEffectRequest { changed })).ok()?;
+            InEffectResponse::deserialize(body).ok().filter(|reply| reply.id == id)?.in_effect
         };
-        let has_targets = match &in_effect {
-            Some(settings) => !settings.targets.is_empty(),
-            None => self.ask_for_backups(&raft_address, &json!({})).ok()?.is_configured,
-        };
-        Some(MemberSettings { id, is_voter, has_targets, in_effect })
+        Some(MemberSettings { id, is_voter, in_effect })
     }
 
     /// Returns the members' settings for a frequent probe. Uses the cached responses unless
@@ -179,12 +161,10 @@ fn watch(api: &Api, sleeper: &Sleeper) {
         let responses = api.exchange_settings(&Vec::from_iter(now.members.values()), &to_notify);
         to_notify.retain(|id| responses.iter().all(|member| member.id != *id));
         let findings = differences(&responses);
-        let has_all = responses.len() == now.members.len() && lagging(&responses).is_empty();
-        if has_all {
+        is_complete = responses.len() == now.members.len() && lagging(&responses).is_empty();
+        if is_complete {
             logged.retain(|text| findings.iter().any(|finding| finding.text == *text));
         }
-        // An older release does not announce its changes, so it must be polled.
-        is_complete = has_all && responses.iter().all(|member| member.in_effect.is_some());
         *os::lock(&api.settings_cache.last) = (now, responses);
         for Finding { text, fix, .. } in findings {
             if logged.insert(text.clone()) {

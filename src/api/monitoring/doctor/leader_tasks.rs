@@ -33,7 +33,7 @@ const ARCHIVE_FINDINGS: [FindingKind; 2] = [FindingKind::LostMoments, FindingKin
 
 pub(super) fn evaluate(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<HealthCheck> {
     if !leader.leads {
-        return vec![unknown_check(leader)];
+        return vec![unknown_check()];
     }
     let targets = leader.backups.as_deref().unwrap_or_default();
     let (mut all, mut archives) = (Vec::new(), Vec::new());
@@ -85,18 +85,12 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<H
     all
 }
 
-/// The check to show when there is no full report from a leader. A leader before release 0.3.0
-/// reports only an alarm and the age of the last verified backup.
-fn unknown_check(leader: &MemberReport) -> HealthCheck {
-    let age = leader.verified_age_ms;
-    let age = age.map(|age| format!(" The last verified backup is {} old.", format_span(age)));
-    let detail = format!("Only the leader can report these.{}", age.unwrap_or_default());
-    let mut check = HealthCheck::new("Backups, archive and CDC", Tone::Neutral, "", &detail);
+/// The check to show when there is no report from a leader.
+fn unknown_check() -> HealthCheck {
+    let detail = "Only the leader can report these.";
+    let mut check = HealthCheck::new("Backups, archive and CDC", Tone::Neutral, "", detail);
     let fix = "ask again when a leader answers, or read a target: quorlite verify --from FILE";
-    match &leader.alarm {
-        Some(alarm) => check.push(target_finding(FindingKind::LogNotStored, alarm)),
-        None => check.add(FindingKind::Unknown, "their state is unknown", fix),
-    }
+    check.add(FindingKind::Unknown, "their state is unknown", fix);
     check
 }
 
@@ -120,7 +114,7 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
         due
     };
     let mut check = HealthCheck::new(name, Tone::Good, "ok", &detail.join(" "));
-    let mut findings = target.findings();
+    let mut findings = target.findings.clone();
     findings.retain(|finding| !ARCHIVE_FINDINGS.contains(&finding.kind));
     if let Some(error) = &target.last_error {
         // The failure is the cause of `BackupInDoubt`, so report only the failure.
@@ -167,7 +161,7 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
         detail.push("Only quorlite verify with the key can verify it.".to_owned());
     }
     let mut check = HealthCheck::new(name, Tone::Good, "ok", &detail.join(" "));
-    let mut findings = target.findings();
+    let mut findings = target.findings.clone();
     findings.retain(|finding| ARCHIVE_FINDINGS.contains(&finding.kind));
     if !findings.is_empty() {
         findings.into_iter().for_each(|finding| check.push(finding));

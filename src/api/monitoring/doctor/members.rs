@@ -54,12 +54,8 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
         check.add(FindingKind::RescuedWrites, text, fix);
     }
     if report.id.is_none() {
-        let (text, fix) = match report.unknown.as_deref().unwrap_or("it has just joined") {
-            text if text.contains("status 409") => {
-                ("it needs an upgrade", "quorlite help upgrading")
-            }
-            text => (text, "on that machine: quorlite doctor"),
-        };
+        let text = report.unknown.as_deref().unwrap_or("it has just joined");
+        let fix = "on that machine: quorlite doctor";
         check.add(FindingKind::Unknown, &format!("it does not report its health: {text}"), fix);
     }
     let wait = "on that machine: quorlite ready --sync --wait 1m";
@@ -111,8 +107,8 @@ fn describe_undo_log(report: &MemberReport) -> String {
 }
 
 fn check_files(check: &mut HealthCheck, report: &MemberReport) {
-    // A backup target that is not running appears in both `file_errors` and `findings`, because
-    // release 0.5.0 reads only the former. Report it once.
+    // A backup target that is not running appears in both `file_errors` and `findings`. Report it
+    // once.
     for text in report
         .file_errors
         .iter()

@@ -201,7 +201,7 @@ fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
 }
 
 fn settings(facts: &ClusterFacts<'_>) -> HealthCheck {
-    let reported = || facts.settings.iter().filter_map(|member| member.in_effect.as_ref());
+    let reported = || facts.settings.iter().map(|member| &member.in_effect);
     let compared = reported().count();
     let mut detail = format!("Members that were compared: {compared} of {}.", facts.nodes.len());
     let mut is_complete = compared == facts.nodes.len();
@@ -231,7 +231,7 @@ fn separate_disks(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let (mut voters, mut seen) = (0, Vec::new());
     for member in facts.settings.iter().filter(|member| member.is_voter) {
         let mut disk_ids = Vec::new();
-        for target in &member.in_effect.as_ref()?.targets {
+        for target in &member.in_effect.targets {
             disk_ids.extend(&target.disk.as_ref()?.id);
         }
         if disk_ids.iter().any(|id| seen.contains(id)) {
@@ -254,14 +254,8 @@ fn releases(facts: &ClusterFacts<'_>) -> HealthCheck {
     let up: Vec<_> = facts.nodes.iter().filter(|node| node.reachable).collect();
     let first = up.first().map(|node| release(node)).unwrap_or_default();
     let mut check = HealthCheck::new("Releases", Tone::Good, &first, "");
-    let is_old = |node: &ProbedMember| {
-        facts.settings.iter().any(|member| node.id == member.id && member.in_effect.is_none())
-    };
-    if up.iter().any(|node| release(node) != first || is_old(node)) {
-        let describe = |node: &&ProbedMember| {
-            let remark = if is_old(node) { " (too old for some checks)" } else { "" };
-            format!("node {} runs {}{remark}", node.id, release(node))
-        };
+    if up.iter().any(|node| release(node) != first) {
+        let describe = |node: &&ProbedMember| format!("node {} runs {}", node.id, release(node));
         let all = up.iter().map(describe).collect::<Vec<_>>().join(", ");
         let fix = "upgrade the older ones, one at a time: quorlite help upgrading";
         check.add(FindingKind::MixedReleases, &all, fix);

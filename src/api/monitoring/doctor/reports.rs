@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::api::cluster::messages::ListedMember;
+use crate::common::findings::Finding;
 use crate::common::findings::check::DoctorReport;
-use crate::common::findings::{Finding, FindingKind};
-use crate::recovery::backup::target_finding;
 
 /// The body of `/overview`.
 #[derive(Default, Serialize)]
@@ -116,12 +115,6 @@ pub(crate) struct MemberReport {
     /// The reason why there is no report.
     #[serde(skip_serializing)]
     pub(crate) unknown: Option<String>,
-    /// The leader's message about a problem with its backups. A leader before release 0.3.0 reports
-    /// only this field and `verified_age_ms`.
-    #[serde(skip_serializing)]
-    pub(crate) alarm: Option<String>,
-    #[serde(skip_serializing)]
-    pub(crate) verified_age_ms: Option<i64>,
 }
 
 impl MemberReport {
@@ -186,40 +179,7 @@ pub(crate) struct TargetReport {
     pub(super) encrypt: EncryptionReport,
     /// The state of the archive, if the target has one.
     pub(super) log: Option<ArchiveReport>,
-    findings: Option<Vec<Finding>>,
-    /// Whether the newest backup has passed a verification.
-    last_verified: bool,
-    /// The text of the finding `BackupInDoubt`, for a leader that sends no `findings`.
-    doubt: Option<String>,
-    /// The text of the finding `KeptForMinutes`, about a very short retention, for a leader that
-    /// sends no `findings`.
-    keep_warning: Option<String>,
-    warning: Option<String>,
-    /// The text of the finding `TargetWarning`. A leader before release 0.5.0 omits this key, which
-    /// must be distinguished from `null`, because `warning` is then used instead.
-    #[serde(deserialize_with = "present")]
-    present_warning: Option<Value>,
-}
-
-impl TargetReport {
-    /// Returns the leader's findings for this target. Up to release 0.5.0, a leader sends a
-    /// separate key for each kind instead of a list.
-    pub(super) fn findings(&self) -> Vec<Finding> {
-        if let Some(all) = &self.findings {
-            return all.clone();
-        }
-        let is_unverified = self.kept > 0 && self.verifies != Some(false) && !self.last_verified;
-        let unverified = is_unverified.then_some("the newest has not passed a verification");
-        let warning = self.present_warning.as_ref().map_or(self.warning.as_deref(), Value::as_str);
-        let texts = [
-            (FindingKind::LogNotStored, self.log.as_ref().and_then(|log| log.alarm.as_deref())),
-            (FindingKind::BackupInDoubt, self.doubt.as_deref()),
-            (FindingKind::NotVerified, unverified),
-            (FindingKind::KeptForMinutes, self.keep_warning.as_deref()),
-            (FindingKind::TargetWarning, warning),
-        ];
-        texts.into_iter().filter_map(|(kind, text)| Some(target_finding(kind, text?))).collect()
-    }
+    pub(super) findings: Vec<Finding>,
 }
 
 #[derive(Default, Deserialize)]
@@ -239,17 +199,11 @@ pub(super) struct ArchiveReport {
     pub(super) lost: Vec<LossReport>,
     /// The reason why the archive has not been verified.
     pub(super) not_proven_because: Option<String>,
-    alarm: Option<String>,
 }
 
 #[derive(Deserialize)]
 pub(super) struct LossReport {
     pub(super) text: Option<String>,
-}
-
-/// Deserialises a field that is present as `Some`, even if its value is `null`.
-fn present<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Option<Value>, D::Error> {
-    Value::deserialize(field).map(Some)
 }
 
 /// Parses a timestamp into milliseconds since the Unix epoch.

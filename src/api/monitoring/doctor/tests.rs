@@ -14,7 +14,7 @@ const IDS: [&str; 3] = ["a", "b", "c"];
 fn healthy() -> Value {
     let target = json!({
         "kept": 1, "next_due": NOW, "last_upload_time": NOW, "last_upload_duration": "1.5s",
-        "verifies": true, "last_verified": true, "log": {"timeline": "t"},
+        "verifies": true,  "log": {"timeline": "t"},
     });
     let report = |id: &str| {
         json!({"id": id, "leads": id == "a", "time": NOW, "has_backups": true, "backups": [target],
@@ -39,7 +39,6 @@ fn healthy_except(pointer: &str, value: Value) -> (Value, [MemberSettings; 3]) {
     let settings = IDS.map(|id| MemberSettings {
         id: id.to_owned(),
         is_voter: true,
-        has_targets: true,
         in_effect: serde_json::from_value(all["settings"][id].clone()).unwrap(),
     });
     (all, settings)
@@ -80,7 +79,7 @@ fn expect((pointer, value, tone, words): (&str, Value, &str, &str)) {
 
 #[test]
 fn only_a_known_healthy_state_is_good() {
-    let old = json!({"unknown": "it answers with status 409"});
+    let silent = json!({"unknown": "it does not answer"});
     let cases = [
         ("/members/b/backups/0/last_error", json!("as a former leader"), "good", "is up"),
         ("/superseded", json!("run rejoin"), "bad", "has taken over | Takeover: run rejoin"),
@@ -98,8 +97,8 @@ fn only_a_known_healthy_state_is_good() {
         ("/members/c/time", json!(EARLIER), "warn", "c: its clock is 1 hour behind"),
         ("/members/c/time", json!("1970-01-01T00:00:09Z"), "warn", "never set"),
         ("/members/c/open_address", json!("box:4001"), "warn", "quorlite users add"),
-        ("/members/c", old.clone(), "warn", "needs an upgrade"),
-        ("/members/a", old, "warn", "state is unknown"),
+        ("/members/c", silent.clone(), "warn", "does not report its health"),
+        ("/members/a", silent, "warn", "state is unknown"),
         ("/members/a/leads", json!(false), "warn", "state is unknown"),
         ("/members/a/has_backups", json!(false), "bad", "not have the backup targets"),
         ("/members/a/cdc", Value::Null, "bad", "the leader has no -cdc-config"),
@@ -107,13 +106,9 @@ fn only_a_known_healthy_state_is_good() {
         ("/members/a/cdc/error", json!("refused"), "bad", "events wait: refused"),
         ("/members/a/cdc/dropping", json!("refused"), "bad", "events are dropped"),
         ("/members/a/backups/0/last_error", json!("full"), "bad", "failed: full"),
-        ("/members/a/backups/0/doubt", json!("removed"), "bad", "Backups: removed"),
-        ("/members/a/backups/0/warning", json!("shrunk"), "warn", "Backups: shrunk"),
-        ("/members/a/backups/0/log/alarm", json!("slow"), "bad", "Archive: slow"),
         ("/members/a/backups/0/log/not_proven_because", json!("full"), "warn", "verified: full"),
         ("/members/a/backups/0/kept", json!(0), "warn", "none yet"),
         ("/members/a/backups/0/verifies", json!(false), "warn", "without a verification"),
-        ("/members/a/backups/0/last_verified", json!(false), "warn", "verification"),
         ("/members/a/backups/0/running_since", json!(EARLIER), "warn", "is overdue"),
         ("/members/a/backups/0/next_due", json!(EARLIER), "warn", "is overdue"),
         ("/members/a/backups/0/next_due", Value::Null, "warn", "not read the target"),
@@ -157,7 +152,6 @@ fn only_persistent_differences_are_reported() {
         ("/settings/c/targets/1/id", json!("its own disk"), "good", ""),
         ("/settings/c/targets/1/digest", json!("keeps 3"), "warn", "options of the backups"),
         ("/settings/c/targets", json!([]), "warn", "node a: quorlite settings import"),
-        ("/settings/c", Value::Null, "warn", "too old"),
     ];
     cases.into_iter().for_each(expect);
     let usb_target = &healthy()["settings"]["c"]["targets"][1];
@@ -186,9 +180,6 @@ fn the_advice_for_fewer_backups_can_be_followed() {
         "warn",
         "file of node c overrides",
     ));
-    let (_, mut settings) = healthy_except("/settings/c/targets", json!([]));
-    settings[1].in_effect = None;
-    assert!(fewer_backups(&settings, None)[0].fix.starts_with("give node c"));
 }
 
 #[test]
@@ -242,7 +233,7 @@ fn separate_backup_disks_are_a_note_unless_a_target_is_shared() {
     for (disks, has_bucket, notes) in [(IDS, false, 1), (IDS, true, 0), (["nas"; 3], false, 0)] {
         let mut cluster = healthy_except("/leader", json!("a"));
         for (member, disk) in cluster.1.iter_mut().zip(disks) {
-            let targets = &mut member.in_effect.as_mut().unwrap().targets;
+            let targets = &mut member.in_effect.targets;
             targets.truncate(1 + usize::from(has_bucket));
             targets[0].disk =
                 serde_json::from_value(json!({"id": disk, "has_data": false})).unwrap();

@@ -56,7 +56,7 @@ fn a_copy_is_refused_while_its_original_answers() {
 }
 
 #[test]
-fn a_clone_refusal_is_recognised_by_its_status_or_its_old_text() {
+fn a_clone_refusal_is_recognised_by_its_status() {
     let is_clone = |status, text: &str| {
         clones::is_refusal(&CallError::Refused { status, text: text.to_owned() }.into())
     };
@@ -64,9 +64,6 @@ fn a_clone_refusal_is_recognised_by_its_status_or_its_old_text() {
     let refusal = CallRefusal::CloneConflict(CloneConflict::Running { id, listed, other });
     assert!(is_clone(Neighbours::error_status(&refusal), "any words"));
     assert!(!is_clone(Neighbours::error_status(&CallRefusal::NoLeader), "any words"));
-    let released = "two nodes run from copies of one data directory";
-    assert!(is_clone(409, released), "from an older leader");
-    assert!(refusal.to_string().starts_with(released), "for an older clone");
 }
 
 /// Starts a copy of the directory of `c` at `copy:2`, and returns its introduction.

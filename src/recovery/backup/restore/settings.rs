@@ -110,12 +110,6 @@ impl Restore {
             match settings.apply::<UserError>("-auto-restore", node, users) {
                 Ok(_) => {}
                 Err(StateError::Propose(error)) => return Err(error),
-                Err(StateError::NotUpgraded(ids)) => {
-                    let ids = ids.join(", ");
-                    return Err(ProposeError::NotReady(format!(
-                        "the settings need release 0.5.0 on {ids}"
-                    )));
-                }
                 Err(StateError::Refused(error)) => report_missing(cluster, &error.to_string()),
                 Err(StateError::TooLarge) => report_missing(cluster, "they are too large"),
             }

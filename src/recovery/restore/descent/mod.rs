@@ -27,6 +27,7 @@ use std::cmp::Reverse;
 use super::catalogue::BackupRecord;
 use crate::engine::files::lineage::{Ancestor, TermRange};
 use crate::engine::files::verdict::DataVersion;
+use crate::migrate;
 use crate::replication::raft::EntryId;
 
 pub(crate) use claims::next_alive_at;
@@ -148,7 +149,7 @@ impl StoredState {
 
     /// Whether this state was stored after `other`. The sequence numbers of a catalogue are
     /// preferred, because they do not depend on a clock.
-    fn is_stored_after(&self, other: &Self) -> bool {
+    pub(crate) fn is_stored_after(&self, other: &Self) -> bool {
         if self.target == other.target && self.backup.sequence > 0 && other.backup.sequence > 0 {
             return self.backup.sequence > other.backup.sequence;
         }
@@ -252,7 +253,7 @@ impl<'s> TimelineStates<'s> {
         }
         match self.claim_on(old) {
             Some(time) => time >= old.alive_at(),
-            None => self.may_be_restored_from(old),
+            None => migrate::restores::may_be_restored_from(self, old),
         }
     }
 
@@ -260,29 +261,6 @@ impl<'s> TimelineStates<'s> {
     fn backup_by_sha256(&self, sha256: &str) -> Option<&'s StoredState> {
         self.backups()
             .find(|state| state.backup.sha256.iter().any(|digest| digest.starts_with(sha256)))
-    }
-
-    /// Guesses whether this timeline was restored from `old`, because releases up to 0.3.0 did not
-    /// record a restore. Such a cluster counts as restored from an earlier one, unless its oldest
-    /// backup shows that it began without that data.
-    pub(crate) fn may_be_restored_from(&self, old: &Self) -> bool {
-        let Some(first) = self.backups().next_back() else { return false };
-        if self.0.iter().chain(&old.0).any(|state| state.data_version.lineage.is_kept_from_start) {
-            // A later release, which records restores, created one of the two clusters.
-            return false;
-        }
-        let (cluster, old_cluster) =
-            (&first.data_version.cluster, &old.head().data_version.cluster);
-        if cluster == old_cluster || old_cluster.is_empty() {
-            return false;
-        }
-        let is_replaced = old.0.iter().any(|state| state.backup.replaces.contains(cluster));
-        if is_replaced || !first.is_stored_after(old.head()) {
-            return false;
-        }
-        let old_bytes = old.backups().next().map_or(0, |last| last.backup.bytes);
-        let is_much_smaller = first.backup.bytes > 0 && first.backup.bytes < old_bytes / 2;
-        first.backup.rows() != Some(0) && !is_much_smaller
     }
 }
 

@@ -24,9 +24,6 @@ const RENEWAL_SECONDS: u32 = 30 * 60;
 
 const NO_SPACE: u16 = 507;
 
-const NO_KEYS: &str = "--follow needs Quorlite 0.4.0 or later, on the node and on its leader: \
-                       upgrade them, or import with --batch";
-
 pub(super) enum TransactionResult {
     Committed,
     /// The statement with this index has failed.
@@ -51,9 +48,6 @@ pub(super) fn post(
         if header.is_some() { "db/once/execute?codes" } else { "db/execute?transaction&codes" };
     let call = ClientCall::post(target, CallBody::Json(&body), SideEffect::Some);
     let response = send(session, call.with_headers(header.as_slice()))?;
-    if header.is_some() && response.lacks_route() {
-        return Err(Failure::refused(NO_KEYS));
-    }
     let received = match (response.status, ResponseBody::from_response(response, SideEffect::Some))
     {
         (TOO_LARGE, Err(error)) => return Ok(TransactionResult::TooLarge(error.text)),

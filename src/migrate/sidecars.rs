@@ -15,10 +15,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustix::fs::getxattr;
 use serde::Deserialize;
 
-use super::sidecar::{self, Sidecar, SidecarLocation};
 use crate::common::os::fs;
 use crate::common::os::parent_dir;
 use crate::engine::files::lineage::Lineage;
+use crate::recovery::restore::sidecar::{self, Sidecar, SidecarLocation};
 
 const ATTRIBUTE: &str = "user.quorlite.sidecar";
 const ORIGIN_ATTRIBUTE: &str = "user.quorlite.origin";
@@ -57,7 +57,7 @@ struct HiddenFields {
     identity: FileIdentity,
 }
 
-pub(super) fn find(backup: &Path) -> Option<(Sidecar, SidecarLocation)> {
+pub(crate) fn find(backup: &Path) -> Option<(Sidecar, SidecarLocation)> {
     if let Some(sidecar) = Sidecar::parse(&attribute(backup, ATTRIBUTE)) {
         return Some((sidecar, SidecarLocation::Attribute));
     }
