@@ -128,9 +128,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 17] = [
     (
-        "migrate",
+        "migrate::",
         &[
-            "lib.rs",
             // These open a data directory at startup.
             "engine/files/recovery.rs",
             "engine/files/verify.rs",

@@ -19,7 +19,7 @@ fn the_rules_find_planted_faults() {
     assert_eq!(lines(&fences("common/http/x.rs", "unsafe { f() }\n#![deny(unsafe_code)]\n")), [1]);
     assert_eq!(lines(&fences("engine/run/raw.rs", "unsafe { f() }\n")), [0; 0]);
     assert_eq!(lines(&fences("node/x.rs", "println!(\"\");\nfile.sync_data()?;\n")), [1, 2]);
-    assert_eq!(lines(&fences("node/writer/x.rs", "use crate::migrate;\n")), [1]);
+    assert_eq!(lines(&fences("node/writer/x.rs", "use crate::migrate::sidecars;\n")), [1]);
     assert_eq!(lines(&module_doc("use std::fs;\n")), [1]);
     assert_eq!(lines(&module_doc("//! What it is.\n")), [0; 0]);
     assert_eq!(lines(&ascii("a\n\u{2192}\n")), [2]);
