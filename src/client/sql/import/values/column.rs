@@ -109,7 +109,7 @@ impl Column {
             ColumnKind::Boolean if read_boolean(text).is_some() => marked("write it like 1 or 0"),
             ColumnKind::Boolean => Err(Problem::NotBoolean),
             ColumnKind::Date if dates::is_date(trimmed) => {
-                marked("convert such dates with --date-order dmy or --date-order mdy")
+                marked("write it like 2024-11-23, convert it with --date-order dmy or mdy")
             }
             ColumnKind::Date => Err(Problem::NotDate),
         }

@@ -6,8 +6,7 @@
 //!
 //! A wrong choice changes a value by a factor of 1000, and one mistyped line must not cause that.
 //! A `3,3` elsewhere is therefore not enough to read `3.301` as 3301. The file must also give a
-//! reason to expect thousands, such as `1.234,50`, and numbers like `3.301` must not be in the
-//! majority.
+//! reason to expect thousands, such as `1.234,50`, and such evidence must not be rare.
 
 use std::fmt;
 use std::io::Write as _;
@@ -26,6 +25,9 @@ const MINUS: char = '\u{2212}';
 /// A decimal of up to this length is passed to SQLite as text, which saves parsing and printing it.
 /// Its digits and its power of ten are exact as reals, so their quotient is correctly rounded.
 const SHORT_DECIMAL_BYTES_MAX: usize = 16;
+
+/// With more ambiguous numbers than this for each clear one, the clear ones may be damaged lines.
+const AMBIGUOUS_PER_CLEAR_MAX: u64 = 4;
 
 /// A decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
@@ -264,7 +266,7 @@ impl NumberReader {
         lookahead: Lookahead,
     ) -> Result<bool, Problem> {
         let is_point = written == Sign::Point;
-        let is_supported = self.clear >= self.ambiguous;
+        let is_supported = self.clear * AMBIGUOUS_PER_CLEAR_MAX >= self.ambiguous;
         let may_group = (self.shows_thousands && (is_supported || column.is_whole))
             || (column.is_whole && is_supported)
             || (self.expects_points && !is_point);

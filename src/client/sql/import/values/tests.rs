@@ -168,10 +168,11 @@ fn one_odd_number_never_multiplies_the_others() {
         }
     }
     let reals = file(SEMICOLONS, "REAL~REAL");
-    for odd in ["3.302.301", "3.301,2"] {
-        file(SEMICOLONS, "REAL").refuses(&format!("3.301|3.299|{odd}"), 1, "line 3 has another");
+    for (dialect, odd) in
+        [(SEMICOLONS, "3.302.301"), (SEMICOLONS, "3.301,2"), (COMMAS, "3.302.301")]
+    {
+        file(dialect, "REAL").refuses(&("3.301|".repeat(9) + odd), 1, "line 10 has another");
     }
-    file(COMMAS, "REAL").refuses("3.301|3.299|3.302.301", 1, "line 3 has another");
     reals.refuses("21,5~3.301", 1, "--decimal");
     reals.refuses("1799044300.25~1,234", 1, "--decimal");
     reals.refuses("1.000", 1, "may have decimals or thousands");
