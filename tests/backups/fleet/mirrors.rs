@@ -14,25 +14,25 @@ use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
 impl Fleet {
-    fn mirror_once(&self) -> RunOutput {
+    pub(super) fn mirror_once(&self) -> RunOutput {
         self.run(&format!("mirror --once --from {} mirror.db", self.url("a")))
     }
 
     /// Starts a mirror of the target `a`, and opens it for reading.
-    fn start_mirror(&self, options: &str) -> (Running, Connection) {
+    pub(super) fn start_mirror(&self, options: &str) -> (Running, Connection) {
         let line = format!("mirror --from {} --every 20ms {options} mirror.db", self.url("a"));
         let running = self.call(&line.replace("  ", " ")).start();
         eventually("the mirror", WAIT_MAX, || self.path("mirror.db-shm").exists().then_some(()));
         (running, self.reader())
     }
 
-    fn reader(&self) -> Connection {
+    pub(super) fn reader(&self) -> Connection {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
         Connection::open_with_flags(self.path("mirror.db"), flags).unwrap()
     }
 
     /// The copies that `mirror` has saved.
-    fn saved(&self) -> Vec<PathBuf> {
+    pub(super) fn saved(&self) -> Vec<PathBuf> {
         let mut files = files_in(&self.path(""));
         files.retain(|path| file_name(path).starts_with("mirror.db."));
         files
@@ -45,17 +45,17 @@ impl Fleet {
     }
 }
 
-fn number(reader: &Connection, sql: &str) -> Option<i64> {
+pub(super) fn number(reader: &Connection, sql: &str) -> Option<i64> {
     reader.query_row(sql, [], |row| row.get(0)).ok()
 }
 
-fn await_number(reader: &Connection, sql: &str, wanted: i64) {
+pub(super) fn await_number(reader: &Connection, sql: &str, wanted: i64) {
     eventually(sql, WAIT_MAX, || (number(reader, sql) == Some(wanted)).then_some(()));
     assert_eq!(database::rows(reader, "PRAGMA integrity_check"), ["Text(\"ok\")"]);
 }
 
 /// Makes a file useless, so that a command that downloads it fails.
-fn spoil(path: impl AsRef<Path>) {
+pub(super) fn spoil(path: impl AsRef<Path>) {
     fs::write(path, "spoilt").unwrap();
 }
 
@@ -184,7 +184,7 @@ fn diverged_timelines_need_a_choice() {
     let other = Options::default().flags(&["-auto-backup", &fleet.writer_url("a", "")]).start();
     other.execute(&["CREATE TABLE t AS SELECT 2 AS v"]);
     let refusal = eventually("two timelines", WAIT_MAX, || {
-        Some(fleet.mirror_once()).filter(|output| output.status != Some(0))
+        Some(fleet.mirror_once()).filter(|output| output.status == Some(2))
     });
     refusal.fails(2, "--timeline");
     assert_eq!(number(&fleet.reader(), "SELECT v FROM t"), Some(1));

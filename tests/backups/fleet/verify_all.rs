@@ -16,7 +16,7 @@ use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, Server};
 
 /// How far back a source's clock is set while it writes, in seconds.
-const DAY: i32 = 86_400;
+pub(super) const DAY: i32 = 86_400;
 
 /// Starts a node whose clock is a day behind until `faults.end(name)`, and writes a row.
 fn start_yesterday(fleet: &Fleet, faults: &Faults, name: &str, more: &str) -> Server {
@@ -29,7 +29,7 @@ fn start_yesterday(fleet: &Fleet, faults: &Faults, name: &str, more: &str) -> Se
 }
 
 /// Dates all files of a target a day back, as a target that has received nothing since would.
-fn backdate(fleet: &Fleet, name: &str) {
+pub(super) fn backdate(fleet: &Fleet, name: &str) {
     let then =
         std::time::UNIX_EPOCH + os::wall_clock() - Duration::from_secs(DAY.unsigned_abs().into());
     let top = files_in(&fleet.target(name));
