@@ -12,7 +12,7 @@
 //! | module            | purpose                                                     |
 //! |-------------------|-------------------------------------------------------------|
 //! | `command_line`    | the parser, the help and the `man` page                     |
-//! | `targets`         | the commands `backups`, `verify` and `prune`                |
+//! | `targets`         | the commands `backups`, `protect`, `verify` and `prune`     |
 //! | `signals`         | Ctrl-C and other signals                                    |
 //! | `temporary`       | temporary files and directories                             |
 //! | `session`         | the context of a command                                    |
@@ -248,6 +248,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Backups(options) => options.run(session),
         Command::Settings(options) => options.run(session),
         Command::Users(options) => options.run(session),
+        Command::Protect(options) => options.run(session),
         Command::Verify(options) => options.run(session),
         Command::Prune(options) => options.run(session),
         Command::Status(options) => options.run(session),

@@ -46,6 +46,7 @@
 //! | `undo_log/` | the undo log, and the historical states that it can reconstruct |
 //! | `check/` | checks of uploads and backups; the scrub (a scan for corruption) |
 //! | `compare/` | the differences between two SQLite databases |
+//! | `follow/` | reads a file that another program writes, for `quorlite protect` |
 //! | `salvage/` | extracts the rows that a damaged database still has |
 //! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!
@@ -73,6 +74,7 @@ pub mod check;
 pub(crate) mod compare;
 pub mod export;
 pub mod files;
+pub(crate) mod follow;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(crate) mod history;

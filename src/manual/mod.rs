@@ -67,6 +67,7 @@ pages![
     ("backups", "Back up and restore by hand: files, cron, HTTP, SQL dumps"),
     ("targets", "Scheduled backups to a directory or S3, and their retention"),
     ("offsite", "Encrypt and verify backups; several or append-only targets"),
+    ("protect", "Back up any SQLite file, without a server; check a fleet"),
     ("deltas", "Incremental backups for slow links; resume a download"),
     ("archive", "Point-in-time recovery: query or restore an earlier state"),
     ("revert", "Revert a wrong DELETE, UPDATE or DROP, keeping later writes"),

@@ -4,16 +4,13 @@
 //! restarts a node that hangs. Nothing is sent unless `NOTIFY_SOCKET` is set, or if the node is
 //! embedded in another program through `Server`.
 
-use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::OsStringExt as _;
 use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
-use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::common::config::Config;
-use crate::common::os::{Guest, Worker};
+use crate::common::os::{self, Worker};
 use crate::node::{Dead, Handle, Pulse};
 
 /// Health checks per watchdog timeout, so that three may be late on a busy machine.
@@ -95,23 +92,7 @@ fn report_stall(stalled: Dead, status: &str) {
 }
 
 fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = send(states) {
+    if let Err(error) = os::notify_supervisor(states) {
         log::warn!("the supervisor cannot be told ({states:?}): {error}");
     }
-}
-
-/// Sends the notification by hand, because `sd_notify::notify` mistakes the name of an abstract
-/// socket, `@name`, for a path.
-fn send(states: &[NotifyState<'_>]) -> io::Result<()> {
-    if Guest::is_present() {
-        return Ok(());
-    }
-    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
-    let mut name = name.into_vec();
-    if let Some(first @ b'@') = name.first_mut() {
-        *first = 0;
-    }
-    let address = SockAddr::unix(OsString::from_vec(name))?;
-    let text: String = states.iter().map(|state| format!("{state}\n")).collect();
-    Socket::new(Domain::UNIX, Type::DGRAM, None)?.send_to(text.as_bytes(), &address).map(drop)
 }

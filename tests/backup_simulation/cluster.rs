@@ -19,6 +19,7 @@ use crate::node::Content;
 use crate::recovery::archive::NotLeading;
 use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::host::BackupHost;
+use crate::recovery::backup::stage::BackupSource;
 use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
 
@@ -181,7 +182,7 @@ impl BackupHost for SimulatedNode {
         false
     }
 
-    fn pin(&self, _archive: Option<usize>) -> Result<Content, BackupError> {
+    fn pin(&self, _archive: Option<usize>) -> Result<BackupSource, BackupError> {
         let never = Duration::MAX;
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 };
         self.with(|site| {
@@ -189,10 +190,10 @@ impl BackupHost for SimulatedNode {
             let pinned = snapshot::connect(&site.path)
                 .and_then(|open| open.pin(at, &OpenSnapshots::new(limits)));
             let snapshot = pinned.map_err(|fault| BackupError::Node(fault.to_string()))?;
-            Ok(Content {
+            Ok(BackupSource::Snapshot(Content {
                 snapshot: snapshot.with_standing(site.applied_state.clone()),
                 tag: site.tag(),
-            })
+            }))
         })
     }
 }

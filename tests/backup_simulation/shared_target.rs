@@ -14,6 +14,7 @@ use crate::recovery::backup::config;
 use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::host::BackupHost;
 use crate::recovery::backup::run::BackupRunner;
+use crate::recovery::backup::stage::BackupSource;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
 use crate::replication::raft::EntryId;
@@ -58,14 +59,14 @@ impl BackupHost for Overtaken {
         false
     }
 
-    fn pin(&self, _archive: Option<usize>) -> Result<Content, BackupError> {
+    fn pin(&self, _archive: Option<usize>) -> Result<BackupSource, BackupError> {
         let path = self.0.join("live");
         rusqlite::Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
         let at = EntryId { term: 1, index: 1 };
         let snapshot =
             snapshot::connect(&path).unwrap().pin(at, &OpenSnapshots::new(limits)).unwrap();
-        Ok(Content { snapshot, tag: self.content_tag() })
+        Ok(BackupSource::Snapshot(Content { snapshot, tag: self.content_tag() }))
     }
 }
 

@@ -15,6 +15,8 @@ mod fleet;
 pub(crate) mod gcs;
 mod lifecycle;
 mod pins;
+#[cfg(test)]
+pub(crate) mod protect;
 mod restore;
 mod restore_cluster;
 mod s3;

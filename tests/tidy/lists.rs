@@ -49,9 +49,9 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "backup",
         &[
-            "archive", "auth", "config", "engine", "duration", "encrypt", "fields", "memory",
-            "node", "os", "outbound", "restore", "backends", "proxy", "tls", "stats", "storage",
-            "text",
+            "archive", "auth", "command", "raft", "config", "engine", "duration", "encrypt",
+            "fields", "memory", "node", "os", "outbound", "restore", "backends", "proxy", "tls",
+            "stats", "storage", "text",
         ],
     ),
     ("http", &["memory", "os", "tls"]),
@@ -92,6 +92,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "backup",
             "cdc",
             "command",
+            "config",
             "engine",
             "duration",
             "encrypt",

@@ -16,7 +16,7 @@ use crate::client::history::HistoryCommand;
 use crate::client::settings::SettingsCommand;
 use crate::client::settings::secrets::{HashPassword, Keygen};
 use crate::client::settings::users::UsersCommand;
-use crate::client::targets::{backups, verify};
+use crate::client::targets::{backups, protect, verify};
 use crate::client::{backup, bench, connection, diff, lock, mirror, node, restore, revert, sql};
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
@@ -135,6 +135,8 @@ pub(crate) enum Command {
     HashPassword(HashPassword),
     /// Schedule backups to a directory or a bucket, list them, or take them now
     Backups(backups::BackupsCommand),
+    /// Continuously back up a SQLite file that another program writes
+    Protect(protect::ProtectCommand),
     /// Verify that a backup file, or the scheduled backups, can be restored
     Verify(verify::VerifyCommand),
     /// Remove expired backups or a timeline from the backup targets

@@ -17,8 +17,8 @@ const GROUPS: [(&str, &[&str]); 3] = [
     (
         "More commands for SQL, scripts and backups",
         &[
-            "schema", "script", "sqlite3", "watch", "mirror", "lock", "locks", "verify", "diff",
-            "undo", "prune", "keygen",
+            "schema", "script", "sqlite3", "watch", "mirror", "protect", "lock", "locks", "verify",
+            "diff", "undo", "prune", "keygen",
         ],
     ),
     (

@@ -59,6 +59,18 @@ pub(crate) fn is_locked(file: &File, byte: i32) -> bool {
     result.is_ok_and(|kind| kind != libc::F_UNLCK)
 }
 
+/// Whether another process has an exclusive lock on this byte.
+pub(crate) fn is_write_locked(file: &File, byte: i32) -> io::Result<bool> {
+    lock_range(file, libc::F_GETLK, libc::F_RDLCK, byte..byte + 1).map(|kind| kind != libc::F_UNLCK)
+}
+
+/// The earliest timestamp that a file can get from now on, in nanoseconds since 1970. The kernel
+/// advances this clock only every few milliseconds.
+pub(crate) fn file_clock_nanoseconds() -> i128 {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::RealtimeCoarse);
+    i128::from(now.tv_sec) * 1_000_000_000 + i128::from(now.tv_nsec)
+}
+
 /// Runs an `fcntl` lock command on a byte range, and returns the lock type that the kernel reports.
 #[expect(unsafe_code, reason = "rustix locks only whole files")]
 pub(super) fn lock_range(

@@ -34,8 +34,8 @@ pub(crate) use disk_space::{
     register_space_manager, space_advice, undo_log_advice, undo_log_bytes, unnamed_bytes,
 };
 pub(crate) use files::{
-    FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared,
-    lock_whole, margin, parent_dir, unlock, write_out,
+    FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, file_clock_nanoseconds, is_locked,
+    is_write_locked, lock_first, lock_shared, lock_whole, margin, parent_dir, unlock, write_out,
 };
 pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
 pub(crate) use guest::Guest;
@@ -46,7 +46,7 @@ pub(crate) use mounts::{MountTable, is_unmounted};
 pub(crate) use openers::other_opener;
 pub(crate) use parallel::for_each_parallel;
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
-pub(crate) use process::{become_user, exec};
+pub(crate) use process::{become_user, exec, notify_supervisor};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
 pub(crate) use send_window::SendWindow;
 pub(crate) use spin::SpinWait;

@@ -1,12 +1,17 @@
 //! Control of this process: exiting after a fatal error, requesting a shutdown, replacing the
-//! program, dropping root privileges and querying signals.
+//! program, dropping root privileges, querying signals and notifying systemd.
 
 use std::ffi::{CString, OsString};
 use std::io;
 use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 use std::ptr;
 
+use sd_notify::NotifyState;
+use socket2::{Domain, SockAddr, Socket, Type};
+
+use super::Guest;
 #[cfg(test)]
 use super::simulated;
 
@@ -15,6 +20,22 @@ const EXIT_FATAL: i32 = 70;
 
 /// Exit code of a process whose disk failed.
 const EXIT_DISK_FAILURE: i32 = 74;
+
+/// Sends a notification to systemd, if it listens. `sd_notify::notify` would mistake the name of an
+/// abstract socket, `@name`, for a path.
+pub(crate) fn notify_supervisor(states: &[NotifyState<'_>]) -> io::Result<()> {
+    if Guest::is_present() {
+        return Ok(());
+    }
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let mut name = name.into_vec();
+    if let Some(first @ b'@') = name.first_mut() {
+        *first = 0;
+    }
+    let address = SockAddr::unix(OsString::from_vec(name))?;
+    let text: String = states.iter().map(|state| format!("{state}\n")).collect();
+    Socket::new(Domain::UNIX, Type::DGRAM, None)?.send_to(text.as_bytes(), &address).map(drop)
+}
 
 /// Logs the reason and exits immediately, like a crash. The next start recovers.
 pub fn die(reason: &str) -> ! {
@@ -48,7 +69,7 @@ pub(super) fn die_of_directory(reason: &str) -> ! {
 /// Starts a graceful shutdown by raising SIGTERM. If the node is embedded in another program, which
 /// owns the signals, calls the node's stop callback instead.
 pub fn ask_to_stop() {
-    if super::Guest::ask_to_stop() {
+    if Guest::ask_to_stop() {
         return;
     }
     if let Err(error) = signal_hook::low_level::raise(signal_hook::consts::SIGTERM) {

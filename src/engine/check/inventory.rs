@@ -86,6 +86,14 @@ fn read_header(path: &Path, head: &mut [u8; HEADER_BYTES]) -> io::Result<u64> {
     Ok(u64::from(state.pages()) * u64::from(state.page_bytes()))
 }
 
+/// Returns the number of rows in each table of a database file.
+pub(crate) fn row_counts(
+    path: &Path,
+) -> Result<std::collections::BTreeMap<String, u64>, LoadError> {
+    let counts = elements(path)?.into_iter().filter_map(|table| Some((table.name, table.rows?)));
+    Ok(counts.collect())
+}
+
 /// Reads a database file's schema and counts all rows. The file must not change meanwhile.
 pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     let connection = load::open_untrusted(path)?;

@@ -42,11 +42,20 @@ impl Start {
     pub fn of(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Result<Self> {
         let mut page = vec![0; snapshot.page_bytes() as usize];
         snapshot.read_pages(1, &mut page)?;
-        Ok(Self {
-            standing: Standing { membership: String::new(), ..snapshot.standing().clone() },
-            header: *page.first_chunk().expect("a page is longer than the header"),
-            digest: digest(snapshot, should_continue)?,
-        })
+        let header = *page.first_chunk().expect("a page is longer than the header");
+        Ok(Self::new(snapshot.standing(), header, digest(snapshot, should_continue)?))
+    }
+
+    pub(in crate::engine) fn new(
+        standing: &Standing,
+        header: [u8; HEADER_BYTES],
+        digest: String,
+    ) -> Self {
+        Self {
+            standing: Standing { membership: String::new(), ..standing.clone() },
+            header,
+            digest,
+        }
     }
 
     /// Serialises the metadata for storage.
@@ -69,7 +78,7 @@ impl Start {
 
 /// Returns the SHA-256 of all pages in base64, without the counters that differ between nodes.
 pub fn digest(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Result<String> {
-    let (mut digest, mut bytes) = (Sha256::new(), Vec::new());
+    let (mut digest, mut bytes) = (PagesDigest::default(), Vec::new());
     for first in (1..=snapshot.pages()).step_by(PAGES_PER_READ as usize) {
         if !should_continue() {
             return Err(io::Error::other("the node is stopping"));
@@ -80,5 +89,19 @@ pub fn digest(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Re
         without_counters(first, &mut bytes);
         digest.update(&bytes);
     }
-    Ok(STANDARD.encode(digest.finalize()))
+    Ok(digest.finish())
+}
+
+/// Computes a [`digest`] from pages whose counters are zeroed.
+#[derive(Default)]
+pub(in crate::engine) struct PagesDigest(Sha256);
+
+impl PagesDigest {
+    pub(in crate::engine) fn update(&mut self, pages: &[u8]) {
+        self.0.update(pages);
+    }
+
+    pub(in crate::engine) fn finish(self) -> String {
+        STANDARD.encode(self.0.finalize())
+    }
 }

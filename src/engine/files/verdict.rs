@@ -61,6 +61,16 @@ pub(crate) struct DataVersion {
 }
 
 impl DataVersion {
+    /// Builds the tag of the state after the change `changed`. A `seed` of 0 is unknown.
+    pub(crate) fn tag(cluster: &str, changed: EntryId, seed: u64) -> String {
+        let EntryId { term, index } = changed;
+        if seed == 0 {
+            format!("{cluster}-{term}-{index}")
+        } else {
+            format!("{cluster}-{term}-{index}.{seed:016x}")
+        }
+    }
+
     /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.
     pub(crate) fn from_tag(tag: &str, lineage: &Lineage) -> Option<Self> {
         let mut parts = tag.rsplitn(3, '-');

@@ -19,7 +19,6 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use super::checksum::{self, PageId};
@@ -70,17 +69,8 @@ pub fn shared_memory_of(database: &Path) -> PathBuf {
 
 /// Reads the header. Returns `None` if the file is missing or the header is invalid.
 pub fn header(path: &Path) -> io::Result<Option<Header>> {
-    let mut bytes = [0; HEADER_BYTES];
-    let read = File::open(path).and_then(|mut file| file.read_exact(&mut bytes));
-    match read {
-        Ok(()) => Ok(Header::from_bytes(&bytes)),
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) =>
-        {
-            Ok(None)
-        }
-        Err(error) => Err(durable::at(path, &error)),
-    }
+    durable::optional(path, File::open(path).and_then(|file| Header::read(&file)))
+        .map(Option::flatten)
 }
 
 /// Truncates the WAL after `frame_bytes` bytes of frames. No transaction may be writing.
@@ -158,12 +148,7 @@ impl<'h> FrameReader<'h> {
     /// Starts at the zero-based frame `number`, trusting the previous frame's checksum.
     fn open_at(path: &Path, header: &'h Header, number: u32) -> io::Result<Self> {
         let file = File::open(path)?;
-        let mut sum = header.sum;
-        if let Some(before) = number.checked_sub(1) {
-            let mut stored = [0; 8];
-            file.read_exact_at(&mut stored, header.offset(before) + SUM_AT as u64)?;
-            sum = [word(&stored, 0), word(&stored, 4)];
-        }
+        let sum = header.sum_before(&file, number)?.ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut reader = BufReader::with_capacity(READ_BYTES, file);
         reader.seek(SeekFrom::Start(header.offset(number)))?;
         let page_bytes = usize::try_from(header.page_bytes).expect("a page has 65,536 bytes");
@@ -173,11 +158,9 @@ impl<'h> FrameReader<'h> {
     /// Reads the next frame and returns whether its checksum and salts are valid.
     fn advance(&mut self) -> io::Result<bool> {
         self.reader.read_exact(&mut self.frame)?;
-        let (frame, header) = (&self.frame, self.header);
-        self.sum = checksum(header.big_endian, &frame[..8], self.sum);
-        self.sum = checksum(header.big_endian, &frame[FRAME_HEADER_BYTES..], self.sum);
-        let salts = [word(frame, 8), word(frame, 12)];
-        Ok(salts == header.salts && self.sum == [word(frame, SUM_AT), word(frame, SUM_AT + 4)])
+        let is_valid;
+        (self.sum, is_valid) = self.header.check_frame(&self.frame, self.sum);
+        Ok(is_valid)
     }
 
     /// The current frame's 1-based page number.
@@ -260,6 +243,39 @@ pub fn cut(path: &Path, header: &Header, frames: u32) -> io::Result<()> {
 }
 
 impl Header {
+    /// Returns `None` if the file has no valid header.
+    pub(in crate::engine) fn read(file: &File) -> io::Result<Option<Self>> {
+        let mut bytes = [0; HEADER_BYTES];
+        let count = checksum::read_up_to(file, 0, &mut bytes)?;
+        Ok(Self::from_bytes(&bytes).filter(|_| count == HEADER_BYTES))
+    }
+
+    /// Returns the running checksum before a zero-based frame, as the file states it. Returns
+    /// `None` if the file ends before.
+    pub(in crate::engine) fn sum_before(
+        &self,
+        file: &File,
+        frame: u32,
+    ) -> io::Result<Option<[u32; 2]>> {
+        let Some(before) = frame.checked_sub(1) else { return Ok(Some(self.sum)) };
+        let mut stored = [0; 8];
+        let count = checksum::read_up_to(file, self.offset(before) + SUM_AT as u64, &mut stored)?;
+        Ok((count == stored.len()).then(|| [word(&stored, 0), word(&stored, 4)]))
+    }
+
+    /// Returns the running checksum after `frame`, and whether the frame has that checksum and this
+    /// header's salts.
+    pub(in crate::engine) fn check_frame(
+        &self,
+        frame: &[u8],
+        before: [u32; 2],
+    ) -> ([u32; 2], bool) {
+        let sum = checksum(self.big_endian, &frame[..8], before);
+        let sum = checksum(self.big_endian, &frame[FRAME_HEADER_BYTES..], sum);
+        let salts = [word(frame, 8), word(frame, 12)];
+        (sum, salts == self.salts && sum == [word(frame, SUM_AT), word(frame, SUM_AT + 4)])
+    }
+
     fn from_bytes(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {
         let magic = word(bytes, 0);
         let big_endian = magic & 1 == 1;

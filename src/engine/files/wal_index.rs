@@ -3,14 +3,16 @@
 //! walformat.html, 2.1).
 //!
 //! The index uses the machine's byte order. The reads take no lock, so nothing may commit or
-//! checkpoint concurrently.
+//! checkpoint concurrently. The exception is [`IndexState`], which is meant for the index of another
+//! program.
 
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use super::wal;
+use super::header::word;
+use super::{checksum, wal};
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::replication::storage::durable;
@@ -26,6 +28,7 @@ const LEADING_WORDS: u64 = 34;
 
 const HEADER_BYTES: usize = 48;
 const VERSION: u32 = 3_007_000;
+const COMMITS_AT: usize = 8;
 const IS_READY_AT: usize = 12;
 const FRAMES_AT: usize = 16;
 const SALTS: Range<usize> = 32..40;
@@ -39,6 +42,59 @@ const WRITE_LOCK_AT: i32 = 120;
 
 /// Each process that has the index open locks this byte (os_unix.c, `UNIX_SHM_DMS`).
 const OPEN_LOCK_AT: i32 = 128;
+
+/// A checkpoint locks this byte before it writes to the database (`WAL_READ_LOCK(0)`).
+pub(in crate::engine) const CHECKPOINT_BLOCKER_AT: i32 = 123;
+
+/// The header of an index that another program has open.
+#[derive(Clone, Copy)]
+pub(in crate::engine) struct SharedHeader {
+    /// The number of commits since the index was built (SQLite's `iChange`).
+    pub(in crate::engine) commits: u32,
+    /// Frames up to the last commit.
+    pub(in crate::engine) frames: u32,
+    pub(in crate::engine) salts: [u32; 2],
+    /// The frames that checkpoints have copied, or `None` while one is running.
+    pub(in crate::engine) copied: Option<u32>,
+}
+
+/// What the index of another program's database holds.
+pub(in crate::engine) enum IndexState {
+    /// No program has the index open, so it is missing or stale.
+    Unused,
+    /// The header is being written.
+    Changing,
+    Shared(SharedHeader),
+}
+
+impl IndexState {
+    /// Reads the header without a lock. This process must not have the database open in SQLite.
+    pub(in crate::engine) fn read(database: &Path) -> io::Result<Self> {
+        let path = wal::shared_memory_of(database);
+        let index = durable::optional(&path, File::open(&path))?;
+        let Some(index) = index.filter(|index| os::is_locked(index, OPEN_LOCK_AT)) else {
+            return Ok(Self::Unused);
+        };
+        // The first program to open the index holds the lock exclusively until it has emptied it.
+        let is_stale = os::is_write_locked(&index, OPEN_LOCK_AT)?;
+        let is_copying = os::is_write_locked(&index, CHECKPOINT_BLOCKER_AT)?;
+        let mut bytes = [0; COPIED_AT + 4];
+        checksum::read_up_to(&index, 0, &mut bytes)?;
+        let (header, copy) = bytes[..COPIED_AT].split_at(HEADER_BYTES);
+        let native = |at: usize| u32::from_ne_bytes(bytes.as_chunks().0[at / 4]);
+        let sum = wal::checksum(cfg!(target_endian = "big"), &header[..SALTS.end], [0, 0]);
+        let is_valid = header == copy
+            && header[IS_READY_AT] != 0
+            && sum == [native(SALTS.end), native(SALTS.end + 4)];
+        if is_stale || !is_valid {
+            return Ok(Self::Changing);
+        }
+        let salts = [word(header, SALTS.start), word(header, SALTS.start + 4)];
+        let (commits, frames) = (native(COMMITS_AT), native(FRAMES_AT));
+        let copied = (!is_copying).then(|| native(COPIED_AT));
+        Ok(Self::Shared(SharedHeader { commits, frames, salts, copied }))
+    }
+}
 
 /// Whether another program has the index of this database open. This process must not have it open.
 pub(super) fn is_shared(database: &Path) -> bool {

@@ -77,7 +77,7 @@ pub(in crate::engine) fn without_counters(number: u32, page: &mut [u8]) {
 }
 
 /// Encodes the page changes of one step.
-pub(super) struct ChangeEncoder<W> {
+pub(in crate::engine) struct ChangeEncoder<W> {
     into: W,
     chain: ChainChecksum,
     /// The number of the last changed page.
@@ -91,7 +91,7 @@ pub(super) struct ChangeEncoder<W> {
 
 impl<W: Write> ChangeEncoder<W> {
     /// Writes the header of a step that follows `chain`.
-    pub(super) fn new(
+    pub(in crate::engine) fn new(
         mut into: W,
         mut chain: ChainChecksum,
         (page_bytes, pages): (usize, u32),
@@ -106,29 +106,46 @@ impl<W: Write> ChangeEncoder<W> {
 
     /// Encodes a page if it has changed, and returns whether it has. Page numbers must ascend.
     pub(super) fn page(&mut self, number: u32, before: &[u8], after: &[u8]) -> io::Result<bool> {
-        let runs = &mut self.runs;
-        find_runs(before, after, runs);
-        if runs.is_empty() {
+        find_runs(before, after, &mut self.runs);
+        if self.runs.is_empty() {
             return Ok(false);
         }
-        self.has_changes = true;
-        self.sums = sums(crc32c::crc32c(before), after);
+        self.write_runs(number, sums(crc32c::crc32c(before), after), after).map(|()| true)
+    }
+
+    /// Like `page`, for a caller that knows only the page's [`sums`] and the byte ranges that may
+    /// have changed. The other bytes of `after` are not read.
+    pub(in crate::engine) fn page_runs(
+        &mut self,
+        number: u32,
+        sums: u64,
+        runs: impl Iterator<Item = std::ops::Range<usize>>,
+        after: &[u8],
+    ) -> io::Result<()> {
+        self.runs.clear();
+        self.runs.extend(runs.map(|run| (run.start, run.end)));
+        self.write_runs(number, sums, after)
+    }
+
+    fn write_runs(&mut self, number: u32, sums: u64, after: &[u8]) -> io::Result<()> {
+        let runs = &self.runs;
+        (self.has_changes, self.sums) = (true, sums);
         self.chain.add_sums(number, self.sums);
         write_number(&mut self.into, u64::from(number - self.last))?;
         self.last = number;
         write_number(&mut self.into, runs.len() as u64)?;
         let mut end = 0;
-        for &(from, to) in &*runs {
+        for &(from, to) in runs {
             write_number(&mut self.into, (from - end) as u64)?;
             write_number(&mut self.into, (to - from) as u64)?;
             self.into.write_all(&after[from..to])?;
             end = to;
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Ends the step. Returns the writer, the new chain and whether any page changed.
-    pub(super) fn finish(mut self) -> io::Result<(W, ChainChecksum, bool)> {
+    pub(in crate::engine) fn finish(mut self) -> io::Result<(W, ChainChecksum, bool)> {
         write_number(&mut self.into, 0)?;
         Ok((self.into, self.chain, self.has_changes))
     }

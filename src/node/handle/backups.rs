@@ -26,6 +26,7 @@ use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::snapshot::{self, OpenSnapshots, SnapshotConnection};
 use crate::engine::export::{compress, vacuum};
 use crate::engine::files::mark::Standing;
+use crate::engine::files::verdict::DataVersion;
 use crate::engine::query::readers::Readers;
 use crate::engine::run::connection;
 use crate::engine::run::fault::{Fault, FaultKind};
@@ -246,13 +247,7 @@ pub(super) fn content(node: &Handle, snapshot: snapshot::Snapshot) -> Content {
 
 /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
 fn content_tag(node: &Handle, changed: EntryId, seed: u64) -> String {
-    let cluster = node.cluster_name();
-    let EntryId { term, index } = changed;
-    if seed == 0 {
-        format!("{cluster}-{term}-{index}")
-    } else {
-        format!("{cluster}-{term}-{index}.{seed:016x}")
-    }
+    DataVersion::tag(&node.cluster_name(), changed, seed)
 }
 
 /// Acquires a permit for one backup and reserves `bytes` of memory. Concurrent backups are limited

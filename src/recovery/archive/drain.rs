@@ -17,10 +17,10 @@ use serde_json::json;
 
 use super::cluster::Peers;
 use super::report::ArchiveReport;
+use super::source::LogSource;
 use super::status::SharedArchiveStatus;
 use crate::common::os::{self, Worker};
 use crate::common::util::stop::Stop;
-use crate::node::Handle;
 
 /// Interval between progress checks, and between a follower's requests to the leader.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -42,7 +42,7 @@ const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 pub(crate) struct ArchiverHandle {
     pub(super) stop: Stop,
     pub(super) worker: Worker,
-    pub(super) node: Handle,
+    pub(super) node: Arc<dyn LogSource>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) status: SharedArchiveStatus,
     /// An earlier `drain` has failed, so later calls do not wait again.
@@ -87,7 +87,7 @@ impl ArchiverHandle {
         self.status.with(|status| status.is_draining = true);
         if let Err(error) = self.drain_as_leader(is_cancelled) {
             self.has_given_up = true;
-            if self.node.is_empty() != Ok(true) {
+            if !self.node.is_empty() {
                 log::error!(
                     "the archive cannot restore the newest writes: {error}. Keep the data directory \
                      until a leader has archived them"
@@ -99,7 +99,7 @@ impl ArchiverHandle {
 
     fn drain_as_leader(&self, is_cancelled: &mut dyn FnMut() -> bool) -> Result<(), DrainError> {
         // The goal is the applied index.
-        let (goal, began) = (self.node.progress().1, os::now());
+        let (goal, began) = (self.node.applied(), os::now());
         let (mut progressed_at, mut reached, mut attempts, mut has_logged) = (began, 0, 0, false);
         while !self.status.with(|status| status.can_restore(goal)) {
             let (archived, needs_backup, error) = self.status.with(|status| {
@@ -146,11 +146,10 @@ impl ArchiverHandle {
     fn drain_as_follower(&self, is_cancelled: &mut dyn FnMut() -> bool) {
         let began = os::now();
         while os::since(began) < WAIT_MAX && !is_cancelled() {
-            let cluster = self.node.cluster();
             let answer =
-                cluster.leader().map(|leader| self.peers.ask(&leader.raft_address, &json!({})));
+                self.node.leader_address().map(|leader| self.peers.ask(&leader, &json!({})));
             let Some(Ok(answer)) = answer else {
-                let applied = self.node.progress().1;
+                let applied = self.node.applied();
                 if answer.is_none() && self.status.with(|status| status.archived) < applied {
                     log::warn!(
                         "there is no leader, so the archive may lack the newest writes. Keep the \

@@ -14,6 +14,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `source` | where the entries come from: a node, or a protected file |
 //! | `cluster` | whether this node may write, and which entries it must keep |
 //! | `writer`, `expiry` | uploading entries; deleting expired ones |
 //! | `thread` | the thread that schedules all of this work |
@@ -33,18 +34,21 @@ mod log_check;
 mod receipts;
 mod report;
 mod sign_of_life;
+mod source;
 mod status;
 mod thread;
 mod timeline_lookup;
 mod writer;
 
 pub use cluster::Peers;
-pub(crate) use cluster::{ArchiveProgress, NotLeading, confirm_lead, is_ready_leader};
+pub(crate) use cluster::{ArchiveProgress, NoPeers, NotLeading, confirm_lead, is_ready_leader};
 pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::{prune, prune_ended};
 pub(crate) use log_check::LogCheck;
 pub(crate) use report::{ArchiveReport, ArchiveReportRequest, DrainState};
 pub(crate) use sign_of_life::SignOfLife;
+pub(crate) use source::LogSource;
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use thread::start;
 pub(crate) use timeline_lookup::Acceptance;
+pub(crate) use writer::is_rolled_back;

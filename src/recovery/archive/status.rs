@@ -334,6 +334,16 @@ impl ArchiveStatus {
         Some((&tried.name, &tried.proof))
     }
 
+    /// Whether a verification is running or is about to start, and nothing keeps it from ending.
+    pub(crate) fn awaits_verification(&self) -> bool {
+        let pair = self.index.as_ref().and_then(|index| index.unverified(self.archived));
+        self.settings.as_ref().is_some_and(|settings| settings.verifies)
+            && !self.lacks_identity()
+            && self.error.is_none()
+            && self.verification_error.is_none()
+            && pair.is_some_and(|[older, _]| self.lists(older))
+    }
+
     /// Whether a verification has failed because this backup is damaged.
     pub(crate) fn has_failed_verification(&self, name: &str) -> bool {
         self.index.iter().any(|index| ArchiveDamage::has_failed_verification(index, name))

@@ -21,20 +21,20 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
-use super::cluster::{ArchiveProgress, Peers, confirm_lead, is_ready_leader};
+use super::cluster::{ArchiveProgress, Peers};
 use super::drain::{self, ArchiverHandle};
 use super::error::ArchiveWriteError;
 use super::log_check::repair_index;
 use super::receipts::LogReceipts;
 use super::report::{ArchiveReport, ArchiveReportRequest};
 use super::sign_of_life::SignOfLife;
+use super::source::LogSource;
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
 use crate::common::os::fs;
 use crate::common::os::{self, Gate, Sleeper, Worker};
 use crate::common::util::stop::Stop;
-use crate::node::Handle;
 use crate::recovery::backends::{BackendPurpose, BackupDisk, StorageBackend};
 use crate::recovery::restore::Archive;
 use crate::recovery::restore::index::{BaseBackup, ReplayCheck};
@@ -72,7 +72,7 @@ struct Archiver {
     /// The backend for the backups. Unlike `store`, it notices a disk that is full or not mounted.
     target: Box<dyn StorageBackend>,
     lookup: TimelineLookup,
-    node: Handle,
+    node: Arc<dyn LogSource>,
     peers: Arc<dyn Peers>,
     status: SharedArchiveStatus,
     data_dir: PathBuf,
@@ -103,7 +103,7 @@ struct Archiver {
 pub(crate) fn start(
     status: &SharedArchiveStatus,
     data_dir: &Path,
-    node: &Handle,
+    node: &Arc<dyn LogSource>,
     peers: Arc<dyn Peers>,
     progress: &ArchiveProgress,
     probed: Gate,
@@ -124,7 +124,7 @@ impl Archiver {
         settings: ArchiveSettings,
         status: &SharedArchiveStatus,
         data_dir: &Path,
-        node: &Handle,
+        node: &Arc<dyn LogSource>,
         peers: Arc<dyn Peers>,
         progress: ArchiveProgress,
     ) -> io::Result<Self> {
@@ -187,7 +187,7 @@ impl Archiver {
         }
         // Retention may have deleted a backup since the last tick. The expired log is left to the
         // next leader, because deleting it can take a long time.
-        if is_ready_leader(&self.node)
+        if self.node.is_ready_leader()
             && let Err(error) = self.sync_with_catalogue()
         {
             log::info!(
@@ -216,7 +216,7 @@ impl Archiver {
     }
 
     fn tick(&mut self) {
-        let (is_leading, term) = (is_ready_leader(&self.node), self.node.term());
+        let (is_leading, term) = (self.node.is_ready_leader(), self.node.term());
         if !is_leading && self.status.with(|status| status.is_stopping) {
             // Keep the writer for the final upload, because the new leader may be stopping too.
             return;
@@ -239,7 +239,7 @@ impl Archiver {
                 log::warn!("cannot archive the log at {}: {error}", self.target.describe());
             }
             if let Some(writer) = self.writer.take_if(|writer| writer.is_orphaned)
-                && confirm_lead(&self.node).is_ok_and(|term| term == writer.term)
+                && self.node.confirm_lead().is_ok_and(|term| term == writer.term)
             {
                 repair_index(&self.store, &writer.saved).ok();
             }
@@ -255,7 +255,7 @@ impl Archiver {
 
     /// Updates the shared status, and lets the node drop the archived entries.
     fn publish(&self) {
-        let (writer, applied) = (self.writer.as_ref(), self.node.progress().1);
+        let (writer, applied) = (self.writer.as_ref(), self.node.applied());
         let archived = self.status.with(|status| {
             if status.index.as_ref() != writer.map(|writer| &writer.saved) {
                 status.index = writer.map(|writer| &writer.saved).cloned();
@@ -272,7 +272,7 @@ impl Archiver {
             status.behind_since = (status.archived < applied).then_some(since);
             status.archived
         });
-        self.progress.record(self.settings.number, archived, &self.node);
+        self.progress.record(self.settings.number, archived, &*self.node);
     }
 
     /// On a follower, asks the leader how far the archive has got.
@@ -281,10 +281,9 @@ impl Archiver {
             return;
         }
         self.due = os::now() + self.settings.every.max(POLL_EVERY);
-        let cluster = self.node.cluster();
         let (target, receipts) = (Some(self.lookup.key.clone()), Some(self.receipts.end()));
         let request = json!(ArchiveReportRequest { target, receipts });
-        let answer = cluster.leader().map(|leader| self.peers.ask(&leader.raft_address, &request));
+        let answer = self.node.leader_address().map(|leader| self.peers.ask(&leader, &request));
         let Some(Ok(answer)) = answer else { return };
         let Ok(ArchiveReport { archived, place, .. }) = serde_json::from_value(answer) else {
             return;
@@ -323,12 +322,12 @@ impl Archiver {
         // Update the index before uploading, because that can free space at a full target.
         let updated = self.update_index();
         let archived = self.writer.as_ref().map_or(0, |writer| writer.archived);
-        let must_send = os::now() >= self.due || self.node.has_load_after(archived);
+        let must_send = os::now() >= self.due || self.node.is_urgent_after(archived);
         if must_send {
             self.due = os::now() + self.settings.every;
             self.send()?;
         }
-        if self.sign_of_life.is_due() && (must_send || archived >= self.node.progress().1) {
+        if self.sign_of_life.is_due() && (must_send || archived >= self.node.applied()) {
             self.send_sign_of_life();
         }
         updated?;
@@ -385,7 +384,7 @@ impl Archiver {
         // These files may be the last ones, and only the index can tell a reader that they are
         // lost.
         if self.status.with(|status| status.is_awaited || status.is_stopping)
-            && is_ready_leader(&self.node)
+            && self.node.is_ready_leader()
         {
             self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save)?;
         }
@@ -397,7 +396,7 @@ impl Archiver {
     /// keep it off the mount point of a missing disk, and off a disk that has been exchanged.
     fn send_sign_of_life(&mut self) {
         let Some(writer) = &self.writer else { return };
-        if !self.status.with(|status| status.can_restore(0)) || self.node.damage().is_some() {
+        if !self.status.with(|status| status.can_restore(0)) || !self.node.is_current() {
             return;
         }
         if self.target.check().is_ok() && self.store.has_index(&writer.saved) == Ok(true) {
@@ -504,24 +503,11 @@ fn verify_archive(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
+    use super::super::NoPeers;
     use super::*;
     use crate::common::fields::Fields;
     use crate::node::{Node, test_settings};
     use crate::recovery::restore::index::ArchiveIndex;
-
-    struct NoPeers;
-
-    impl Peers for NoPeers {
-        fn others(&self) -> Vec<String> {
-            Vec::new()
-        }
-
-        fn ask(&self, _: &str, _: &Value) -> Result<Value, String> {
-            Err("there is no other node".to_owned())
-        }
-    }
 
     #[test]
     fn a_stop_right_after_retention_leaves_no_deleted_backup_in_the_index() {
@@ -543,12 +529,12 @@ mod tests {
             settings,
             &status,
             data.path(),
-            &node.handle(),
+            &(Arc::new(node.handle()) as Arc<dyn LogSource>),
             Arc::new(NoPeers),
             ArchiveProgress::new(1),
         )
         .unwrap();
-        while !is_ready_leader(&node.handle()) {
+        while !node.handle().is_ready_leader() {
             std::thread::sleep(Duration::from_millis(5));
         }
         archiver.lead().unwrap();

@@ -17,19 +17,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::cluster::confirm_lead;
 use super::error::ArchiveWriteError;
 use super::expiry;
 use super::receipts::LogReceipts;
+use super::source::LogSource;
 use super::timeline_lookup::TimelineLookup;
 use crate::common::util::clock_record::DatedEntry;
 use crate::common::util::stop::Stop;
 use crate::common::{memory, os};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::CopyVerdict;
-use crate::node::{Fork, Handle, body_of};
+use crate::node::{Fork, body_of};
 use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::restore::index::{
     ArchiveIndex, BaseBackup, LogBreak, LogRun, ReplayCheck, SMALL_FILES_MAX, TakeoverRecord,
@@ -82,7 +83,7 @@ impl EntryBuffer {
 
 pub(super) struct ArchiveWriter {
     store: ArchiveStore,
-    node: Handle,
+    node: Arc<dyn LogSource>,
     stop: Stop,
     pub(super) term: u64,
     opened_at: Instant,
@@ -113,12 +114,12 @@ impl ArchiveWriter {
     /// Begins a run after the last entry of this cluster's timeline, or begins a new timeline.
     pub(super) fn open(
         store: &ArchiveStore,
-        node: &Handle,
+        node: &Arc<dyn LogSource>,
         lookup: &mut TimelineLookup,
         receipts: &LogReceipts,
         stop: &Stop,
     ) -> Result<Self, ArchiveWriteError> {
-        let term = confirm_lead(node)?;
+        let term = node.confirm_lead()?;
         // The archive may have entries that a new leader has not applied yet.
         node.wait_applied(APPLY_WAIT_MAX).map_err(ArchiveWriteError::Node)?;
         let prefix = format!("{}-", node.cluster_name());
@@ -127,8 +128,20 @@ impl ArchiveWriter {
         store
             .keys
             .may_follow(existing.clone().or_else(newest).is_some_and(|index| index.is_encrypted))?;
-        let resumed =
-            existing.map(|index| resume(store, node, index, receipts)).transpose()?.flatten();
+        let mut resumed = None;
+        if let Some(index) = existing {
+            match find_end(store, &**node, &index, receipts)? {
+                LogEnd::Continued(archived) => resumed = Some((index, archived)),
+                LogEnd::Unknown(error) => {
+                    log::warn!("{error}. The end of the log is unknown, so a new timeline begins");
+                }
+                LogEnd::RolledBack => {
+                    log::warn!(
+                        "this cluster's data was rolled back: the archive begins a new timeline"
+                    );
+                }
+            }
+        }
         let time = resumed.as_ref().map(|(index, archived)| last_time(store, index, *archived));
         let time = time.transpose()?.unwrap_or_else(|| node.applied_time());
         let (mut index, archived) = resumed.unwrap_or_else(|| {
@@ -141,7 +154,7 @@ impl ArchiveWriter {
         });
         index.is_encrypted = store.keys.recipients.is_some();
         if index.takeover.is_none() {
-            index.takeover = takeover_of(node, store)?;
+            index.takeover = takeover_of(&**node, store)?;
         }
         // The previous leader's last small files are never merged, so count them as they are.
         index.add_cost(index.runs.last().map_or(0, |run| run.files.len()), 0);
@@ -202,10 +215,10 @@ impl ArchiveWriter {
         if !self.saved.runs.is_empty() {
             self.check_index()?;
         }
-        if confirm_lead(&self.node)? != self.term {
+        if self.node.confirm_lead()? != self.term {
             return Err(ArchiveWriteError::NewTerm);
         }
-        self.index.record_applied(self.node.progress().1);
+        self.index.record_applied(self.node.applied());
         let newest = |index: &ArchiveIndex| index.bases.last().map(|base| base.name.clone());
         self.store.put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
         self.saved = self.index.clone();
@@ -327,7 +340,7 @@ impl ArchiveWriter {
         };
         // Confirm leadership first, because a later leader could have read an index that still
         // lists the small files.
-        if confirm_lead(&self.node).is_ok_and(|term| term == self.term)
+        if self.node.confirm_lead().is_ok_and(|term| term == self.term)
             && let Err(error) = remove()
         {
             log::warn!("small files of the log stay, although they were merged: {error}");
@@ -337,7 +350,7 @@ impl ArchiveWriter {
     /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
     fn send_body(&mut self, entry: &Entry) -> Result<bool, ArchiveWriteError> {
         let Some(sha256) = body_of(entry) else { return Ok(true) };
-        let Some(file) = self.node.body_file(&sha256) else { return Ok(false) };
+        let Some(file) = self.node.body(&sha256) else { return Ok(false) };
         let mut body = MeteredReader::new(file, self.stop.clone());
         let path = self.store.body_path(&self.index.timeline, entry.id.index);
         if self.store.is_append_only && self.store.has(&path)? {
@@ -467,18 +480,15 @@ impl ArchiveWriter {
 
 /// Describes the last takeover (manual failover) of this node's cluster, if there was one.
 fn takeover_of(
-    node: &Handle,
+    node: &dyn LogSource,
     store: &ArchiveStore,
 ) -> Result<Option<TakeoverRecord>, ArchiveError> {
-    let Some(Fork { history, last, unix_ms, .. }) = node.monitor().fork() else { return Ok(None) };
+    let Some((Fork { history, last, unix_ms, .. }, replaces)) = node.takeover() else {
+        return Ok(None);
+    };
     let prefix = format!("{history}-");
     let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
-    Ok(Some(TakeoverRecord {
-        unix_ms,
-        replaces: node.monitor().replaced_timelines(),
-        parent,
-        last,
-    }))
+    Ok(Some(TakeoverRecord { unix_ms, replaces, parent, last }))
 }
 
 /// Whether the target returns something other than an index under the index's name.
@@ -505,16 +515,36 @@ fn last_time(
     Ok(base.map_or(0, |base| base.start.standing.clock))
 }
 
-/// Returns a timeline's index and last entry, or `None` unless the node's log is known to continue it.
-fn resume(
+/// How the end of a timeline relates to the log of its source.
+enum LogEnd {
+    /// The source's log continues the timeline after this entry.
+    Continued(u64),
+    /// The last file cannot be read, for this reason.
+    Unknown(ArchiveError),
+    /// The timeline has entries that the source lacks.
+    RolledBack,
+}
+
+/// Whether this timeline of the source has entries that the source lacks.
+pub(crate) fn is_rolled_back(
     store: &ArchiveStore,
-    node: &Handle,
-    index: ArchiveIndex,
+    source: &dyn LogSource,
+    timeline: &str,
+) -> Result<bool, ArchiveError> {
+    let Ok(index) = store.index(timeline)? else { return Ok(false) };
+    let end = find_end(store, source, &index, &LogReceipts::default());
+    Ok(matches!(end.map_err(|error| ArchiveError::Target(error.to_string()))?, LogEnd::RolledBack))
+}
+
+fn find_end(
+    store: &ArchiveStore,
+    node: &dyn LogSource,
+    index: &ArchiveIndex,
     receipts: &LogReceipts,
-) -> Result<Option<(ArchiveIndex, u64)>, ArchiveWriteError> {
+) -> Result<LogEnd, ArchiveWriteError> {
     let (mut archived, mut last) = (index.expired, None);
     for position in (0..index.file_count()).rev() {
-        match store.summary(&index, position) {
+        match store.summary(index, position) {
             Ok(Ok(summary)) => {
                 (archived, last) = (summary.last, Some(summary));
                 break;
@@ -523,13 +553,12 @@ fn resume(
                 log::error!("{error}: its entries are sent again if this node has them");
             }
             // Retrieving a file from cold storage takes hours, but its receipt has its last entry.
-            Err(error) if store.is_cold(&index, position) => {
+            Err(error) if store.is_cold(index, position) => {
                 let Some(last) =
                     index.file(position).and_then(|name| receipts.last_entry_of(&name))
                 else {
                     // Continuing could overlap that file with other entries of the same numbers.
-                    log::warn!("{error}. The end of the log is unknown, so a new timeline begins");
-                    return Ok(None);
+                    return Ok(LogEnd::Unknown(error));
                 };
                 archived = last;
                 break;
@@ -538,7 +567,7 @@ fn resume(
         }
     }
     // If the target was unavailable during the loop, existing files appeared to be missing.
-    if store.index(&index.timeline)?.as_ref() != Ok(&index) {
+    if store.index(&index.timeline)?.as_ref() != Ok(index) {
         return Err(ArchiveWriteError::ChangedDuringRead);
     }
     let newest = index.bases.last().map_or(0, BaseBackup::entry).max(archived);
@@ -551,9 +580,8 @@ fn resume(
     let recorded = index.lineage.term_ranges.last();
     let has_diverged = recorded
         .is_some_and(|range| CopyVerdict::evaluate(*range, &lineage, true) == CopyVerdict::Ahead);
-    if newest > node.progress().1 || has_diverged || local.zip(last).is_some_and(differs) {
-        log::warn!("this cluster's data was rolled back: the archive begins a new timeline");
-        return Ok(None);
+    if newest > node.applied() || has_diverged || local.zip(last).is_some_and(differs) {
+        return Ok(LogEnd::RolledBack);
     }
-    Ok(Some((index, archived)))
+    Ok(LogEnd::Continued(archived))
 }

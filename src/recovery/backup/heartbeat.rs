@@ -64,14 +64,24 @@ impl MonitorHeartbeat {
                 while called.is_err() && pauses.next().is_some_and(|pause| sleeper.sleep(pause)) {
                     called = self.call();
                 }
-                let host = self.url.host().unwrap_or_default();
-                let failure = called.err().map(|error| {
-                    format!("the backup is good, but its heartbeat did not reach {host}: {error}")
-                });
-                failure.iter().for_each(|failure| log::warn!("{failure}"));
-                report(failure);
+                report(called.err().map(|error| self.warn(&error)));
             }
         })
+    }
+
+    /// Calls the URL on this thread, for a process that is about to end. A failure is logged.
+    pub(super) fn call_now(&self) {
+        if let Err(error) = self.call().or_else(|_| self.call()) {
+            self.warn(&error);
+        }
+    }
+
+    /// Logs a failed call, and returns the message.
+    fn warn(&self, error: &HeartbeatError) -> String {
+        let host = self.url.host().unwrap_or_default();
+        let text = format!("the backup is good, but its heartbeat did not reach {host}: {error}");
+        log::warn!("{text}");
+        text
     }
 
     fn call(&self) -> Result<(), HeartbeatError> {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::BackupError;
+use super::stage::BackupSource;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::running::{ListedWork, WorkClient, WorkKind};
-use crate::node::{Content, Handle};
+use crate::node::Handle;
 use crate::recovery::archive::{self, NotLeading};
 use crate::recovery::restore::LiveState;
 
@@ -87,7 +88,7 @@ pub(super) trait BackupHost: Send {
     /// Pins a snapshot of the database without blocking writes. After a load (a replacement of the
     /// whole database), the archive with the number `archive` gets the state right after that load
     /// instead.
-    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
+    fn pin(&self, archive: Option<usize>) -> Result<BackupSource, BackupError>;
 }
 
 impl BackupHost for Handle {
@@ -159,13 +160,16 @@ impl BackupHost for Handle {
         self.damage().is_some()
     }
 
-    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
+    fn pin(&self, archive: Option<usize>) -> Result<BackupSource, BackupError> {
         if self.await_inherited(APPLY_WAIT_MAX).is_err() {
             let reason = "this leader has not applied all acknowledged writes: see quorlite doctor";
             return Err(BackupError::Node(self.damage().unwrap_or_else(|| reason.to_owned())));
         }
         let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
-        loaded.map_or_else(|| Self::take_snapshot(self), Ok).map_err(BackupError::Node)
+        loaded
+            .map_or_else(|| Self::take_snapshot(self), Ok)
+            .map(BackupSource::Snapshot)
+            .map_err(BackupError::Node)
     }
 }
 

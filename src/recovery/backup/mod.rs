@@ -26,6 +26,7 @@
 //! | `sync` | waiting until the targets have all writes; reading a backup back |
 //! | `answers` | the JSON messages for the client and for other members |
 //! | `host` | the node operations that a backup needs |
+//! | `protect` | the same backups for a SQLite file that another program writes |
 //! | `run` | the steps of one backup |
 //! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
 //! | `reconcile` | keeping the catalogue consistent with the files at the target |
@@ -72,6 +73,7 @@ mod on_demand;
 mod page_repair;
 mod pinning;
 mod policy;
+pub(crate) mod protect;
 mod prune;
 mod reconcile;
 mod reload;
@@ -183,8 +185,9 @@ impl Configured {
             target.attach(Arc::clone(peers));
             let (data_dir, peers) = (&target.context.folder, Arc::clone(peers));
             let (probing, probed) = Gate::closed();
+            let log: Arc<dyn archive::LogSource> = Arc::new(node.clone());
             let archiving =
-                archive::start(&status.archive, data_dir, node, peers, &progress, probed.clone())?;
+                archive::start(&status.archive, data_dir, &log, peers, &progress, probed.clone())?;
             let runner = BackupRunner::new(plan, target, Box::new(node.clone()), status.clone());
             let settings = SettingsThread::start(status, node, Arc::clone(&self.users), probed)?;
             threads.0.push(TargetThreads::start(runner, archiving, settings, probing)?);

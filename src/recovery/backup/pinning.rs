@@ -134,7 +134,7 @@ impl BackupRunner {
         self.check_keys(&catalogue)?;
         self.check_name_is_free(name)?;
         let content = self.host.pin(None)?;
-        self.check_target_space(&catalogue, None, content.snapshot.bytes())?;
+        self.check_target_space(&catalogue, None, content.bytes())?;
         let mut staged =
             stage::stage(content, &self.plan, &self.target.context.folder, &self.stop)?;
         let (source, packed_bytes) = staged.source(self.plan.compression)?;

@@ -23,7 +23,7 @@ use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
 use super::host::BackupHost;
 use super::shared::directory::check_no_foreign_file;
-use super::stage::{self, StagedBackup};
+use super::stage::{self, BackupSource, StagedBackup};
 use super::target::{BackupTarget, Found};
 use super::target_status::TargetStatus;
 use super::timetable::civil;
@@ -31,7 +31,6 @@ use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
 use crate::engine::files::verdict::CopyVerdict;
-use crate::node::Content;
 use crate::recovery::archive::NotLeading;
 use crate::recovery::backends::BackendError;
 use crate::recovery::backends::facts::TargetFacts;
@@ -285,7 +284,7 @@ impl BackupRunner {
     /// current.
     fn staged(
         &mut self,
-        content: Content,
+        content: BackupSource,
         catalogue: &Catalogue,
     ) -> Result<StagedBackup, BackupError> {
         let data_dir = &self.target.context.folder;
@@ -293,12 +292,12 @@ impl BackupRunner {
         let has_space =
             os::free_bytes(data_dir).is_ok_and(|free| free >= self.plan.min_free.bytes());
         let reusable =
-            self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag);
+            self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag());
         if let Some(staged) = reusable {
             return Ok(staged);
         }
         let is_exact = self.plan.compression == BackupCompression::None && !self.plan.vacuum;
-        let bytes = content.snapshot.bytes();
+        let bytes = content.bytes();
         self.check_target_space(catalogue, is_exact.then_some(bytes), bytes)?;
         stage::stage(content, &self.plan, data_dir, &self.stop)
             .inspect(|_| stats::add(Stat::ProviderCopies, 1))

@@ -21,6 +21,7 @@ use crate::engine::export::pipe::Pipe;
 use crate::engine::export::snapshot::Snapshot;
 use crate::engine::export::start::Start;
 use crate::engine::export::{compress, copy};
+use crate::engine::files::mark::Standing;
 use crate::engine::temporary_vfs;
 use crate::node::Content;
 use crate::recovery::backends::BoxedReader;
@@ -34,6 +35,38 @@ const ZSTD_LEVEL: i32 = 3;
 
 /// Makes the targets copy one at a time, because each would otherwise rely on the same free space.
 static COPYING: Mutex<()> = Mutex::new(());
+
+/// The state of which a backup is taken.
+pub(super) enum BackupSource {
+    /// A snapshot of a node's database.
+    Snapshot(Content),
+    /// A protected file with its present tag and size. It is copied only if `copy` is called.
+    File { tag: String, bytes: u64, copy: Box<dyn FnOnce() -> Result<CheckedCopy, BackupError>> },
+}
+
+/// A copy of a protected file that has passed the integrity check.
+pub(super) struct CheckedCopy {
+    pub(super) file: CheckedFile,
+    pub(super) tag: String,
+    pub(super) standing: Standing,
+    pub(super) start: Start,
+    pub(super) rows: BTreeMap<String, u64>,
+}
+
+impl BackupSource {
+    pub(super) fn tag(&self) -> &str {
+        match self {
+            Self::Snapshot(Content { tag, .. }) | Self::File { tag, .. } => tag,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Self::Snapshot(content) => content.snapshot.bytes(),
+            Self::File { bytes, .. } => *bytes,
+        }
+    }
+}
 
 /// A backup that is ready to be sent.
 pub(super) struct StagedBackup {
@@ -88,23 +121,21 @@ fn temporary(data_dir: &Path, name: &str, plan: &BackupPlan) -> io::Result<Tempo
 /// Prepares a snapshot for upload, with temporary files in `data_dir`. A failure leaves none
 /// behind.
 pub(super) fn stage(
-    content: Content,
+    source: BackupSource,
     plan: &BackupPlan,
     data_dir: &Path,
     stop: &Stop,
 ) -> Result<StagedBackup, BackupError> {
-    let Content { snapshot, tag } = content;
-    let mut backup = BackupRecord {
-        tag,
-        lineage: snapshot.standing().lineage(),
-        index: snapshot.at().index,
-        term: snapshot.at().term,
-        taken_at: os::unix_milliseconds(),
-        bytes: snapshot.bytes(),
-        packed: plan.compression.name().to_owned(),
-        encrypted_to: plan.keys.short_names(),
-        ..BackupRecord::default()
+    let Content { snapshot, tag } = match source {
+        BackupSource::Snapshot(content) => content,
+        BackupSource::File { copy, .. } => {
+            let CheckedCopy { file, tag, standing, start, rows } = copy()?;
+            let backup = new_record(tag, &standing, plan);
+            return Ok(from_file(file, (backup, Some(start)), Some(rows), stop)?);
+        }
     };
+    let backup =
+        BackupRecord { bytes: snapshot.bytes(), ..new_record(tag, snapshot.standing(), plan) };
     let start = if plan.log.is_some() {
         Some(Start::of(&snapshot, &stop.should_continue())?)
     } else {
@@ -119,12 +150,36 @@ pub(super) fn stage(
     let (temp_path, file) = write(snapshot, plan, data_dir, stop)?;
     drop(turn);
     let verified = if plan.verify { verify(&temp_path, stop)? } else { None };
+    drop(temp_path);
+    Ok(from_file(file, (backup, start), verified, stop)?)
+}
+
+fn new_record(tag: String, standing: &Standing, plan: &BackupPlan) -> BackupRecord {
+    BackupRecord {
+        tag,
+        lineage: standing.lineage(),
+        index: standing.applied.index,
+        term: standing.applied.term,
+        taken_at: os::unix_milliseconds(),
+        packed: plan.compression.name().to_owned(),
+        encrypted_to: plan.keys.short_names(),
+        ..BackupRecord::default()
+    }
+}
+
+/// Completes the record of a backup in an unlinked file. `verified` has the row count of each table,
+/// if the file has passed its check.
+fn from_file(
+    file: CheckedFile,
+    (mut backup, start): (BackupRecord, Option<Start>),
+    verified: Option<BTreeMap<String, u64>>,
+    stop: &Stop,
+) -> io::Result<StagedBackup> {
     backup.is_verified = verified.is_some();
     // The catalogue is unencrypted, so it must not reveal the tables of an encrypted backup.
     if backup.encrypted_to.is_empty() {
         backup.tables = verified.unwrap_or_default();
     }
-    drop(temp_path);
     (backup.bytes, backup.sha256) = (file.length(), Some(digest(&mut file.reader(), stop)?));
     Ok(StagedBackup { database: StagedData::File(file), backup, start })
 }
@@ -165,9 +220,7 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
     for warning in report.warnings {
         log::warn!("the automatic backup is intact, but: {warning}");
     }
-    let elements = inventory::elements(path).map_err(BackupError::Corrupt)?;
-    let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
-    Ok(Some(rows.collect()))
+    inventory::row_counts(path).map(Some).map_err(BackupError::Corrupt)
 }
 
 fn check_local_space(

@@ -172,22 +172,28 @@ fn check_restorable(
         // If the other timeline is a restore drill that has written nothing, it is enough to record
         // that this cluster still runs.
         target.with(|state| state.wants_sign_of_life = true);
-        let mut lookup = None;
-        while keep_waiting() {
-            lookup = lookup.or_else(|| target.requests.request_lookup_now());
-            sleep(POLL_EVERY);
-            if lookup
-                .as_ref()
-                .is_some_and(|done| done.try_recv().is_err_and(|error| error.is_disconnected()))
-            {
-                break;
-            }
-        }
+        await_lookup(target, keep_waiting);
         diverged = find()?;
     }
     keep_waiting()
         .then(|| target.record_diverged(node, diverged.as_ref()))
         .ok_or(OnDemandError::Ended)
+}
+
+/// Waits until the `backup` thread has finished its present work, and has looked up the newest
+/// backup.
+pub(super) fn await_lookup(target: &TargetStatus, keep_waiting: &dyn Fn() -> bool) {
+    let mut lookup = None;
+    while keep_waiting() {
+        lookup = lookup.or_else(|| target.requests.request_lookup_now());
+        sleep(POLL_EVERY);
+        if lookup
+            .as_ref()
+            .is_some_and(|done| done.try_recv().is_err_and(|error| error.is_disconnected()))
+        {
+            break;
+        }
+    }
 }
 
 /// Reads the newest backup of a directory target if it is small, and returns whether that fails or
@@ -211,7 +217,7 @@ fn back_up(target: &TargetStatus, keep_waiting: &dyn Fn() -> bool) -> Result<(),
 
 /// Syncs the archive and checks its newest files. A lost log file makes all later writes
 /// unrestorable, so in that case this takes a new backup.
-fn sync_and_check(
+pub(super) fn sync_and_check(
     target: &TargetStatus,
     goal: u64,
     is_read_back: bool,

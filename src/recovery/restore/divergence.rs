@@ -14,12 +14,12 @@ use std::collections::BTreeSet;
 use super::catalogue::Catalogue;
 use super::choices::describe_end;
 use super::closed::{LogEnds, closed_logs};
-use super::contents::{TargetContents, open_timelines};
+use super::contents::TargetContents;
 use super::descent::{self, StoredState, TimelineStates};
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::reader::Archive;
-use super::store::ArchiveError;
+use super::store::{ArchiveError, ArchiveStore};
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
@@ -73,8 +73,30 @@ impl LiveState {
 /// stored on the nodes. `live` is called after the target has been read, so that the target cannot
 /// hold a later write of this cluster.
 pub(crate) fn find_divergence(
+    target: (TargetLocation, Option<Catalogue>),
+    live: &dyn Fn() -> LiveState,
+    stop: &Stop,
+) -> Result<Option<TimelineDivergence>, ArchiveError> {
+    compare(target, live, Archive::all, stop)
+}
+
+/// Like [`find_divergence`], for a writer that may have stored nothing yet. A target without an
+/// archive is then no error.
+pub(crate) fn find_divergence_at_start(
+    location: TargetLocation,
+    live: &dyn Fn() -> LiveState,
+    stop: &Stop,
+) -> Result<Option<TimelineDivergence>, ArchiveError> {
+    compare((location, None), live, Archive::existing, stop)
+}
+
+/// Opens the timelines at a target.
+type OpenArchives = fn(&ArchiveStore, Option<&str>, &Stop) -> Result<Vec<Archive>, ArchiveError>;
+
+fn compare(
     (location, known): (TargetLocation, Option<Catalogue>),
     live: &dyn Fn() -> LiveState,
+    open: OpenArchives,
     stop: &Stop,
 ) -> Result<Option<TimelineDivergence>, ArchiveError> {
     let mut location = location.folding();
@@ -82,7 +104,7 @@ pub(crate) fn find_divergence(
     let mut closed = closed_logs(&location, &catalogue.unwrap_or_default(), stop);
     closed.remove(&live().timeline.unwrap_or_default());
     location.skipped.clone_from(&closed);
-    let (contents, state) = read(&location, known.clone(), &closed, live, stop)?;
+    let (contents, state) = read(&location, known.clone(), &closed, live, open, stop)?;
     if (closed.is_empty() || contents.is_decided()) && evaluate(&contents, &state).is_none() {
         return Ok(None);
     }
@@ -90,7 +112,7 @@ pub(crate) fn find_divergence(
     // the first read.
     location.skipped.clear();
     let listed = LogEnds::list(&location, stop);
-    let (mut contents, state) = read(&location, known, &closed, live, stop)?;
+    let (mut contents, state) = read(&location, known, &closed, live, open, stop)?;
     let Some(mut divergence) = evaluate(&contents, &state) else { return Ok(None) };
     // The claims cover the entries that could not be read too.
     contents.states.iter_mut().for_each(|end| end.may_be_later = false);
@@ -106,12 +128,13 @@ fn read(
     known: Option<Catalogue>,
     closed: &BTreeSet<String>,
     live: &dyn Fn() -> LiveState,
+    open: OpenArchives,
     stop: &Stop,
 ) -> Result<(TargetContents, LiveState), ArchiveError> {
     let listing =
         BackupListing { node_catalogue: known, ..BackupListing::for_location(location, stop)? };
     let archives =
-        if location.has_no_log { Vec::new() } else { open_timelines(location, None, stop)? };
+        if location.has_no_log { Vec::new() } else { open(&location.store(stop)?, None, stop)? };
     let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
     if let Some((_, error)) = contents.failures.pop() {
         return Err(ArchiveError::Target(error.to_string()));

@@ -126,7 +126,9 @@ pub use choices::TimelineOptions;
 pub(crate) use closed::closed_logs;
 pub(crate) use contents::may_be_ahead_of;
 pub(crate) use descent::next_alive_at;
-pub(crate) use divergence::{LiveState, TimelineDivergence, find_divergence};
+pub(crate) use divergence::{
+    LiveState, TimelineDivergence, find_divergence, find_divergence_at_start,
+};
 pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;
 pub use fetch::BackupCandidates;

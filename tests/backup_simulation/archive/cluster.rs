@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::common::os::simulated::{self, Machine};
 use crate::engine::files::lineage::Lineage;
 use crate::node::{Accept, Allowance, Handle, Node, WriteOptions, test_settings};
-use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, Peers};
+use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, NoPeers};
 use crate::recovery::backup::config;
 use crate::recovery::backup::run::BackupRunner;
 use crate::recovery::backup::target_status::TargetStatus;
@@ -41,18 +41,6 @@ impl Clock {
         let result = work();
         simulated::set(None);
         result
-    }
-}
-
-struct NoPeers;
-
-impl Peers for NoPeers {
-    fn others(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn ask(&self, _: &str, _: &Value) -> Result<Value, String> {
-        Err("there is no other node".to_owned())
     }
 }
 
@@ -89,8 +77,9 @@ impl Cluster {
         let status = TargetStatus::new(target.describe(), &plan);
         let progress = ArchiveProgress::new(1);
         let (peers, (_, probed)) = (Arc::new(NoPeers), crate::common::os::Gate::closed());
+        let log: Arc<dyn archive::LogSource> = Arc::new(handle.clone());
         let archiver =
-            archive::start(&status.archive, dir.path(), &handle, peers, &progress, probed).unwrap();
+            archive::start(&status.archive, dir.path(), &log, peers, &progress, probed).unwrap();
         let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), status.clone());
         let scheduler = clock.run(|| BackupScheduler::new(runner));
         let mut cluster = Self {

@@ -115,7 +115,7 @@ fn commands_in_source() -> Vec<SourceCommand> {
                 let start = before.rsplit('\n').next().unwrap();
                 let is_example = has_help
                     && (start.starts_with("  ") || start.starts_with("Example"))
-                    || file.ends_with("client/manual.rs");
+                    || file.ends_with("command_line/manual.rs");
                 if !is_example && !line.contains('[') && !NO_COMMANDS.contains(&line) {
                     let is_name = name.is_match(line) && !imperative.is_match(before);
                     let (file, line) = (file.clone(), line.to_owned());

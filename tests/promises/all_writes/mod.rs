@@ -2,5 +2,6 @@
 //! between diverged timelines.
 
 mod boots;
+mod protected_file;
 mod takeovers;
 mod targets;

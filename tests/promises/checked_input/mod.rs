@@ -4,5 +4,6 @@
 mod account;
 mod files;
 mod on_node;
+mod protected_file;
 mod settings;
 mod targets;

@@ -3,6 +3,7 @@
 
 mod data_directory;
 mod live_file;
+mod protected_file;
 mod replaced_database;
 mod set_back;
 mod targets;

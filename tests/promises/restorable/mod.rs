@@ -4,4 +4,5 @@
 mod damage;
 mod disks;
 mod other_runs;
+mod protected_file;
 mod rivals;

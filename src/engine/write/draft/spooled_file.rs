@@ -50,11 +50,15 @@ impl SpooledFile {
         Self { dir: dir.to_owned(), memory: Vec::new(), memory_bytes_max, file: None, counted }
     }
 
+    /// Creates a file that spills once it exceeds `memory_bytes_max`.
+    pub(in crate::engine) fn with_memory(dir: &Path, memory_bytes_max: usize) -> Self {
+        Self { memory_bytes_max, counted: None, ..Self::new(dir) }
+    }
+
     /// Creates the storage for a draft's pages. A draft holds the pages of two entries under any
     /// memory budget, so it gets a double share of a small budget.
     pub(super) fn for_draft(dir: &Path) -> Self {
-        let memory_bytes_max = memory::scaled(2 * MEMORY_BYTES_MAX).min(MEMORY_BYTES_MAX);
-        Self { memory_bytes_max, counted: None, ..Self::new(dir) }
+        Self::with_memory(dir, memory::scaled(2 * MEMORY_BYTES_MAX).min(MEMORY_BYTES_MAX))
     }
 
     pub(in crate::engine) fn len(&self) -> io::Result<u64> {

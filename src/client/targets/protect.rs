@@ -1,0 +1,181 @@
+//! The `protect` command, which backs up a SQLite file that another program writes.
+//!
+//! The work is done by `recovery::backup::protect`. This module restores a missing file first, and
+//! makes the process behave like a service: it logs, notifies systemd, and uploads the last changes
+//! when it is told to stop.
+
+use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use log::LevelFilter;
+use sd_notify::NotifyState;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use crate::client::failure::{Failure, Status};
+use crate::client::restore::RestoreCommand;
+use crate::client::session::Session;
+use crate::client::signals::interrupt;
+use crate::common::config::logging;
+use crate::common::os::{self, MachineMemory, fs};
+use crate::common::util::stop::Stop;
+use crate::engine::follow::error::FollowError;
+use crate::recovery::backup::protect::{ProtectError, ProtectOptions, Protection};
+
+/// A heartbeat URL is a secret, so a service keeps it out of its command line.
+const HEARTBEAT_VARIABLE: &str = "QUORLITE_HEARTBEAT";
+
+/// The memory that the process is meant to need, which selects the allocator's frugal settings.
+const MEMORY_BYTES: u64 = 24 << 20;
+
+/// Larger blocks stay off the heap. Otherwise the compressors of a full backup fragment it until it
+/// is three times as large.
+const HEAP_BLOCK_BYTES_MAX: i32 = 128 << 10;
+
+/// Help text below the options.
+const DETAILS: &str = "\
+protect needs no server, and never writes to FILE. It stores a full backup, and then the changed pages
+every 10 seconds, in the format of a cluster's backups. Give the same URL to the --from option of
+restore, query, history, backups and verify. See: quorlite help protect
+
+Examples:
+  quorlite protect /var/lib/app/app.db s3://bucket/gateway-7
+  quorlite protect --once app.db 'file:///mnt/usb/app?keep=90d'";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(crate) struct ProtectCommand {
+    /// The SQLite database
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// The URL of the target, or a JSON file that describes it
+    #[arg(value_name = "URL")]
+    target: String,
+    /// Upload what has changed, and exit
+    #[arg(long)]
+    once: bool,
+    /// If FILE does not exist, first restore the newest state at the target
+    #[arg(long)]
+    restore_if_missing: bool,
+    /// Make FILE the newest state, even if the target has writes that it lacks
+    #[arg(long)]
+    supersede: bool,
+    /// Never block the application's commits, even if FILE then cannot be backed up
+    #[arg(long)]
+    never_lock: bool,
+    /// Keep the page checksums and temporary copies here, instead of next to FILE
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+    /// Call this URL each minute while FILE is protected; or set QUORLITE_HEARTBEAT
+    #[arg(long, value_name = "URL")]
+    heartbeat: Option<String>,
+}
+
+/// Parses the options of the restore of a missing file.
+#[derive(clap::Parser)]
+struct RestoreLine {
+    #[command(flatten)]
+    command: RestoreCommand,
+}
+
+impl ProtectCommand {
+    pub(crate) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        os::limit_arenas_for(MEMORY_BYTES, &MachineMemory::read());
+        os::reuse_blocks_up_to(HEAP_BLOCK_BYTES_MAX);
+        logging::start(LevelFilter::Info, os::wall_clock);
+        // Cron sends a mail for any output.
+        if self.once || session.terminal.is_quiet {
+            log::set_max_level(LevelFilter::Warn);
+        }
+        let outcome = self.protect(session);
+        log::logger().flush();
+        outcome
+    }
+
+    fn protect(&self, session: &mut Session) -> Result<(), Failure> {
+        let from_environment =
+            || std::env::var(HEARTBEAT_VARIABLE).ok().filter(|url| !url.is_empty());
+        let options = ProtectOptions {
+            file: self.file.clone(),
+            target: self.target.clone(),
+            state: self.state.clone(),
+            heartbeat: self.heartbeat.clone().or_else(from_environment),
+            may_lock: !self.never_lock,
+            supersedes: self.supersede,
+            awaits_file: self.restore_if_missing,
+            is_once: self.once,
+        };
+        let (dir, finish) = (options.dir().to_owned(), Stop::default());
+        let protection = Protection::open(options, finish.clone())?;
+        if !fs::is_present(&self.file) {
+            if protection.has_backups()? {
+                self.restore(&dir, session)?;
+            } else if self.once {
+                session.terminal.remark(format_args!("there is no file and no backup yet"));
+                return Ok(());
+            }
+        }
+        if !self.once {
+            finish_on_signal(finish)
+                .map_err(|error| Failure::local("cannot wait for signals", &error))?;
+        }
+        // An application whose unit is ordered after this one now finds its database.
+        os::notify_supervisor(&[NotifyState::Ready]).ok();
+        Ok(protection.run()?)
+    }
+
+    /// Restores the file, which is in `dir`.
+    fn restore(&self, dir: &Path, session: &mut Session) -> Result<(), Failure> {
+        let mut output = OsString::from("--output=");
+        output.push(&self.file);
+        // `--replace` moves the journals of the lost file away.
+        let from = format!("--from={}", self.target).into();
+        let words = ["restore".into(), "--replace".into(), from, output];
+        let line = <RestoreLine as clap::Parser>::try_parse_from::<_, OsString>(words);
+        line.map_err(|error| Failure::usage(error.to_string()))?.command.run(session)?;
+        if rustix::process::geteuid().is_root() {
+            // The application seldom runs as root, and it owns the directory of its database.
+            let give = |dir: fs::Metadata| {
+                std::os::unix::fs::lchown(&self.file, Some(dir.uid()), Some(dir.gid()))
+            };
+            fs::metadata(dir)
+                .and_then(give)
+                .map_err(|error| Failure::unwritable(&self.file, &error))?;
+        }
+        Ok(())
+    }
+}
+
+/// Sets `finish` at the first signal. A second signal ends the process at once, which loses nothing.
+fn finish_on_signal(finish: Stop) -> std::io::Result<()> {
+    let handled = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|&signal| !os::is_ignored(signal));
+    let mut signals = Signals::new(handled)?;
+    interrupt::leave_signals_alone();
+    let wait = move || {
+        let mut signals = signals.forever();
+        signals.next();
+        finish.set();
+        signals.next();
+        signal_hook::low_level::exit(Status::Interrupted as i32)
+    };
+    os::spawn::<()>("finish", wait).map(drop)
+}
+
+impl From<ProtectError> for Failure {
+    fn from(error: ProtectError) -> Self {
+        let status = match error {
+            ProtectError::Target(error) => return error.into(),
+            ProtectError::Usage(_) => Status::Usage,
+            ProtectError::Diverged { .. } | ProtectError::Emptied { .. } => Status::Refused,
+            ProtectError::Corrupt { .. }
+            | ProtectError::Unreadable { error: FollowError::NotDatabase(_), .. } => {
+                Status::BadFile
+            }
+            ProtectError::Unreadable { .. }
+            | ProtectError::Missing { .. }
+            | ProtectError::Local(_) => Status::LocalFile,
+        };
+        Self::new(status, error.to_string())
+    }
+}

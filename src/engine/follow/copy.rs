@@ -1,0 +1,145 @@
+//! A whole copy of a captured state in a temporary file, for a full backup or an integrity check.
+//!
+//! The copy is written at the speed of the local disk, so an upload never has to keep up with the
+//! application. Its first pass may mix many states. Later passes rewrite only the pages that differ,
+//! which makes them about as quick as a scan.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use super::capture::{CHUNK_BYTES, PageSink};
+use super::error::FollowError;
+use super::hints::ChangeHints;
+use super::view::{FileView, normalise};
+use crate::common::os;
+use crate::common::util::stop::Stop;
+use crate::engine::check::load::LoadError;
+use crate::engine::check::{inventory, load};
+use crate::engine::export::start::{PagesDigest, Start};
+use crate::engine::files::header::{
+    HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, reset_counters,
+};
+use crate::engine::files::mark::Standing;
+use crate::engine::temporary_vfs;
+use crate::replication::storage::checked_file::CheckedFile;
+use crate::replication::storage::durable::{self, TemporaryPath};
+
+/// The file is a valid database in rollback-journal mode, like any other backup.
+pub(crate) struct WholeCopy {
+    path: TemporaryPath,
+    file: CheckedFile,
+    page_bytes: u32,
+    pages: u32,
+    passes: u32,
+    /// The disk space that the copy must leave to the application.
+    min_free: u64,
+}
+
+impl WholeCopy {
+    pub(crate) fn create(dir: &Path, min_free: u64) -> io::Result<Self> {
+        let path = durable::temporary_path(&dir.join(format!("copy-{}", os::random_name())));
+        let file = temporary_vfs::create(&path)?;
+        Ok(Self {
+            path: TemporaryPath::new(path),
+            file,
+            page_bytes: 0,
+            pages: 0,
+            passes: 0,
+            min_free,
+        })
+    }
+
+    /// Calls `visit` with consecutive pages and the number of the first one, for the whole copy.
+    pub(crate) fn visit<E: From<io::Error>>(
+        &self,
+        stop: &Stop,
+        mut visit: impl FnMut(u32, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut chunk = vec![0; CHUNK_BYTES as usize];
+        for first in (1..=self.pages).step_by((CHUNK_BYTES / self.page_bytes) as usize) {
+            stop.check()?;
+            let count = self.file.read_at(&mut chunk, self.offset(first))?;
+            if first == 1 {
+                normalise(&mut chunk, self.pages);
+            }
+            visit(first, &chunk[..count])?;
+        }
+        Ok(())
+    }
+
+    /// Checks every page and index, and returns the number of rows in each table.
+    pub(crate) fn check(&self, stop: &Stop) -> Result<BTreeMap<String, u64>, LoadError> {
+        let report = load::examine(&self.path, stop.should_continue())?;
+        if let Some(damage) = report.index_damage {
+            let text =
+                format!("an index is broken ({damage}), which the statement REINDEX repairs");
+            return Err(LoadError::Damaged(text));
+        }
+        inventory::row_counts(&self.path)
+    }
+
+    /// Removes the file's name. Returns the file, and the metadata with which log entries can be
+    /// applied to it.
+    pub(crate) fn finish(
+        self,
+        standing: &Standing,
+        stop: &Stop,
+    ) -> io::Result<(CheckedFile, Start)> {
+        let (mut digest, mut header) = (PagesDigest::default(), [0; HEADER_BYTES]);
+        self.visit(stop, |first, pages| {
+            if first == 1 {
+                header.copy_from_slice(&pages[..HEADER_BYTES]);
+            }
+            digest.update(pages);
+            io::Result::Ok(())
+        })?;
+        reset_counters(&mut header);
+        Ok((self.file, Start::new(standing, header, digest.finish())))
+    }
+
+    fn offset(&self, page: u32) -> u64 {
+        u64::from(page - 1) * u64::from(self.page_bytes)
+    }
+}
+
+impl PageSink for WholeCopy {
+    fn begin(&mut self, view: &FileView) -> Result<(), FollowError> {
+        let needed = view.bytes().saturating_sub(self.file.length()).saturating_add(self.min_free);
+        let free = os::free_bytes(&self.path)?;
+        if free < needed {
+            let dir = self.path.parent().unwrap_or(&self.path).display();
+            let text = format!(
+                "a temporary copy needs {needed} bytes in {dir} (including min_free), but only \
+                 {free} are free. Free some space there, or choose another disk with --state"
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text).into());
+        }
+        (self.page_bytes, self.pages) = (view.page_bytes, view.pages);
+        self.passes += 1;
+        Ok(self.file.set_length(view.bytes())?)
+    }
+
+    fn put(&mut self, first: u32, pages: &[u8], _: &ChangeHints) -> Result<(), FollowError> {
+        let mut pages = std::borrow::Cow::Borrowed(pages);
+        if first == 1 {
+            let header = pages.to_mut();
+            reset_counters(header);
+            header[JOURNAL_BYTES_AT..][..ROLLBACK_BYTES.len()].copy_from_slice(&ROLLBACK_BYTES);
+        }
+        if self.passes == 1 {
+            return Ok(self.file.write_at(&pages, self.offset(first))?);
+        }
+        let (mut stored, page_bytes) = (vec![0; pages.len()], self.page_bytes as usize);
+        self.file.read_at(&mut stored, self.offset(first))?;
+        let pairs = (first..).zip(pages.chunks(page_bytes).zip(stored.chunks(page_bytes)));
+        for (number, (page, _)) in pairs.filter(|(_, (page, stored))| page != stored) {
+            self.file.write_at(page, self.offset(number))?;
+        }
+        Ok(())
+    }
+
+    fn wants_whole_pass(&self) -> bool {
+        self.passes == 1
+    }
+}

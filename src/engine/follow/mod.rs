@@ -1,0 +1,42 @@
+//! Follows a SQLite file that another program writes, for `quorlite protect`.
+//!
+//! The other program must not notice. A SQLite connection would block commits in rollback-journal
+//! mode, delay checkpoints, and create files that the program's user may be unable to write. This
+//! module therefore opens the database, its WAL and its WAL index read-only, as plain files, and
+//! normally takes no lock. It reads optimistically, and checks afterwards that no write has
+//! disturbed the read.
+//!
+//! 1. A *view* describes the committed state at one instant: the file's timestamps, and the frames
+//!    of the WAL up to the last commit.
+//! 2. The *watcher* takes a view several times a second, and collects the pages that may differ
+//!    between consecutive views. If it cannot prove that its list is complete, it has *lost track*,
+//!    and all pages count as changed.
+//! 3. A *capture* reads those pages as of one view. It repeats that for the pages that were written
+//!    meanwhile, until it has a state that the program has committed.
+//!
+//! All pages are returned in the form that log entries use: page 1 has the right page count, the
+//! journal bytes of a WAL database, and zeros in place of the change counters.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `view`, `wal_view` | the committed state at one instant |
+//! | `watcher`, `page_set` | which pages have changed between views |
+//! | `hints` | which parts of those pages have changed |
+//! | `capture` | reads a consistent state; the lock that is the last resort |
+//! | `sums` | the checksums of the pages that were captured before |
+//! | `delta` | the difference to those pages, encoded for a log entry |
+//! | `copy` | a whole copy, for a full backup or an integrity check |
+//! | `tables` | the tables that a difference touches |
+//! | `error` | why the file cannot be read |
+
+pub(crate) mod capture;
+pub(crate) mod copy;
+pub(crate) mod delta;
+pub(crate) mod error;
+mod hints;
+mod page_set;
+pub(crate) mod sums;
+pub(crate) mod tables;
+pub(crate) mod view;
+mod wal_view;
+pub(crate) mod watcher;

@@ -1,0 +1,86 @@
+//! The checksum of each page as it was last captured, which is all that is kept of the old data.
+//!
+//! The checksums need 9 MB for a database of 4.5 GB, so they stay in a file. That file is rewritten
+//! only occasionally, and the changes since then are held in memory.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use crate::common::os::fs::File;
+use crate::engine::files::checksum::read_up_to;
+
+/// The size of a checksum in the file, where page 1 comes first.
+pub(crate) const SUM_BYTES: usize = size_of::<u64>();
+
+/// The checksums are read in blocks of this many.
+const BLOCK_SUMS: usize = 512;
+
+/// Two different CRCs. The CRC-32C in the lower half is what the chain checksum of a log entry
+/// needs. Alone, it would miss one change in four billion, and a busy database has that many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PageSum(pub(crate) u64);
+
+impl PageSum {
+    pub(crate) fn of(page: &[u8]) -> Self {
+        let mut second = flate2::Crc::new();
+        second.update(page);
+        Self(u64::from(second.sum()) << 32 | u64::from(crc32c::crc32c(page)))
+    }
+
+    pub(super) fn crc32c(self) -> u64 {
+        self.0 & u64::from(u32::MAX)
+    }
+}
+
+pub(crate) struct PageSums {
+    pub(crate) page_bytes: u32,
+    pub(crate) pages: u32,
+    file: File,
+    /// The file is valid for the pages up to this one. The database was truncated there.
+    stored: u32,
+    recent: BTreeMap<u32, PageSum>,
+    /// The number and the content of the block that was read last.
+    block: Option<(usize, Vec<u8>)>,
+    /// The checksum of a page of zeros, which a new page is compared with.
+    pub(super) zeros: PageSum,
+}
+
+impl PageSums {
+    pub(crate) fn new(file: File, page_bytes: u32, pages: u32) -> Self {
+        let zeros = PageSum::of(&vec![0; page_bytes as usize]);
+        Self { page_bytes, pages, file, stored: pages, recent: BTreeMap::new(), block: None, zeros }
+    }
+
+    pub(crate) fn get(&mut self, page: u32) -> io::Result<PageSum> {
+        if let Some(sum) = self.recent.get(&page) {
+            return Ok(*sum);
+        }
+        if page > self.stored {
+            return Ok(self.zeros);
+        }
+        let (number, position) =
+            ((page as usize - 1) / BLOCK_SUMS, (page as usize - 1) % BLOCK_SUMS);
+        let bytes = if let Some((_, bytes)) = self.block.take_if(|block| block.0 == number) {
+            bytes
+        } else {
+            let mut bytes = vec![0; BLOCK_SUMS * SUM_BYTES];
+            read_up_to(&self.file, (number * bytes.len()) as u64, &mut bytes)?;
+            bytes
+        };
+        let sum = u64::from_le_bytes(bytes.as_chunks().0[position]);
+        self.block = Some((number, bytes));
+        Ok(PageSum(sum))
+    }
+
+    /// Records a change after which the database has `pages` pages.
+    pub(crate) fn apply(&mut self, pages: u32, changed: impl Iterator<Item = (u32, PageSum)>) {
+        self.recent.split_off(&pages.saturating_add(1));
+        self.recent.extend(changed);
+        (self.pages, self.stored) = (pages, self.stored.min(pages));
+    }
+
+    /// The number of checksums that are only in memory.
+    pub(crate) fn recent_count(&self) -> usize {
+        self.recent.len()
+    }
+}

@@ -1,0 +1,283 @@
+//! The committed state, at one instant, of a database that another program writes.
+//!
+//! A view holds no lock, so the pages in the database file may be overwritten while they are read.
+//! The file's *stamp* (its identity, length and timestamps) reveals that afterwards. Timestamps are
+//! coarse, so an equal stamp proves that nothing was written only if the stamp had *settled*: if
+//! the clock had already moved on, so that any later write would change it.
+//!
+//! The locks of other programs are only tested. They show whether the file has uncommitted pages
+//! (SQLite: lockingv3.html).
+
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use serde::{Deserialize, Serialize};
+
+use super::error::FollowError;
+use super::page_set::PageSet;
+use super::wal_view::{NewFrames, WalView};
+use crate::common::os;
+use crate::common::os::fs::{self, File, Metadata};
+use crate::engine::files::checksum::read_up_to;
+use crate::engine::files::header::{
+    DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, WAL_BYTES, word,
+};
+use crate::engine::files::wal;
+use crate::engine::files::wal_index::{IndexState, SharedHeader};
+use crate::engine::state_pages::StatePages;
+use crate::engine::write::changes::{PAGE_COUNT, without_counters};
+use crate::replication::storage::durable;
+
+/// The bytes of the database file on which SQLite takes its locks (os.h, `PENDING_BYTE`).
+pub(super) const PENDING_LOCK: i32 = 1 << 30;
+const RESERVED_LOCK: i32 = PENDING_LOCK + 1;
+pub(super) const SHARED_LOCK: Range<i32> = PENDING_LOCK + 2..PENDING_LOCK + 512;
+
+/// Header offsets (SQLite: fileformat2.html, section 1.3).
+const CHANGE_COUNTER_AT: usize = 24;
+const FREE_PAGES_AT: usize = 36;
+const LAST_ROOT_AT: usize = 52;
+
+/// A timestamp that is a multiple of this is assumed to be from a file system such as FAT, whose
+/// timestamps can be as coarse as `COARSE_NANOSECONDS`.
+const ROUND_NANOSECONDS: i128 = 10_000_000;
+const COARSE_NANOSECONDS: i128 = 2_000_000_000;
+
+/// Identifies a file across restarts. The number of a deleted inode is soon used again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileIdentity {
+    inode: u64,
+    /// In microseconds since 1970, or 0 if the file system does not record it.
+    created: u64,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct FileStamp {
+    device: u64,
+    identity: FileIdentity,
+    bytes: u64,
+    /// The times of the last change of the content and of the inode, in nanoseconds.
+    times: [i128; 2],
+}
+
+#[derive(Clone)]
+pub(crate) struct FileView {
+    /// The path without symbolic links, next to which SQLite keeps the journal and the WAL.
+    pub(super) path: PathBuf,
+    file: Arc<File>,
+    pub(super) stamp: FileStamp,
+    pub(super) is_settled: bool,
+    /// The header in the database file. The WAL may have a later one.
+    header: [u8; HEADER_BYTES],
+    /// The header of the WAL index, if a program has it open.
+    pub(super) index: Option<SharedHeader>,
+    pub(super) wal: Option<WalView>,
+    pub(crate) page_bytes: u32,
+    pub(crate) pages: u32,
+    /// A time at which this was the current state, in milliseconds since 1970.
+    pub(crate) time: i64,
+}
+
+impl FileStamp {
+    fn new(metadata: &Metadata) -> Self {
+        let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let created = created.and_then(|time| time.as_micros().try_into().ok()).unwrap_or(0);
+        let time = |seconds, part| i128::from(seconds) * 1_000_000_000 + i128::from(part);
+        Self {
+            device: metadata.dev(),
+            identity: FileIdentity { inode: metadata.ino(), created },
+            bytes: metadata.len(),
+            times: [
+                time(metadata.mtime(), metadata.mtime_nsec()),
+                time(metadata.ctime(), metadata.ctime_nsec()),
+            ],
+        }
+    }
+
+    /// A time far in the future has settled too, because the clock was set back since.
+    fn is_settled(&self) -> bool {
+        let now = os::file_clock_nanoseconds();
+        self.times.iter().all(|time| {
+            let resolution = if time % ROUND_NANOSECONDS == 0 { COARSE_NANOSECONDS } else { 0 };
+            now > time + resolution || now < time - COARSE_NANOSECONDS
+        })
+    }
+}
+
+impl FileView {
+    /// Takes a view of the database at `path`. Also returns the frames that its WAL has gained
+    /// since `earlier`, or all frames if the WAL was restarted.
+    pub(super) fn take(
+        path: &Path,
+        earlier: Option<&Self>,
+    ) -> Result<(Self, NewFrames), FollowError> {
+        let path = durable::optional(path, fs::canonicalize(path))?.ok_or(FollowError::Missing)?;
+        // Opening a FIFO would otherwise block.
+        let opened = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&path);
+        let file = durable::optional(&path, opened)?.ok_or(FollowError::Missing)?;
+        // The order matters. A write that began before the stamp had settled is either complete, or
+        // its transaction still holds the lock or has left a hot journal.
+        let stamp = FileStamp::new(&file.metadata()?);
+        let is_settled = stamp.is_settled();
+        check_committed(&file, &path)?;
+        let mut header = [0; HEADER_BYTES];
+        if read_up_to(&file, 0, &mut header)? == 0 {
+            return Err(FollowError::Empty);
+        }
+        let parsed = DatabaseHeader::parse(&header).map_err(FollowError::NotDatabase)?;
+        let index = shared_header(&file, &path)?;
+        let earlier = earlier.and_then(|earlier| earlier.wal.as_ref());
+        let (wal, added) = WalView::read(&wal::path_of(&path), index, earlier)?.unzip();
+        let page_bytes = parsed.page_bytes;
+        let in_file = parsed.pages.or((stamp.bytes / u64::from(page_bytes)).try_into().ok());
+        let pages = wal.as_ref().map_or(in_file.unwrap_or(u32::MAX), |wal| wal.pages);
+        let (file, time) = (Arc::new(file), os::unix_milliseconds());
+        let view =
+            Self { path, file, stamp, is_settled, header, index, wal, page_bytes, pages, time };
+        view.check_consistent(&parsed).map(|()| (view, added.unwrap_or_default()))
+    }
+
+    /// Fails if the parts of the view do not belong to the same instant, or to the same database.
+    fn check_consistent(&self, header: &DatabaseHeader) -> Result<(), FollowError> {
+        match &self.wal {
+            Some(wal) if wal.header.page_bytes != self.page_bytes => Err(FollowError::ForeignWal),
+            // A program that has opened the database meanwhile may have written uncommitted frames.
+            Some(_) if self.index.is_none() && shared_header(&self.file, &self.path)?.is_some() => {
+                Err(FollowError::Changing)
+            }
+            Some(_) => Ok(()),
+            // The size of the database comes from the header, which must still be the current one.
+            None if !self.has_same_stamp()? => Err(FollowError::Changing),
+            None => header.check_length(self.stamp.bytes).map_err(FollowError::NotDatabase),
+        }
+    }
+
+    /// Whether the database file still has the stamp and the header of this view.
+    pub(super) fn has_same_stamp(&self) -> io::Result<bool> {
+        let mut header = [0; HEADER_BYTES];
+        read_up_to(&self.file, 0, &mut header)?;
+        Ok(header == self.header && FileStamp::new(&self.file.metadata()?) == self.stamp)
+    }
+
+    pub(super) fn is_same_file(&self, other: &Self) -> bool {
+        (self.stamp.device, self.stamp.identity, self.page_bytes)
+            == (other.stamp.device, other.stamp.identity, other.page_bytes)
+    }
+
+    pub(crate) fn identity(&self) -> FileIdentity {
+        self.stamp.identity
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        u64::from(self.pages) * u64::from(self.page_bytes)
+    }
+
+    /// The number that each commit increases, if the database has a rollback journal.
+    pub(crate) fn change_counter(&self) -> Option<u32> {
+        let is_wal = self.header[JOURNAL_BYTES_AT..].starts_with(&WAL_BYTES);
+        (!is_wal && self.wal.is_none() && self.index.is_none())
+            .then(|| word(&self.header, CHANGE_COUNTER_AT))
+    }
+
+    pub(super) fn has_pointer_maps(&self) -> bool {
+        word(&self.header, LAST_ROOT_AT) != 0
+    }
+
+    /// Reads a big-endian number in the header, without validation.
+    pub(super) fn header_word(&self, at: usize) -> io::Result<u32> {
+        let mut page = vec![0; self.page_bytes as usize];
+        self.read(1, &mut page).map(|()| word(&page, at))
+    }
+
+    pub(super) fn has_free_pages(&self) -> io::Result<bool> {
+        self.header_word(FREE_PAGES_AT).map(|count| count > 0)
+    }
+
+    /// Fills `into` with the pages from `first` on. Those that come from the database file are
+    /// added to `from_file`, because the caller must validate them.
+    pub(super) fn read_pages(
+        &self,
+        first: u32,
+        into: &mut [u8],
+        from_file: &mut PageSet,
+    ) -> io::Result<()> {
+        let page_bytes = self.page_bytes as usize;
+        // Try the WAL first: once a frame has been overwritten, the database file has its page.
+        let mut pages = Vec::new();
+        for (page, bytes) in (first..).zip(into.chunks_mut(page_bytes)) {
+            let is_read = self.wal.as_ref().map_or(Ok(false), |wal| wal.read_page(page, bytes))?;
+            pages.extend((!is_read).then_some(page));
+        }
+        for run in pages.chunk_by(|page, next| page + 1 == *next) {
+            let bytes =
+                &mut into[(run[0] - first) as usize * page_bytes..][..run.len() * page_bytes];
+            let count = read_up_to(&self.file, u64::from(run[0] - 1) * page_bytes as u64, bytes)?;
+            bytes[count..].fill(0);
+        }
+        from_file.extend(pages);
+        if first == 1 {
+            normalise(into, self.pages);
+        }
+        Ok(())
+    }
+}
+
+/// These reads are not validated, so they may return later versions of the pages.
+impl StatePages for FileView {
+    fn page_bytes(&self) -> u32 {
+        self.page_bytes
+    }
+
+    fn pages(&self) -> u32 {
+        self.pages
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        if !(1..=self.pages).contains(&number) {
+            into.fill(0);
+            return Ok(());
+        }
+        self.read_pages(number, into, &mut PageSet::default())
+    }
+}
+
+/// Gives page 1 the form that it has in log entries.
+pub(super) fn normalise(first_page: &mut [u8], pages: u32) {
+    without_counters(1, first_page);
+    first_page[JOURNAL_BYTES_AT..][..WAL_BYTES.len()].copy_from_slice(&WAL_BYTES);
+    first_page[PAGE_COUNT].copy_from_slice(&pages.to_be_bytes());
+}
+
+/// Fails if the database file may have pages of a transaction that is not committed.
+fn check_committed(file: &File, path: &Path) -> Result<(), FollowError> {
+    if os::is_write_locked(file, SHARED_LOCK.start)? {
+        return Err(FollowError::Locked);
+    }
+    let path = wal::with_suffix(path, "-journal");
+    let mut first = [0];
+    if let Some(journal) = durable::optional(&path, File::open(&path))? {
+        read_up_to(&journal, 0, &mut first)?;
+    }
+    // A transaction that has only reserved the database has not written to it yet.
+    if first != [0] && !os::is_write_locked(file, RESERVED_LOCK)? {
+        return Err(FollowError::HotJournal);
+    }
+    Ok(())
+}
+
+/// Returns the header of the WAL index, if a program has the index open.
+fn shared_header(file: &File, path: &Path) -> Result<Option<SharedHeader>, FollowError> {
+    match IndexState::read(path)? {
+        IndexState::Unused => Ok(None),
+        IndexState::Changing => Err(FollowError::Changing),
+        // Each connection that has the index open also holds a lock on its database.
+        IndexState::Shared(_) if !os::is_locked(file, SHARED_LOCK.start) => {
+            Err(FollowError::ForeignWal)
+        }
+        IndexState::Shared(header) => Ok(Some(header)),
+    }
+}

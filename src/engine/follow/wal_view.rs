@@ -1,0 +1,138 @@
+//! The committed frames of a WAL that another program writes, read without a lock.
+//!
+//! While a program has the database open, the header of the WAL index (`-shm`) tells how many
+//! frames are committed. Otherwise the index is stale, and the valid frames up to the last commit
+//! count, as in SQLite's recovery (SQLite: walformat.html).
+//!
+//! The frames between two restarts of the WAL are a *generation*, which its salts identify. Within
+//! a generation, committed frames never change. After a restart they are overwritten, but only once
+//! the database file has all their pages. Each read of a frame verifies its salts and checksum.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::error::FollowError;
+use crate::common::os::fs::File;
+use crate::engine::files::checksum::read_up_to;
+use crate::engine::files::header::word;
+use crate::engine::files::wal::{FRAME_HEADER_BYTES, Header, frame_offset};
+use crate::engine::files::wal_index::SharedHeader;
+use crate::replication::storage::durable;
+
+/// One generation of the WAL, up to a commit.
+#[derive(Clone)]
+pub(super) struct WalView {
+    file: Arc<File>,
+    pub(super) header: Header,
+    pub(super) frames: u32,
+    /// The size of the database after the last of those frames.
+    pub(super) pages: u32,
+    /// Each page in those frames, in order, with the zero-based number of its last frame.
+    latest: Arc<Vec<(u32, u32)>>,
+}
+
+/// The transactions that were added to a view.
+#[derive(Default)]
+pub(super) struct NewFrames {
+    /// The pages that were written, each once.
+    pub(super) pages: Vec<u32>,
+    pub(super) commits: u32,
+    /// The smallest size that the database had after one of the commits.
+    pub(super) smallest: Option<u32>,
+}
+
+impl WalView {
+    /// Returns the committed frames of the WAL at `path`, or `None` if it has none. `index` is the
+    /// header of an index that is in use. If `earlier` is of the same generation, only the frames
+    /// after it are read and returned as new.
+    pub(super) fn read(
+        path: &Path,
+        index: Option<SharedHeader>,
+        earlier: Option<&Self>,
+    ) -> Result<Option<(Self, NewFrames)>, FollowError> {
+        let limit = index.map_or(u32::MAX, |index| index.frames);
+        if limit == 0 {
+            return Ok(None);
+        }
+        let mut found = None;
+        if let Some(file) = durable::optional(path, File::open(path))?
+            && let Some(header) = Header::read(&file)?
+        {
+            let length = file.metadata()?.len();
+            let earlier = earlier.filter(|earlier| {
+                earlier.header == header
+                    && earlier.frames <= limit
+                    && frame_offset(header.page_bytes, earlier.frames) <= length
+            });
+            let file = Arc::new(file);
+            let mut view = match earlier {
+                Some(earlier) => Self { file, ..earlier.clone() },
+                None => Self { file, header, frames: 0, pages: 0, latest: Arc::default() },
+            };
+            let added = view.extend(limit)?;
+            found = (view.frames > 0).then_some((view, added));
+        }
+        let matches = |index: SharedHeader| {
+            let view = found.as_ref().map(|(view, _)| view);
+            view.is_some_and(|view| (view.frames, view.header.salts) == (limit, index.salts))
+        };
+        if index.is_none_or(matches) { Ok(found) } else { Err(FollowError::Changing) }
+    }
+
+    /// Adds the following transactions, as far as they are intact and within `limit` frames.
+    pub(super) fn extend(&mut self, limit: u32) -> io::Result<NewFrames> {
+        let (first, mut added, mut written) = (self.frames, NewFrames::default(), Vec::new());
+        let mut buffer = Vec::new();
+        for number in first..limit {
+            let Some(frame) = self.frame(number, &mut buffer)? else { break };
+            written.push((word(frame, 0), number));
+            if let pages @ 1.. = word(frame, 4) {
+                (self.frames, self.pages) = (number + 1, pages);
+                added.commits += 1;
+                added.smallest = Some(added.smallest.map_or(pages, |size| size.min(pages)));
+            }
+        }
+        written.truncate((self.frames - first) as usize);
+        if !written.is_empty() {
+            keep_latest(&mut written);
+            added.pages = written.iter().map(|(page, _)| *page).collect();
+            written.extend_from_slice(&self.latest);
+            keep_latest(&mut written);
+            self.latest = Arc::new(written);
+        }
+        Ok(added)
+    }
+
+    /// Reads a frame into `buffer` and returns it, unless it is missing or has been overwritten.
+    fn frame<'b>(&self, number: u32, buffer: &'b mut Vec<u8>) -> io::Result<Option<&'b [u8]>> {
+        let page_bytes = self.header.page_bytes;
+        buffer.resize(FRAME_HEADER_BYTES + page_bytes as usize, 0);
+        let count = read_up_to(&self.file, frame_offset(page_bytes, number), buffer)?;
+        let Some(before) = self.header.sum_before(&self.file, number)? else { return Ok(None) };
+        let is_valid = count == buffer.len()
+            && self.header.check_frame(buffer, before).1
+            && word(buffer, 0) != 0;
+        Ok(is_valid.then_some(buffer))
+    }
+
+    /// Reads the last version of a page. Returns false if the database file must be read instead.
+    pub(super) fn read_page(&self, page: u32, into: &mut [u8]) -> io::Result<bool> {
+        let Ok(at) = self.latest.binary_search_by_key(&page, |(page, _)| *page) else {
+            return Ok(false);
+        };
+        let mut buffer = Vec::new();
+        let frame = self.frame(self.latest[at].1, &mut buffer)?;
+        Ok(frame.map(|frame| into.copy_from_slice(&frame[FRAME_HEADER_BYTES..])).is_some())
+    }
+
+    pub(super) fn written_pages(&self) -> impl Iterator<Item = u32> {
+        self.latest.iter().map(|(page, _)| *page)
+    }
+}
+
+/// Sorts the frames by page, and keeps only the last frame of each page.
+fn keep_latest(frames: &mut Vec<(u32, u32)>) {
+    frames.sort_by_key(|(page, frame)| (*page, std::cmp::Reverse(*frame)));
+    frames.dedup_by_key(|(page, _)| *page);
+}

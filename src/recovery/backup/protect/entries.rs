@@ -1,0 +1,154 @@
+//! Turns the captured states of a protected file into the log entries that a cluster would write.
+//!
+//! A difference becomes a page entry, whose only request is a comment with the names of the changed
+//! tables. A state that cannot be expressed as a difference becomes a *load*, which tells the
+//! archive that only a full backup can restore it.
+
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use super::journal::{Journal, PassedCheck, SavedState, SumsWriter};
+use crate::common::os;
+use crate::common::os::fs::File;
+use crate::common::util::hex;
+use crate::common::util::stop::Stop;
+use crate::engine::follow::copy::WholeCopy;
+use crate::engine::follow::delta::Delta;
+use crate::engine::follow::sums::{PageSum, PageSums};
+use crate::engine::follow::tables::TableRoots;
+use crate::engine::follow::view::FileView;
+use crate::recovery::restore::log_file::ZSTD_LEVEL;
+use crate::replication::command::{Asked, Command, PagesEntry, Stamp, Work};
+use crate::replication::raft::EntryId;
+use crate::replication::storage::durable::{self, TemporaryPath};
+
+/// Larger changes go into a detached body, because the archiver holds an entry in memory.
+const INLINE_BYTES_MAX: u64 = 3 << 19;
+
+pub(super) struct EntryWriter {
+    pub(super) journal: Arc<Mutex<Journal>>,
+    pub(super) dir: PathBuf,
+    pub(super) term: u64,
+    pub(super) tables: TableRoots,
+}
+
+/// Computes the SHA-256 of what it passes on.
+struct DigestingWriter<W>(W, Sha256);
+
+impl<W: Write> Write for DigestingWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|count| self.1.update(&bytes[..*count]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl EntryWriter {
+    pub(super) fn state(&self) -> SavedState {
+        os::lock(&self.journal).state.clone()
+    }
+
+    /// Returns the state after the next entry, apart from its chain checksum, and that entry's stamp.
+    fn next_state(&self, view: &FileView) -> (SavedState, Stamp) {
+        let before = self.state();
+        let id = EntryId { term: self.term, index: before.standing.applied.index + 1 };
+        let stamp =
+            Stamp { unix_milliseconds: view.time, seed: os::random_u64(), ..Stamp::default() };
+        let state = SavedState {
+            standing: before.standing.after_change(id, stamp),
+            page_bytes: view.page_bytes,
+            pages: view.pages,
+            file: view.identity(),
+            counter: view.change_counter(),
+            ..before
+        };
+        (state, stamp)
+    }
+
+    /// Records the entry that leads to `view`, and returns the new checksums of its pages.
+    pub(super) fn write_pages(
+        &mut self,
+        mut delta: Delta<'_>,
+        view: &FileView,
+    ) -> io::Result<Vec<(u32, PageSum)>> {
+        let (mut state, stamp) = self.next_state(view);
+        let (from, mut inline) = (state.standing.chain.unwrap_or_default(), Vec::new());
+        let (to, sha256) = if delta.bytes_max() <= INLINE_BYTES_MAX {
+            (delta.encode(&mut inline, from, stamp.seed)?, None)
+        } else {
+            self.write_body(&mut delta, from, stamp.seed).map(|(to, sha256)| (to, Some(sha256)))?
+        };
+        state.standing.chain = Some(to);
+        let tables = self.tables.changed_by(&delta, view);
+        let names = if tables.is_empty() { "(other pages)".to_owned() } else { tables.join(", ") };
+        let comment = format!("-- changed: {}", names.replace(char::is_control, " "));
+        let request =
+            Asked { payload: json!([comment]).to_string().into(), outcomes: vec![Some(0)] };
+        let entry = PagesEntry {
+            stamp,
+            checksums: (from, to),
+            foreign_keys: false,
+            returns_rows: false,
+            has_changes: true,
+            event_bytes: None,
+            changes: sha256.as_deref().map_or(Ok(&inline), Err),
+            requests: &[request],
+        };
+        let (body, sums) = (entry.encode(), delta.into_sums());
+        drop(inline);
+        os::lock(&self.journal).append(state, &body, &sums).map(|()| sums)
+    }
+
+    /// Stores the changes in a file. Returns the next chain checksum, and the file's name.
+    fn write_body(
+        &self,
+        delta: &mut Delta<'_>,
+        from: u64,
+        nonce: u64,
+    ) -> io::Result<(u64, String)> {
+        let path = TemporaryPath::new(durable::temporary_path(&self.dir.join("changes")));
+        let file = File::create(&*path).map_err(|error| durable::at(&path, &error))?;
+        let packed = zstd::Encoder::new(file, ZSTD_LEVEL)?;
+        let mut into = BufWriter::new(DigestingWriter(packed, Sha256::new()));
+        let to = delta.encode(&mut into, from, nonce)?;
+        let DigestingWriter(packed, digest) = into.into_inner().map_err(io::Error::from)?;
+        durable::sync(&packed.finish()?, &path)?;
+        let sha256 = hex::encode(&digest.finalize());
+        durable::rename(&path, &os::lock(&self.journal).body_path(&sha256))?;
+        path.keep();
+        Ok((to, sha256))
+    }
+
+    /// Records that `copy` replaces the database, and returns the checksums of its pages.
+    pub(super) fn write_load(
+        &self,
+        copy: &WholeCopy,
+        view: &FileView,
+        stop: &Stop,
+    ) -> io::Result<PageSums> {
+        let mut sums = SumsWriter::create(&self.dir)?;
+        copy.visit(stop, |_, pages| {
+            pages.chunks(view.page_bytes as usize).try_for_each(|page| sums.push(PageSum::of(page)))
+        })?;
+        let (mut state, stamp) = self.next_state(view);
+        state.standing.chain = Some(stamp.seed);
+        // The archive never stores the body of a load, so its name only has to be unique.
+        let sha256 = hex::encode(&Sha256::digest(stamp.seed.to_le_bytes()));
+        let body = Command { stamp, work: Work::Load { sha256, only_if_empty: false } }.encode(&[]);
+        os::lock(&self.journal).append(state.clone(), &body, &[])?;
+        sums.finish(&state)
+    }
+
+    /// Records that the state after `entry` has passed the integrity check with this many rows.
+    pub(super) fn write_check(&self, entry: u64, rows: u64) -> io::Result<()> {
+        let checked = PassedCheck { unix_ms: os::unix_milliseconds(), entry, rows };
+        let state = SavedState { checked, ..self.state() };
+        os::lock(&self.journal).append(state, &[], &[])
+    }
+}

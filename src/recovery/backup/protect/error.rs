@@ -1,0 +1,57 @@
+//! The reasons why a file is not protected.
+
+use std::io;
+
+use crate::common::util::advice::Advice;
+use crate::engine::follow::error::FollowError;
+use crate::recovery::restore::ArchiveError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProtectError {
+    #[error("{0}")]
+    Usage(String),
+    #[error("{file} {error}")]
+    Unreadable { file: String, error: FollowError },
+    #[error("{file} does not exist. If it was lost, get it back with `{restore}`")]
+    Missing { file: String, restore: Advice },
+    #[error(
+        "{file} is corrupt: {damage}. Nothing is uploaded until the file is repaired, so the \
+         backups stay as they are. To go back to them, stop the application and protect, \
+         and run `{restore}`"
+    )]
+    Corrupt { file: String, damage: String, restore: Advice },
+    #[error(
+        "{file} was replaced by a database that is nearly empty, so it is not backed up. To get \
+         the data back, stop the application and protect, and run `{restore}`. If the new file is \
+         the right one, add --supersede"
+    )]
+    Emptied { file: String, restore: Advice },
+    #[error(
+        "the target has backups with writes that {file} is not known to have ({end}). To continue \
+         from those backups, stop the application and run `{restore}`. If this file is the right \
+         one and nothing else backs up there, add --supersede"
+    )]
+    Diverged { file: String, end: String, restore: Advice },
+    #[error(transparent)]
+    Target(#[from] ArchiveError),
+    /// The state directory is in use, full or broken.
+    #[error(transparent)]
+    Local(#[from] io::Error),
+}
+
+impl ProtectError {
+    pub(super) fn target(error: impl std::fmt::Display) -> Self {
+        Self::Target(ArchiveError::Target(error.to_string()))
+    }
+
+    /// Whether a start that fails with this error should wait instead of giving up.
+    pub(super) fn may_pass(&self) -> bool {
+        match self {
+            Self::Unreadable { error, .. } => {
+                !matches!(error, FollowError::NotDatabase(_) | FollowError::Locked)
+            }
+            Self::Target(error) => matches!(error, ArchiveError::Target(_)),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Continuous backups of a SQLite file that another program writes, for `quorlite protect`.
+//!
+//! The file acts as a cluster of one node. `engine::follow` finds its changed pages, this module
+//! turns them into log entries, and the ordinary `backup` and `archive` threads store the full
+//! backups and the log. Nothing that reads a target can therefore tell it from a cluster's.
+//!
+//! No copy of the database is kept. The *state directory* holds a checksum of each page and the
+//! latest entries, and each target has its own.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `start` | whether the file may continue the backups at the target |
+//! | `running` | the threads, the schedule of rounds, alarms and the heartbeat |
+//! | `source` | presents the file to those threads |
+//! | `recorder` | captures changes, and keeps a corrupt file out of the backups |
+//! | `entries`, `journal` | builds the log entries; stores them until they are uploaded |
+//! | `error` | why a file is not protected |
+
+mod entries;
+mod error;
+mod journal;
+mod recorder;
+mod running;
+mod source;
+mod start;
+
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub(crate) use self::error::ProtectError;
+use self::recorder::ChangeJudge;
+use self::running::RunningProtection;
+use self::source::ProtectedFile;
+use super::config::{self, BackupPlan};
+use super::file_guard::FileGuard;
+use super::heartbeat::MonitorHeartbeat;
+use super::spec::TargetSpec;
+use super::target::BackupTarget;
+use crate::common::fields::{ConfigError, forbid};
+use crate::common::os::{self, fs};
+use crate::common::util::advice::{Advice, absolute, advice};
+use crate::common::util::stop::Stop;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::follow::error::FollowError;
+use crate::recovery::restore::ArchiveStore;
+use crate::recovery::restore::sidecar::{self, Sidecar};
+use crate::replication::storage::durable;
+use crate::replication::storage::lock::DirectoryLock;
+
+/// The state directory holds changed pages, so it is as sensitive as the database.
+const STATE_MODE: u32 = 0o700;
+
+/// The longest pause between two attempts to start.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// A problem that lasts is logged again after this time.
+const REPEAT_EVERY: Duration = Duration::from_hours(1);
+
+pub(crate) struct ProtectOptions {
+    pub(crate) file: PathBuf,
+    /// The URL of the target, or the path of the file that describes it.
+    pub(crate) target: String,
+    /// By default, the state directory is next to the file.
+    pub(crate) state: Option<PathBuf>,
+    pub(crate) heartbeat: Option<String>,
+    /// Whether a file that changes too often may be locked for a scan.
+    pub(crate) may_lock: bool,
+    /// Whether the file is declared to replace whatever the target holds.
+    pub(crate) supersedes: bool,
+    /// Whether a start waits for the application to create the file.
+    pub(crate) awaits_file: bool,
+    pub(crate) is_once: bool,
+}
+
+/// The protection of a file, before it has started.
+pub(crate) struct Protection {
+    options: Arc<ProtectOptions>,
+    plan: BackupPlan,
+    target: BackupTarget,
+    source: Arc<ProtectedFile>,
+    /// The interval of the target's `log`.
+    every: Duration,
+    /// Set when the process is asked to stop.
+    finish: Stop,
+    lock: Option<DirectoryLock>,
+}
+
+/// Logs each problem once, and its end.
+#[derive(Default)]
+struct Reporter {
+    /// The last problem without its digits, and when it was logged.
+    problem: Option<(String, Instant)>,
+    has_reported: bool,
+}
+
+impl Reporter {
+    fn report(&mut self, problem: Option<String>) {
+        let is_first = !std::mem::replace(&mut self.has_reported, true);
+        let Some(text) = problem else {
+            if self.problem.take().is_some() || is_first {
+                log::info!("the file is protected");
+            }
+            return;
+        };
+        // A message may count the seconds of an outage.
+        let essence = text.replace(|letter: char| letter.is_ascii_digit(), "");
+        let is_known =
+            |(known, at): &(String, Instant)| *known == essence && os::since(*at) < REPEAT_EVERY;
+        if !self.problem.as_ref().is_some_and(is_known) {
+            log::error!("{text}");
+            self.problem = Some((essence, os::now()));
+        }
+    }
+}
+
+impl ProtectOptions {
+    fn name(&self) -> String {
+        self.file.display().to_string()
+    }
+
+    /// The directory of the file.
+    pub(crate) fn dir(&self) -> &Path {
+        os::parent_dir(&self.file)
+    }
+
+    fn restore_advice(&self) -> Advice {
+        let specs = TargetSpec::read(Path::new(&self.target)).unwrap_or_default();
+        advice!("quorlite restore --from {} -o {} --replace", self.target, absolute(&self.file))
+            .and([TargetSpec::restore_options(&specs)])
+    }
+
+    fn unreadable(&self, error: FollowError) -> ProtectError {
+        match error {
+            FollowError::Missing if !self.awaits_file => {
+                ProtectError::Missing { file: self.name(), restore: self.restore_advice() }
+            }
+            error => ProtectError::Unreadable { file: self.name(), error },
+        }
+    }
+
+    /// Returns the origin of the file if a restore has written it. A sidecar that is older than the
+    /// file belongs to an earlier file of that name.
+    fn restored_from(&self) -> Option<Lineage> {
+        let path = sidecar::path_for(&self.file);
+        let written = fs::metadata(&path).ok()?.modified().ok()?;
+        let is_stale =
+            fs::metadata(&self.file).ok()?.created().is_ok_and(|created| created > written);
+        let origin = Sidecar::read_at(&path)?.facts.origin;
+        (!is_stale && !origin.is_empty()).then_some(origin)
+    }
+
+    /// Creates the state directory for the target with this id.
+    fn create_state_dir(&self, id: &str) -> io::Result<PathBuf> {
+        let name = self.file.file_name().unwrap_or_default().to_string_lossy();
+        let next_to_file = || self.dir().join(format!(".{name}.quorlite"));
+        let parent = std::path::absolute(self.state.clone().unwrap_or_else(next_to_file))?;
+        let dir = parent.join(id);
+        for dir in [&parent, &dir].into_iter().filter(|dir| !fs::is_dir(dir)) {
+            fs::DirBuilder::new().mode(STATE_MODE).create(dir).map_err(|error| {
+                let text = "choose another state directory with --state";
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot create {}: {error}; {text}", dir.display()),
+                )
+            })?;
+            durable::sync_folder_of(dir)?;
+        }
+        Ok(dir)
+    }
+}
+
+impl Protection {
+    /// Validates the target and locks the state directory, without contacting the target.
+    pub(crate) fn open(options: ProtectOptions, finish: Stop) -> Result<Self, ProtectError> {
+        let Ok([spec]) = <[_; 1]>::try_from(TargetSpec::read(Path::new(&options.target))?) else {
+            let text = "protect accepts one target: run it once for each target";
+            return Err(ProtectError::Usage(text.to_owned()));
+        };
+        if !options.awaits_file && !fs::is_present(&options.file) {
+            return Err(options.unreadable(FollowError::Missing));
+        }
+        if fs::is_dir(&options.file) {
+            return Err(ProtectError::Usage(format!("{} is a directory", options.name())));
+        }
+        let dir = options.create_state_dir(&spec.id())?;
+        let lock = DirectoryLock::take(&dir).map_err(io::Error::other)?;
+        let (plan, target, every) = plan(spec, &options, &dir)
+            .map_err(|error| ProtectError::Usage(format!("cannot use the target: {error}")))?;
+        let options = Arc::new(options);
+        let min_free = os::FreeMargin::new(plan.min_free.bytes(), Some(&dir));
+        let judge = ChangeJudge::new(Arc::clone(&options), min_free, Stop::default());
+        let source = Arc::new(ProtectedFile::open(&dir, judge)?);
+        Ok(Self { options, plan, target, source, every, finish, lock: Some(lock) })
+    }
+
+    /// Protects the file until `finish` is set, or until its present state is at the target.
+    pub(crate) fn run(mut self) -> Result<(), ProtectError> {
+        let _lock = self.lock.take();
+        let start = || {
+            // A file that appears later may be a restored one, so the decision waits for it.
+            if !fs::is_present(&self.options.file) {
+                return Err(self.options.unreadable(FollowError::Missing));
+            }
+            self.settle_timeline().and_then(|()| self.source.record())
+        };
+        if self.patiently(start)?.is_none() {
+            return Ok(());
+        }
+        let (is_once, finish) = (self.options.is_once, self.finish.clone());
+        let mut running = RunningProtection::start(self)?;
+        if is_once { running.finish_once() } else { running.run(&finish) }
+    }
+
+    /// Repeats `work` while its failure may pass, except with `--once`. Returns `None` if the process
+    /// is asked to stop meanwhile.
+    fn patiently<T>(
+        &self,
+        work: impl Fn() -> Result<T, ProtectError>,
+    ) -> Result<Option<T>, ProtectError> {
+        let mut reporter = Reporter::default();
+        while !self.finish.is_set() {
+            match work() {
+                Err(error) if error.may_pass() && !self.options.is_once => {
+                    reporter.report(Some(format!("{error}. Trying again")));
+                }
+                result => return result.map(Some),
+            }
+            let (began, pause) = (os::now(), self.every.min(RETRY_MAX));
+            while os::since(began) < pause && !self.finish.is_set() {
+                std::thread::sleep(pause / 20);
+            }
+        }
+        Ok(None)
+    }
+
+    fn store(&self) -> Result<ArchiveStore, ProtectError> {
+        ArchiveStore::new(&self.plan.writing_address(), self.plan.keys.clone(), &self.source.stop)
+            .map_err(|error| ProtectError::Usage(error.to_string()))
+    }
+}
+
+/// Validates the target. Also returns the interval of its log.
+fn plan(
+    mut spec: TargetSpec,
+    options: &ProtectOptions,
+    dir: &Path,
+) -> Result<(BackupPlan, BackupTarget, Duration), ConfigError> {
+    // A bare mount point must not be mistaken for the disk that belongs there.
+    if spec.is_directory() {
+        spec.location.address.same_disk.get_or_insert(false);
+    }
+    let (mut plan, _) = config::plan(spec, dir)?;
+    forbid(!plan.verify, "protect always verifies its backups: leave out \"verify\"")?;
+    let rule = "protect needs the archived log: leave out log=off, or set \"log\": \"10s\"";
+    let every = plan.log.as_ref().ok_or_else(|| ConfigError::rule(rule))?.every;
+    if let Some(url) = &options.heartbeat {
+        forbid(plan.heartbeat.is_some(), "it has a heartbeat already: give only one")?;
+        plan.heartbeat = Some(MonitorHeartbeat::new(url)?);
+    }
+    let (mut guard, mut plans) = (FileGuard::open(dir), vec![plan]);
+    guard.admit(&mut plans);
+    guard.remember(&plans);
+    let (plan, target) = config::open_all(plans, dir)?.remove(0);
+    Ok((plan, target, every))
+}

@@ -1,0 +1,263 @@
+//! Runs the protection of a file: the `backup` and `archive` threads of its target, and the loop
+//! that records the file's changes.
+//!
+//! A *round* records the changes as one log entry. The next round begins only once the target has
+//! that entry, so an outage needs no disk space, and ends with one entry for all its changes.
+
+use std::sync::Arc;
+use std::thread::{JoinHandle, sleep};
+use std::time::{Duration, Instant};
+
+use super::error::ProtectError;
+use super::source::ProtectedFile;
+use super::{Protection, Reporter};
+use crate::common::duration;
+use crate::common::findings::{FindingKind, Probe};
+use crate::common::os::{self, Gate, Worker};
+use crate::common::util::stop::Stop;
+use crate::recovery::archive::{self, Acceptance, ArchiveProgress, LogSource, NoPeers, SignOfLife};
+use crate::recovery::backup::heartbeat::MonitorHeartbeat;
+use crate::recovery::backup::on_demand::send_log;
+use crate::recovery::backup::run::BackupRunner;
+use crate::recovery::backup::sync::{await_lookup, sync_and_check};
+use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::backup::thread::{TargetThreads, Thread};
+use crate::recovery::restore::{ArchiveError, ArchiveStore};
+
+/// The pause between two polls of the WAL. By default, SQLite overwrites it after 1,000 frames, so
+/// the pause is shorter after a poll that has found `BUSY_PAGES`.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+const BUSY_POLL_EVERY: Duration = Duration::from_millis(10);
+const BUSY_PAGES: usize = 100;
+
+/// Reading pages may take at most one part in this many of the time.
+const SCAN_SHARE: u32 = 10;
+
+/// All pages are compared this often, which finds changes that SQLite has not made.
+const RESCAN_EVERY: Duration = Duration::from_hours(1);
+
+/// The longest pause before a rejected file is copied and checked again.
+const RECHECK_MAX: Duration = Duration::from_mins(10);
+
+/// The pause after a daily check that could not run.
+const CHECK_RETRY: Duration = Duration::from_hours(1);
+
+/// The heartbeat URL is called after this many intervals: each minute by default.
+const HEARTBEAT_INTERVALS: u32 = 6;
+
+/// A protection whose threads are running.
+pub(super) struct RunningProtection {
+    source: Arc<ProtectedFile>,
+    status: TargetStatus,
+    store: ArchiveStore,
+    threads: Thread,
+    every: Duration,
+    heartbeat: Option<MonitorHeartbeat>,
+}
+
+/// The times at which the loop does its work.
+struct RoundSchedule {
+    round: Instant,
+    rescan: Instant,
+    check: Instant,
+    heartbeat: Instant,
+    /// The number of consecutive rounds that have rejected the file.
+    rejections: u32,
+    has_reported_delay: bool,
+    has_sent_sign: bool,
+}
+
+impl Drop for RunningProtection {
+    fn drop(&mut self) {
+        self.source.stop.set();
+    }
+}
+
+impl RunningProtection {
+    pub(super) fn start(protection: Protection) -> Result<Self, ProtectError> {
+        let store = protection.store()?;
+        let Protection { mut plan, target, source, every, .. } = protection;
+        let (heartbeat, status) =
+            (plan.heartbeat.take(), TargetStatus::new(target.describe(), &plan));
+        // Nobody could accept an emptied target by hand, and the start has checked its disk. Only a
+        // command may look empty while it is unavailable.
+        let acceptance = (plan.address.kind != "exec").then_some(Acceptance::Stated);
+        status.archive(|log| log.acceptance = acceptance);
+        let (log, (probing, probed)) = (Arc::clone(&source) as Arc<dyn LogSource>, Gate::closed());
+        let (dir, progress) = (&target.context.folder, ArchiveProgress::new(1));
+        let archiving =
+            archive::start(&status.archive, dir, &log, Arc::new(NoPeers), &progress, probed)?;
+        let runner = BackupRunner::new(plan, target, Box::new(Arc::clone(&source)), status.clone());
+        let threads = Thread(vec![TargetThreads::start(runner, archiving, None, probing)?]);
+        Ok(Self { source, status, store, threads, every, heartbeat })
+    }
+
+    /// Waits until the target can restore the recorded state, and has any full backup that is due.
+    pub(super) fn finish_once(&self) -> Result<(), ProtectError> {
+        let status = &self.status;
+        let keep_waiting = &|| status.long_outage().is_none();
+        let sync = || {
+            send_log(status, keep_waiting)?;
+            // The first lookup may have been served before the archive was open.
+            await_lookup(status, keep_waiting);
+            await_lookup(status, keep_waiting);
+            sync_and_check(status, self.source.applied(), false, keep_waiting)
+        };
+        sync().map_err(|error| {
+            ProtectError::target(status.long_outage().unwrap_or(error.to_string()))
+        })?;
+        if self.source.is_check_due() {
+            self.source.checked_copy()?;
+            send_log(status, keep_waiting).map_err(ProtectError::target)?;
+        }
+        // The next run would only begin this verification of a new backup again.
+        while status.archive(|log| log.awaits_verification()) {
+            sleep(POLL_EVERY);
+        }
+        os::lock(&self.source.recorder).judge.check_accepted()?;
+        self.source.compact()?;
+        if let Some(problem) = self.target_problem(Probe::Sync) {
+            return Err(ProtectError::target(problem));
+        }
+        self.send_sign_of_life()?;
+        if self.target_problem(Probe::Heartbeat).is_none() {
+            self.heartbeat.iter().for_each(MonitorHeartbeat::call_now);
+        }
+        Ok(())
+    }
+
+    /// Records the file's changes until `finish` is set, and then uploads the last ones.
+    pub(super) fn run(&mut self, finish: &Stop) -> Result<(), ProtectError> {
+        let heartbeat = self.heartbeat.take().map(|heartbeat| heartbeat.start(drop)).transpose()?;
+        let now = os::now();
+        let mut schedule = RoundSchedule {
+            round: now + self.round_period(),
+            rescan: now + RESCAN_EVERY,
+            check: now,
+            heartbeat: now,
+            rejections: 0,
+            has_reported_delay: false,
+            has_sent_sign: false,
+        };
+        let (mut reporter, mut check) = (Reporter::default(), None::<JoinHandle<()>>);
+        while !finish.is_set() {
+            let pause = self.poll();
+            if os::now() >= schedule.round && self.source.is_archived() {
+                self.round(&mut schedule);
+                if check.as_ref().is_none_or(JoinHandle::is_finished) {
+                    check = self.start_check(&mut schedule)?;
+                }
+            }
+            if self.report(&mut reporter) && os::now() >= schedule.heartbeat {
+                heartbeat.iter().for_each(Worker::wake);
+                if !schedule.has_sent_sign && self.source.is_archived() {
+                    schedule.has_sent_sign = self.send_sign_of_life().is_ok();
+                }
+                schedule.heartbeat = os::now() + self.every * HEARTBEAT_INTERVALS;
+            }
+            sleep(pause.min(self.round_period()));
+        }
+        let recorded = self.source.record();
+        self.threads.drain(&mut || false);
+        recorded?;
+        if self.status.archive(|log| log.can_restore(self.source.applied())) {
+            return Ok(());
+        }
+        Err(ProtectError::target(
+            "the newest changes are not at the target: start again to upload them",
+        ))
+    }
+
+    /// The archiver sends its first sign only after a period, which a process may not outlive.
+    fn send_sign_of_life(&self) -> Result<(), ArchiveError> {
+        SignOfLife::new(self.status.plan.alive_every).send(&self.store)
+    }
+
+    /// Polls the file, and returns the pause before the next poll.
+    fn poll(&self) -> Duration {
+        let mut recorder = os::lock(&self.source.recorder);
+        let began = os::now();
+        // A round reports any error, and the next poll continues where this one began.
+        match recorder.watcher.poll().unwrap_or(0) {
+            BUSY_PAGES.. => BUSY_POLL_EVERY,
+            // Each poll reads the uncommitted frames again that a crashed application has left.
+            0 => POLL_EVERY.max(os::since(began) * SCAN_SHARE),
+            _ => POLL_EVERY,
+        }
+    }
+
+    /// A tenth of the interval is left for the upload.
+    fn round_period(&self) -> Duration {
+        self.every - self.every / 10
+    }
+
+    fn round(&self, schedule: &mut RoundSchedule) {
+        let began = os::now();
+        if began >= schedule.rescan {
+            os::lock(&self.source.recorder).watcher.rescan();
+            schedule.rescan = began + RESCAN_EVERY;
+        }
+        let result = self.source.record();
+        let is_rejected = os::lock(&self.source.recorder).judge.rejection.is_some();
+        schedule.rejections = if is_rejected { schedule.rejections + 1 } else { 0 };
+        let pause = match result {
+            Ok(busy) => busy * SCAN_SHARE,
+            Err(_) if is_rejected => os::backoff(self.every, RECHECK_MAX, schedule.rejections / 4),
+            // A failure that has taken long may have read the file again and again.
+            Err(_) => os::since(began) * 2,
+        };
+        if result.is_ok()
+            && pause > self.every.max(Duration::from_secs(1))
+            && !schedule.has_reported_delay
+        {
+            schedule.has_reported_delay = true;
+            log::warn!(
+                "reading the file took {}, so the next changes wait for up to {}. That is the rule \
+                 unless the application uses PRAGMA journal_mode=WAL and keeps a connection open",
+                duration::print(pause / SCAN_SHARE),
+                duration::print(pause)
+            );
+        }
+        schedule.round = began + pause.max(self.round_period());
+        os::return_memory();
+    }
+
+    /// Starts the daily integrity check on another thread, if it is due.
+    fn start_check(&self, schedule: &mut RoundSchedule) -> std::io::Result<Option<JoinHandle<()>>> {
+        let is_idle = !self.status.is_running() && !self.status.archive(|log| log.needs_backup());
+        if os::now() < schedule.check || !is_idle || !self.source.is_check_due() {
+            return Ok(None);
+        }
+        schedule.check = os::now() + CHECK_RETRY;
+        let source = Arc::clone(&self.source);
+        let check = move || {
+            if let Err(error) = source.checked_copy() {
+                log::warn!("the daily integrity check has failed: {error}");
+            }
+        };
+        os::spawn("check", check).map(Some)
+    }
+
+    /// Logs a new problem or the end of one. Returns whether the target can restore the file.
+    fn report(&self, reporter: &mut Reporter) -> bool {
+        let failure = os::lock(&self.source.failure).clone();
+        let problem = failure.or_else(|| self.target_problem(Probe::Heartbeat));
+        let is_protected = problem.is_none() && self.status.archive(|log| log.can_restore(0));
+        if problem.is_some() || is_protected {
+            reporter.report(problem);
+        }
+        is_protected
+    }
+
+    fn target_problem(&self, probe: Probe) -> Option<String> {
+        if self.status.archive(|log| std::mem::take(&mut log.has_started_over)) {
+            log::warn!("the earlier backups are not at the target, so a new archive has begun");
+        }
+        // The finding's own fix is meant for a cluster.
+        let diverged = self.status.finding(FindingKind::NotRestorable).map(|finding| {
+            format!("{}. Stop the other writer, and start again to choose", finding.text)
+        });
+        let failed = || self.status.with(|state| state.last_error.clone());
+        diverged.or_else(|| self.status.failure(probe)).or_else(failed)
+    }
+}

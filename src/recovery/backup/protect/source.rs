@@ -1,0 +1,216 @@
+//! Presents a protected file to the `backup` and `archive` threads as a cluster of one node.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::entries::EntryWriter;
+use super::error::ProtectError;
+use super::journal::{Journal, SavedState};
+use super::recorder::{ChangeJudge, RecordedCopy, Recorder};
+use crate::common::os;
+use crate::common::os::fs::File;
+use crate::common::util::stop::Stop;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::verdict::DataVersion;
+use crate::engine::follow::tables::TableRoots;
+use crate::engine::follow::watcher::FileWatcher;
+use crate::recovery::archive::{LogSource, NotLeading};
+use crate::recovery::backends::BoxedReader;
+use crate::recovery::backup::error::BackupError;
+use crate::recovery::backup::host::BackupHost;
+use crate::recovery::backup::stage::{BackupSource, CheckedCopy};
+use crate::replication::storage::Entry;
+
+/// A changed database is checked after this many milliseconds, unless a full backup has done so.
+const CHECK_EVERY_MS: u64 = 24 * 3_600_000;
+
+pub(super) struct ProtectedFile {
+    /// Locked while the file is read, which can take minutes. It is always locked before `journal`.
+    pub(super) recorder: Mutex<Recorder>,
+    journal: Arc<Mutex<Journal>>,
+    term: u64,
+    archived: AtomicU64,
+    /// Why the last attempt to record the file has failed, if it has.
+    pub(super) failure: Mutex<Option<String>>,
+    pub(super) stop: Stop,
+}
+
+impl SavedState {
+    fn tag(&self) -> String {
+        DataVersion::tag(&self.cluster, self.standing.changed, self.standing.changed_seed)
+    }
+
+    fn bytes(&self) -> u64 {
+        u64::from(self.pages) * u64::from(self.page_bytes)
+    }
+}
+
+impl ProtectedFile {
+    /// Reads the local state in `dir`.
+    pub(super) fn open(dir: &Path, judge: ChangeJudge) -> std::io::Result<Self> {
+        let (journal, sums) = Journal::open(dir)?;
+        let (term, stop) = (journal.state.standing.applied.term + 1, judge.stop.clone());
+        let journal = Arc::new(Mutex::new(journal));
+        let (dir, tables) = (dir.to_owned(), TableRoots::default());
+        let entries = EntryWriter { journal: Arc::clone(&journal), dir, term, tables };
+        let watcher = FileWatcher::new(&judge.options.file);
+        let recorder = Mutex::new(Recorder { watcher, sums, entries, judge, loaded: None });
+        Ok(Self {
+            recorder,
+            journal,
+            term,
+            archived: AtomicU64::new(0),
+            failure: Mutex::default(),
+            stop,
+        })
+    }
+
+    pub(super) fn state(&self) -> SavedState {
+        os::lock(&self.journal).state.clone()
+    }
+
+    /// Forgets the local state, and continues from `state`.
+    pub(super) fn reset(&self, state: SavedState) -> std::io::Result<()> {
+        os::lock(&self.recorder).sums = None;
+        os::lock(&self.journal).reset(state)
+    }
+
+    /// Whether the target has all entries.
+    pub(super) fn is_archived(&self) -> bool {
+        !self.is_urgent_after(self.archived.load(Ordering::Acquire))
+    }
+
+    /// Records the present state of the file, and returns the time spent on reading its pages.
+    pub(super) fn record(&self) -> Result<Duration, ProtectError> {
+        let result = self.compact().and_then(|()| os::lock(&self.recorder).record());
+        *os::lock(&self.failure) = result.as_ref().err().map(ProtectError::to_string);
+        result
+    }
+
+    /// Drops the entries from the state directory, if the target has them all.
+    pub(super) fn compact(&self) -> Result<(), ProtectError> {
+        if let Some(sums) = os::lock(&self.recorder).sums.as_mut().filter(|_| self.is_archived()) {
+            os::lock(&self.journal).compact(sums)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_check_due(&self) -> bool {
+        let SavedState { checked, standing, .. } = self.state();
+        standing.applied.index > checked.entry
+            && os::unix_milliseconds().abs_diff(checked.unix_ms) >= CHECK_EVERY_MS
+    }
+
+    /// Returns a checked copy of the present state, or of the state after the last load.
+    pub(super) fn checked_copy(&self) -> Result<RecordedCopy, ProtectError> {
+        let mut recorder = os::lock(&self.recorder);
+        recorder.judge.check_accepted()?;
+        let mut recorded = match recorder.loaded.take() {
+            Some(loaded) => loaded,
+            None => recorder.record_copy(false)?.0,
+        };
+        // Later changes are recorded during the check.
+        drop(recorder);
+        if recorded.rows.is_none() {
+            let checked = recorded.copy.check(&self.stop);
+            let mut recorder = os::lock(&self.recorder);
+            let rows = recorded.rows.insert(recorder.judge.accept(checked)?).values().sum();
+            recorder.entries.write_check(recorded.state.standing.applied.index, rows)?;
+        }
+        Ok(recorded)
+    }
+
+    fn copy_for_backup(&self) -> Result<CheckedCopy, BackupError> {
+        let recorded = self.checked_copy().map_err(|error| BackupError::Node(error.to_string()));
+        let RecordedCopy { copy, state, rows } = recorded?;
+        let (file, start) = copy.finish(&state.standing, &self.stop)?;
+        let (tag, rows) = (state.tag(), rows.unwrap_or_default());
+        Ok(CheckedCopy { file, tag, standing: state.standing, start, rows })
+    }
+}
+
+impl LogSource for ProtectedFile {
+    fn term(&self) -> u64 {
+        self.term
+    }
+
+    fn cluster_name(&self) -> String {
+        os::lock(&self.journal).state.cluster.clone()
+    }
+
+    fn applied(&self) -> u64 {
+        os::lock(&self.journal).applied()
+    }
+
+    fn applied_time(&self) -> i64 {
+        os::lock(&self.journal).state.standing.clock
+    }
+
+    fn lineage(&self) -> (u64, Lineage) {
+        let journal = os::lock(&self.journal);
+        (journal.applied(), journal.state.standing.lineage())
+    }
+
+    fn is_current(&self) -> bool {
+        os::lock(&self.failure).is_none()
+    }
+
+    fn applied_entries(&self, from: u64, _: usize) -> Result<Vec<Entry>, String> {
+        let entry = os::lock(&self.journal).entry_from(from);
+        entry.map(Vec::from_iter).map_err(|error| error.to_string())
+    }
+
+    fn body(&self, sha256: &str) -> Option<BoxedReader> {
+        let file = File::open(os::lock(&self.journal).body_path(sha256)).ok()?;
+        Some(Box::new(zstd::Decoder::new(file).ok()?))
+    }
+
+    /// The changes have already waited for the interval before they became an entry.
+    fn is_urgent_after(&self, archived: u64) -> bool {
+        self.applied() > archived
+    }
+
+    fn keep_log_after(&self, archived: u64) {
+        self.archived.store(archived, Ordering::Release);
+    }
+}
+
+impl BackupHost for Arc<ProtectedFile> {
+    fn is_due(&self) -> bool {
+        true
+    }
+
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
+        Ok(self.term)
+    }
+
+    fn content_tag(&self) -> String {
+        os::lock(&self.journal).state.tag()
+    }
+
+    fn lineage(&self) -> Lineage {
+        os::lock(&self.journal).state.standing.lineage()
+    }
+
+    /// The start has already decided whether this file may follow the backups at the target.
+    fn is_empty(&self) -> Result<bool, BackupError> {
+        Ok(false)
+    }
+
+    fn database_bytes(&self) -> Option<u64> {
+        Some(os::lock(&self.journal).state.bytes())
+    }
+
+    /// The log holds the pages that were read, so a new backup is never needed to replace them.
+    fn is_damaged(&self) -> bool {
+        false
+    }
+
+    fn pin(&self, _: Option<usize>) -> Result<BackupSource, BackupError> {
+        let (state, file) = (self.state(), Arc::clone(self));
+        let copy = Box::new(move || file.copy_for_backup());
+        Ok(BackupSource::File { tag: state.tag(), bytes: state.bytes(), copy })
+    }
+}

@@ -1,0 +1,112 @@
+//! Decides at each start whether a file may continue the backups at its target.
+//!
+//! The file must never become the newest state while the target has writes that it lacks, because
+//! that is what a new, empty database on a replaced machine looks like. It may continue in these
+//! cases:
+//!
+//! * The local state belongs to the newest timeline at the target, and is not behind it.
+//! * The target has no backups.
+//! * The file was restored from the newest state, as its sidecar (`FILE.json`) shows.
+//! * The user has given `--supersede`.
+//!
+//! Except in the first case, the file begins a timeline under a new name.
+
+use serde_json::json;
+
+use super::Protection;
+use super::error::ProtectError;
+use super::journal::SavedState;
+use crate::common::os;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::files::mark::Standing;
+use crate::engine::files::verdict::DataVersion;
+use crate::recovery::archive::{self, LogSource as _};
+use crate::recovery::backends::check_disk;
+use crate::recovery::restore::{self, ArchiveError, LiveState, TimelineDivergence};
+use crate::replication::command::Stamp;
+use crate::replication::raft::EntryId;
+
+impl Protection {
+    /// Whether the target has a backup. A target that is unavailable is never taken for an empty one.
+    pub(crate) fn has_backups(&self) -> Result<bool, ProtectError> {
+        let find =
+            || self.probe().and_then(|()| self.divergence(&new_state(&Lineage::default()), None));
+        Ok(self.patiently(find)?.flatten().is_some())
+    }
+
+    /// Fails unless the file may be backed up to the target. Replaces the local state if necessary.
+    pub(super) fn settle_timeline(&self) -> Result<(), ProtectError> {
+        self.probe()?;
+        if self.source.applied() > 0 && self.continues_target()? {
+            return Ok(());
+        }
+        let mut origin = self.options.restored_from().unwrap_or_default();
+        let diverged = match self.divergence(&new_state(&origin), None) {
+            Err(ProtectError::Target(ArchiveError::Damaged(_))) if self.options.supersedes => None,
+            diverged => diverged?,
+        };
+        if let Some(diverged) = diverged {
+            if !self.options.supersedes {
+                let (file, restore) = (self.options.name(), self.options.restore_advice());
+                return Err(ProtectError::Diverged { file, end: diverged.end, restore });
+            }
+            log::warn!("this file supersedes the timeline {} ({})", diverged.name, diverged.end);
+            origin.add_ancestors(diverged.claims.ancestors);
+        }
+        Ok(self.source.reset(new_state(&origin))?)
+    }
+
+    /// Creates the target's directory if it is missing. Fails if its disk is not mounted.
+    fn probe(&self) -> Result<(), ProtectError> {
+        // The backend compares its directory only with the state directory.
+        if let Some(dir) = self.plan.address.directory() {
+            check_disk(&dir, self.options.dir(), self.plan.address.same_disk)
+                .map_err(ProtectError::target)?;
+        }
+        self.target.backend.probe().map_err(ProtectError::target)
+    }
+
+    fn continues_target(&self) -> Result<bool, ProtectError> {
+        let state = self.source.state();
+        let (store, prefix) = (self.store()?, format!("{}-", state.cluster));
+        let timeline = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
+        if let Some(timeline) = &timeline
+            && archive::is_rolled_back(&store, &*self.source, timeline)?
+        {
+            return Ok(false);
+        }
+        match self.divergence(&state, timeline) {
+            // A damaged archive needs new backups all the more.
+            Err(ProtectError::Target(ArchiveError::Damaged(_))) => Ok(true),
+            diverged => Ok(diverged?.is_none()),
+        }
+    }
+
+    /// Returns the timeline that a restore would prefer to `state`, or would ask about.
+    fn divergence(
+        &self,
+        state: &SavedState,
+        timeline: Option<String>,
+    ) -> Result<Option<TimelineDivergence>, ProtectError> {
+        let Standing { changed, .. } = state.standing;
+        let version = DataVersion::at(&state.cluster, changed, &state.standing.lineage());
+        let live = move || LiveState {
+            version: version.clone(),
+            timeline: timeline.clone(),
+            replaces: Vec::new(),
+        };
+        Ok(restore::find_divergence_at_start(self.plan.location(), &live, &self.source.stop)?)
+    }
+}
+
+/// The state of a new timeline that descends from `origin`. Its first change stands for everything
+/// that the application may have written since the file was restored.
+fn new_state(origin: &Lineage) -> SavedState {
+    let cluster = format!("{:016x}", os::random_u64());
+    let mut standing = Standing::default();
+    standing.set_membership(&json!({ "cluster": cluster }).to_string());
+    let (id, seed) = (EntryId { term: 1, index: 1 }, os::random_u64());
+    let stamp = Stamp { seed, ..Stamp::default() };
+    let standing = standing.after_change(id, stamp).after_load(id, stamp, &origin.to_string());
+    SavedState { cluster, standing, ..SavedState::default() }
+}

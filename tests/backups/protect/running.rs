@@ -1,0 +1,218 @@
+//! Tests what `protect` does to the application, and what it uploads.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::time::Duration;
+
+use quorlite::common::os;
+
+use super::{Machine, SCHEMA};
+use crate::support::database;
+
+const MODES: [&str; 4] = ["WAL", "DELETE", "TRUNCATE", "PERSIST"];
+
+const CHANGE: &str = "UPDATE t SET v = randomblob(180) WHERE id = 500";
+
+fn stored_bytes(machine: &Machine) -> u64 {
+    os::folder_bytes(&machine.path("disk"))
+}
+
+#[test]
+fn an_application_without_a_busy_timeout_notices_nothing() {
+    for mode in MODES {
+        let machine = Machine::new(SCHEMA);
+        let application = machine.connect();
+        application.pragma_update(None, "journal_mode", mode).unwrap();
+        application.busy_timeout(Duration::ZERO).unwrap();
+        let service = machine.start(&["--never-lock"]);
+        for step in ["", "VACUUM", "DELETE FROM t WHERE id > 600; VACUUM"] {
+            for _ in 0..200 {
+                application.execute_batch(CHANGE).unwrap();
+            }
+            application.execute_batch(step).unwrap();
+            let checkpoint = database::rows(&application, "PRAGMA wal_checkpoint(TRUNCATE)");
+            assert!(checkpoint[0].starts_with("Integer(0)"), "{mode}: {checkpoint:?}");
+            machine.await_protected();
+        }
+        // Leaving WAL mode fails if any other connection is open.
+        application.pragma_update(None, "journal_mode", "DELETE").unwrap();
+        assert_eq!(service.stop(), Some(0));
+        machine.read(&["verify"]).expect();
+    }
+}
+
+#[test]
+fn the_database_is_only_read_and_gets_no_wal() {
+    let machine = Machine::new(&format!("PRAGMA journal_mode = WAL; {SCHEMA}"));
+    let modified = || fs::metadata(machine.path("app.db")).unwrap().modified().unwrap();
+    let before = (fs::read(machine.path("app.db")).unwrap(), modified());
+    let output = machine.once(&[]);
+    assert_eq!((output.status, output.stdout + &output.stderr), (Some(0), String::new()));
+    assert!(before == (fs::read(machine.path("app.db")).unwrap(), modified()), "it was written");
+    assert!(!machine.path("app.db-wal").exists() && !machine.path("app.db-shm").exists());
+    let state = os::folder_bytes(&machine.path(".app.db.quorlite"));
+    assert!(state < before.0.len() as u64 / 4, "{state} bytes may be a second copy");
+}
+
+#[test]
+fn an_open_transaction_is_never_archived() {
+    for mode in ["WAL", "DELETE"] {
+        let machine = Machine::new(&format!("PRAGMA journal_mode = {mode}; {SCHEMA}"));
+        machine.once(&[]).expect();
+        let application = machine.connect();
+        application.execute_batch(CHANGE).unwrap();
+        let committed = machine.contents();
+        // The small cache makes SQLite write pages before the commit.
+        application.execute_batch("PRAGMA cache_size = 5; BEGIN; UPDATE t SET v = id").unwrap();
+        if mode == "WAL" {
+            machine.once(&[]).expect();
+        } else {
+            machine.once(&[]).fails(8, "locking_mode=EXCLUSIVE");
+            application.execute_batch("ROLLBACK").unwrap();
+            machine.once(&[]).expect();
+        }
+        assert_eq!(machine.restored(&[]), committed);
+    }
+}
+
+#[test]
+fn what_a_crashed_application_has_left_is_read_as_sqlite_would() {
+    for (mode, side_file) in [("WAL", "app.db-wal"), ("DELETE", "app.db-journal")] {
+        let (running, crashed) = (Machine::new(SCHEMA), Machine::new(""));
+        let application = running.connect();
+        application.pragma_update(None, "journal_mode", mode).unwrap();
+        application.execute_batch(CHANGE).unwrap();
+        let committed = running.contents();
+        application.execute_batch("PRAGMA cache_size = 5; BEGIN; UPDATE t SET v = id").unwrap();
+        for name in ["app.db", side_file] {
+            fs::copy(running.path(name), crashed.path(name)).unwrap();
+        }
+        if mode == "DELETE" {
+            crashed.once(&[]).fails(8, "interrupted transaction");
+            crashed.write("SELECT count(*) FROM t");
+        }
+        crashed.once(&[]).expect();
+        assert_eq!(crashed.restored(&[]), committed);
+    }
+}
+
+#[test]
+fn a_restart_and_an_outage_upload_only_what_has_changed() {
+    let machine = Machine::new(SCHEMA);
+    let service = machine.start(&[]);
+    machine.await_protected();
+    drop(service);
+    let first = stored_bytes(&machine);
+    machine.write(CHANGE);
+    let service = machine.start(&[]);
+    machine.await_protected();
+
+    machine.set_target_available(false);
+    machine.write(CHANGE);
+    service.await_line("[ERROR]");
+    machine.write("DELETE FROM t WHERE id = 1");
+    drop(service);
+    machine.once(&[]).fails(3, "nas");
+    machine.set_target_available(true);
+    machine.once(&[]).expect();
+    assert_eq!(machine.restored(&[]), machine.contents());
+    assert_eq!(machine.backups().len(), 1);
+    assert!(stored_bytes(&machine) < first * 3 / 2, "{first}, then {}", stored_bytes(&machine));
+}
+
+#[test]
+fn a_damaged_local_state_costs_a_full_backup_and_no_data() {
+    let machine = Machine::new(SCHEMA);
+    machine.once(&[]).expect();
+    let dir = fs::read_dir(machine.path(".app.db.quorlite")).unwrap().next().unwrap().unwrap();
+    // A power cut can leave the beginning of a record.
+    let mut journal = fs::File::options().append(true).open(dir.path().join("journal")).unwrap();
+    journal.write_all(&[9, 0, 0, 0, 1, 2, 3, 4, 5]).unwrap();
+    machine.write(CHANGE);
+    machine.once(&[]).expect();
+    assert_eq!((machine.restored(&[]), machine.backups().len()), (machine.contents(), 1));
+
+    crate::support::corrupt::flip(&dir.path().join("sums"), 20);
+    machine.write(CHANGE);
+    machine.once(&[]).expect();
+    assert_eq!((machine.restored(&[]), machine.backups().len()), (machine.contents(), 2));
+}
+
+#[test]
+fn a_stop_uploads_the_last_changes() {
+    let mut machine = Machine::new(SCHEMA);
+    machine.url = machine.url.replace("50ms", "1h");
+    let service = machine.start(&[]);
+    service.await_line("the file is protected");
+    machine.once(&[]).fails(8, "in use");
+    machine.write(CHANGE);
+    assert_eq!(service.stop(), Some(0));
+    assert_eq!(machine.restored(&[]), machine.contents());
+}
+
+#[test]
+fn large_changes_and_a_new_page_size_are_archived() {
+    let machine = Machine::new(SCHEMA);
+    machine.once(&[]).expect();
+    let mut states = Vec::new();
+    for sql in
+        ["INSERT INTO t VALUES(0, randomblob(1500000))", "PRAGMA page_size = 512; VACUUM", CHANGE]
+    {
+        machine.write(sql);
+        machine.once(&[]).expect();
+        states.push(machine.contents());
+    }
+    let history = machine.history();
+    assert_eq!(history.len(), states.len());
+    for (entry, expected) in history.iter().rev().zip(states) {
+        let before = (entry["entry"].as_u64().unwrap() + 1).to_string();
+        assert!(machine.restored(&["--before", &before]) == expected, "{entry}");
+    }
+    assert_eq!(machine.backups().len(), 2);
+}
+
+#[test]
+fn the_heartbeat_is_called_only_while_the_file_is_protected() {
+    let monitor = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/ping", monitor.local_addr().unwrap());
+    let answer = || {
+        let mut call = monitor.accept().unwrap().0;
+        let head: Vec<_> = BufReader::new(&call)
+            .lines()
+            .map(Result::unwrap)
+            .take_while(|line| !line.is_empty())
+            .collect();
+        assert!(head[0].starts_with("GET /ping "), "{head:?}");
+        call.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
+    };
+    let machine = Machine::new(SCHEMA);
+    machine.set_target_available(false);
+    machine.once(&["--heartbeat", &url]).fails(3, "nas");
+    monitor.set_nonblocking(true).unwrap();
+    assert!(monitor.accept().is_err(), "a failed run has called it");
+    monitor.set_nonblocking(false).unwrap();
+
+    machine.set_target_available(true);
+    std::thread::scope(|scope| {
+        scope.spawn(answer);
+        machine.once(&["--heartbeat", &url]).expect();
+    });
+    let _service = machine.start(&["--heartbeat", &url]);
+    answer();
+    answer();
+}
+
+#[test]
+fn what_cannot_be_protected_is_refused() {
+    let machine = Machine::new(SCHEMA);
+    let protect = |file, url: &str| machine.run(&["protect", file, url]);
+    protect("typo.db", &machine.url).fails(8, "does not exist");
+    assert!(!machine.path(".typo.db.quorlite").exists());
+    protect("app.db", &machine.url.replace("50ms", "off")).fails(2, "needs the archived log");
+    fs::write(machine.path("encrypted.db"), [0xa5; 8192]).unwrap();
+    protect("encrypted.db", &machine.url).fails(7, "encrypted");
+    let unmounted = machine.url.replace("same_disk=true&", "");
+    machine.run(&["protect", "--once", "app.db", &unmounted]).fails(3, "same file system");
+    assert_eq!(machine.backups(), [""; 0]);
+}
