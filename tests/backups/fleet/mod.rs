@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod mirrors;
 #[cfg(test)]
+mod protected;
+#[cfg(test)]
 mod replace;
 #[cfg(test)]
 mod verify_all;
