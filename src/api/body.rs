@@ -61,13 +61,13 @@ impl BufferedBody {
     /// is.
     pub(super) fn reserve_for_parsing(
         self,
-        form: BodyFormat,
+        format: BodyFormat,
         timeout: &MemoryTimeout,
         outlives_response: bool,
     ) -> Result<Self, Reply> {
         let mut body = decoded(self).map_err(|bad| refuse(&bad))?;
         let estimate =
-            if form == BodyFormat::Json { memory::estimate_json } else { memory::estimate_text };
+            if format == BodyFormat::Json { memory::estimate_json } else { memory::estimate_text };
         let bytes = estimate(&body.bytes);
         if outlives_response || bytes > UNRESERVED_BYTES_MAX {
             body.held.grow_to(bytes, timeout).map_err(refusal)?;

@@ -139,11 +139,11 @@ impl RouteCall<'_, '_> {
     pub(super) fn parse(
         &self,
         body: BufferedBody,
-        form: body::BodyFormat,
+        format: body::BodyFormat,
     ) -> Result<Submission, Reply> {
-        let is_text = form == body::BodyFormat::JsonOrText && self.has_text_body();
-        let form = if is_text { form } else { body::BodyFormat::Json };
-        let body = body.reserve_for_parsing(form, &self.memory_timeout(), false)?;
+        let is_text = format == body::BodyFormat::JsonOrText && self.has_text_body();
+        let format = if is_text { format } else { body::BodyFormat::Json };
+        let body = body.reserve_for_parsing(format, &self.memory_timeout(), false)?;
         let limits = &self.api.settings.limits;
         let parsed = if is_text { body::parse_text(body) } else { body::parse_json(body, limits) };
         parsed.map_err(|bad| body::refuse(&bad))
@@ -159,28 +159,28 @@ impl RouteCall<'_, '_> {
     pub(super) fn check_pragmas(
         &self,
         statements: &[Statement],
-        form: ResultOptions,
+        options: ResultOptions,
     ) -> Result<(), Reply> {
         let is_refused = statements.iter().any(|statement| disallowed_pragma(&statement.sql));
         if is_refused {
-            return Err(self.disallowed(form));
+            return Err(self.disallowed(options));
         }
-        let Some(error) = request_state::refusal(self.node, form.endpoint, statements) else {
+        let Some(error) = request_state::refusal(self.node, options.endpoint, statements) else {
             return Ok(());
         };
-        if self.has(QueryFlag::Queue) && form.endpoint == SqlEndpoint::Execute {
-            return Err(form.failed(self.without_results(&error, form)));
+        if self.has(QueryFlag::Queue) && options.endpoint == SqlEndpoint::Execute {
+            return Err(options.failed(self.without_results(&error, options)));
         }
         // Some of rqlite's clients look for errors only in the results.
         let failed = Outcome::new(StatementResult::Failed(error), None);
         let outcomes = vec![failed; statements.len()];
-        let body = results::encode(&outcomes, ResponseEnvelope::default(), form);
-        Err(form.failed(self.served(reply::bytes(body))))
+        let body = results::encode(&outcomes, ResponseEnvelope::default(), options);
+        Err(options.failed(self.served(reply::bytes(body))))
     }
 
     /// Builds the response that rejects a disallowed pragma.
-    pub(super) fn disallowed(&self, form: ResultOptions) -> Reply {
-        form.failed(self.without_results("disallowed pragma", form))
+    pub(super) fn disallowed(&self, options: ResultOptions) -> Reply {
+        options.failed(self.without_results("disallowed pragma", options))
     }
 
     /// Builds a 200 response with JSON, indented if `pretty` is set.
@@ -225,16 +225,16 @@ impl RouteCall<'_, '_> {
     }
 
     /// Builds an error response for an endpoint that returns results.
-    pub(super) fn fail_results(&self, failure: ApiError, form: ResultOptions) -> Reply {
+    pub(super) fn fail_results(&self, failure: ApiError, options: ResultOptions) -> Reply {
         let with_error =
-            |status, error: &str| Reply { status, ..self.without_results(error, form) };
+            |status, error: &str| Reply { status, ..self.without_results(error, options) };
         match failure {
             ApiError::InResults(message) => {
-                with_error(if form.fails { NOT_DONE } else { 200 }, &message)
+                with_error(if options.fails { NOT_DONE } else { 200 }, &message)
             }
             ApiError::Unknown(message) => {
                 let error = format!("{message}; a read at level strong shows the final outcome");
-                form.failed(with_error(200, &error).of_unknown_outcome())
+                options.failed(with_error(200, &error).of_unknown_outcome())
             }
             ApiError::NotDone(message) => with_error(NOT_DONE, &message),
             ApiError::NotDoneBecause(code, message) => {
@@ -249,9 +249,9 @@ impl RouteCall<'_, '_> {
         }
     }
 
-    pub(super) fn without_results(&self, error: &str, form: ResultOptions) -> Reply {
+    pub(super) fn without_results(&self, error: &str, options: ResultOptions) -> Reply {
         let envelope = ResponseEnvelope { error: Some(error), ..ResponseEnvelope::default() };
-        self.served(reply::bytes(results::encode(&[], envelope, form)))
+        self.served(reply::bytes(results::encode(&[], envelope, options)))
     }
 }
 

@@ -37,13 +37,13 @@ pub(crate) fn query_file(
     sink: &mut dyn Write,
 ) -> Result<(), QueryFileError> {
     let params = Params::parse(query)?;
-    let form = ResultOptions::new(SqlEndpoint::Query, &params);
+    let result_options = ResultOptions::new(SqlEndpoint::Query, &params);
     let statements = match parse_statements(body) {
         Ok((statements, _)) => statements,
         Err(bad) => {
             let envelope =
                 ResponseEnvelope { error: Some(&bad.to_string()), ..ResponseEnvelope::default() };
-            let response = results::encode(&[], envelope, form);
+            let response = results::encode(&[], envelope, result_options);
             return Ok(sink.write_all(&response)?);
         }
     };
@@ -51,20 +51,20 @@ pub(crate) fn query_file(
     let options =
         QueryOptions { is_untyped: params.has(QueryFlag::Untyped), ..QueryOptions::default() };
     let out = [results::HEAD, b"["].concat();
-    let mut encoder = OfflineEncoder { form, sink, out, is_first: true, table: None };
+    let mut encoder = OfflineEncoder { result_options, sink, out, is_first: true, table: None };
     let readers = Readers::of_closed(path);
     let result =
         readers.begin(&never).and_then(|read| read.run(&statements, &options, &mut encoder));
     result.map_err(QueryFileError::Read)?;
     encoder.out.push(b']');
-    results::push_envelope(&mut encoder.out, ResponseEnvelope::default(), form);
+    results::push_envelope(&mut encoder.out, ResponseEnvelope::default(), result_options);
     Ok(encoder.sink.write_all(&encoder.out)?)
 }
 
 /// Encodes rows as SQLite produces them, because buffered rows lose the bytes of text that is not
 /// UTF-8.
 struct OfflineEncoder<'s> {
-    form: ResultOptions,
+    result_options: ResultOptions,
     sink: &'s mut dyn Write,
     /// The encoded bytes that have not been written yet.
     out: Vec<u8>,
@@ -83,7 +83,7 @@ impl OfflineEncoder<'_> {
 impl Receiver for OfflineEncoder<'_> {
     fn columns(&mut self, columns: Columns) {
         self.open();
-        self.table = Some(ResultSetEncoder::new(columns, self.form));
+        self.table = Some(ResultSetEncoder::new(columns, self.result_options));
     }
 
     fn row(&mut self, row: &dyn Row) -> bool {
@@ -95,7 +95,7 @@ impl Receiver for OfflineEncoder<'_> {
         if self.table.is_none() {
             self.open();
         }
-        results::push_outcome(&mut self.out, self.table.take(), &outcome, self.form);
+        results::push_outcome(&mut self.out, self.table.take(), &outcome, self.result_options);
         self.out.len() >= BUFFER_BYTES_MAX
     }
 

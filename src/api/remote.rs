@@ -186,9 +186,14 @@ impl RouteCall<'_, '_> {
     }
 
     /// Forwards a request that was not executed here because this node is not the leader.
-    pub(super) fn retry_elsewhere(&mut self, payload: &[u8], form: ResultOptions) -> Reply {
-        let response =
-            self.forward_unless_leader(ForwardBody::AsJson(payload), ForwardKind::Data(form)).err();
+    pub(super) fn retry_elsewhere(
+        &mut self,
+        payload: &[u8],
+        result_options: ResultOptions,
+    ) -> Reply {
+        let response = self
+            .forward_unless_leader(ForwardBody::AsJson(payload), ForwardKind::Data(result_options))
+            .err();
         response.unwrap_or_else(|| self.not_leader())
     }
 
@@ -212,7 +217,7 @@ impl RouteCall<'_, '_> {
                     ))
                 };
                 match kind {
-                    ForwardKind::Data(form) => self.fail_results(lost, form),
+                    ForwardKind::Data(result_options) => self.fail_results(lost, result_options),
                     _ => self.fail(lost),
                 }
             }
@@ -244,7 +249,7 @@ impl RouteCall<'_, '_> {
 /// States the level of a linearizable read in its query string. The leader may have another default
 /// during a rolling upgrade: that of release 0.7.0 is weak.
 fn with_level<'q>(query: &'q str, params: &Params, kind: ForwardKind) -> Cow<'q, str> {
-    let may_read = matches!(kind, ForwardKind::Data(form) if form.endpoint != SqlEndpoint::Execute);
+    let may_read = matches!(kind, ForwardKind::Data(result_options) if result_options.endpoint != SqlEndpoint::Execute);
     if may_read && params.level == RequestedLevel::Fixed(Level::Linearizable) {
         // The first value of a parameter wins, so this one also replaces an unknown name.
         return format!("level=linearizable&{query}").into();

@@ -13,7 +13,7 @@ use super::check::inventory;
 use super::check::load::{self, LoadError};
 use super::check::upload::{Kind, Room, Upload, may_be_file};
 use super::files::header::MAGIC_PREFIX;
-use super::files::mark::{Mark, Standing};
+use super::files::mark::{AppliedState, Mark};
 use super::run::connection::WriterSettings;
 use super::run::fault::FaultKind;
 use super::run::instruction_limit::Interrupter;
@@ -27,11 +27,11 @@ use crate::replication::command::{Batch, Stamp, Statement};
 use crate::replication::raft::EntryId;
 use crate::replication::storage::fuzz::FuzzDir;
 
-/// Checks that the applied state (`Standing`) and the checkpoint record survive a round trip.
+/// Checks that the `AppliedState` and the checkpoint record survive a round trip.
 pub(crate) fn mark(data: &[u8]) {
-    if let Some(state) = Standing::decode(data) {
-        let sent = Standing { begins_log: false, ..state };
-        assert_eq!(Standing::decode(&sent.encode()), Some(sent), "as another node takes it");
+    if let Some(state) = AppliedState::decode(data) {
+        let sent = AppliedState { begins_log: false, ..state };
+        assert_eq!(AppliedState::decode(&sent.encode()), Some(sent), "as another node takes it");
     }
     Mark::from_text(data).ok();
     let text = [data, format!("\ncrc32c {:08x}\n", crc32c::crc32c(data)).as_bytes()].concat();

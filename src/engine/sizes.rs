@@ -108,7 +108,7 @@ impl StateMachine {
 
     /// The last entry that is durable in the database files.
     pub(crate) fn checkpointed(&self) -> EntryId {
-        self.marked.mark().standing.applied
+        self.marked.mark().applied_state.applied
     }
 
     /// Whether the last checkpoint has copied the whole WAL.

@@ -6,7 +6,7 @@
 //! replaces it with an uploaded file or a snapshot, and tracks its position in the log. Further
 //! methods are in `engine::write`, `engine::write_back` and `engine::sizes`.
 //!
-//! There are two positions. The applied state (`Standing`) describes the last applied entry, and is
+//! There are two positions. The `AppliedState` describes the last applied entry, and is
 //! kept in memory. The checkpoint record (`Mark`) describes the last entry that is durable in the
 //! files, and later entries are applied again after a crash. An entry must never be applied while
 //! that could invalidate the checkpoint record on disk.
@@ -24,7 +24,7 @@ use super::check::scrub::Slice;
 use super::export::snapshot::{Limits, OpenSnapshots, Snapshot, SnapshotConnection};
 use super::files::checkpoint::{Checkpoint, Marked};
 use super::files::healing::PageSource;
-use super::files::mark::Standing;
+use super::files::mark::AppliedState;
 use super::files::recovery::{self, RecoveryError};
 use super::files::replace::{self, ReplaceError};
 use super::files::wal_index;
@@ -82,7 +82,7 @@ pub struct StateMachine {
     /// The database files and their checkpoint record.
     pub(super) marked: Marked,
     /// The applied state, as of the last applied entry.
-    pub(super) state: Standing,
+    pub(super) state: AppliedState,
     pub(super) readers: Arc<Readers>,
     /// The snapshots that running backups hold.
     pub(super) snapshots: OpenSnapshots,
@@ -119,7 +119,7 @@ impl StateMachine {
     /// Completes the recovery, and opens the database.
     pub(crate) fn open_examined(marked: Marked, options: &Options) -> Result<Self, OpenError> {
         let marked = recovery::finish(marked)?;
-        let mut state = marked.mark().standing.clone();
+        let mut state = marked.mark().applied_state.clone();
         // Release 0.7.0 did not record its loads.
         state.record_if_loaded();
         let database = marked.database();
@@ -173,7 +173,7 @@ impl StateMachine {
     /// Like `replace`, but accepts the applied state `after` the entry, which must be the next one.
     pub(crate) fn replace_next(
         &mut self,
-        after: Standing,
+        after: AppliedState,
         stamp: Stamp,
         file: &Path,
         sender: &WriteSender,
@@ -191,7 +191,7 @@ impl StateMachine {
     /// leaves the position in the log unchanged.
     pub(crate) fn replace_as(
         &mut self,
-        mut after: Standing,
+        mut after: AppliedState,
         file: &Path,
         sender: &WriteSender,
     ) -> Result<Result<(), LoadError>, Fault> {
@@ -212,7 +212,7 @@ impl StateMachine {
     }
 
     /// The applied state after an entry that changes data.
-    pub(crate) fn state_after(&self, id: EntryId, stamp: Stamp) -> Standing {
+    pub(crate) fn state_after(&self, id: EntryId, stamp: Stamp) -> AppliedState {
         self.state.clone().after_change(id, stamp)
     }
 
@@ -220,7 +220,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
-    pub fn install(&mut self, file: &Path, state: Standing) -> Result<(), Fault> {
+    pub fn install(&mut self, file: &Path, state: AppliedState) -> Result<(), Fault> {
         self.cut_write_back()?;
         // Save the undo log, which stays valid if the snapshot is a repair at the same entry.
         self.flush_undo_log();
@@ -230,7 +230,7 @@ impl StateMachine {
     }
 
     /// Switches to the file that the checkpoint record now refers to.
-    pub(super) fn switch_to(&mut self, path: &Path, state: Standing) -> Result<(), Fault> {
+    pub(super) fn switch_to(&mut self, path: &Path, state: AppliedState) -> Result<(), Fault> {
         (self.state, self.drafting, self.write_back.pending_mark) = (state, None, None);
         // The checkpoint record no longer refers to the old database, so a failure here needs a
         // restart.
@@ -319,7 +319,7 @@ impl StateMachine {
     }
 
     /// The database's position in the log.
-    pub fn standing(&self) -> &Standing {
+    pub fn applied_state(&self) -> &AppliedState {
         &self.state
     }
 
@@ -392,7 +392,7 @@ impl StateMachine {
     }
 }
 
-impl Standing {
+impl AppliedState {
     /// Advances to the entry `id`. `changes` is whether that entry changes data.
     pub(crate) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
         self.applied = id;

@@ -28,10 +28,10 @@ use super::status::PeerStatus;
 use crate::common::os::UndoTrimming;
 use crate::engine::check::scrub::Slice;
 use crate::engine::export::snapshot::{Snapshot, SnapshotConnection};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::run::fault::Fault;
 use crate::engine::running::CurrentWork;
-use crate::replication::raft::{EntryId, HardState, HistoryTag, Index, Message, NodeId, Term};
+use crate::replication::raft::{EntryId, HardState, Index, Message, NodeId, ProvenanceTag, Term};
 use crate::replication::storage::Entry;
 use crate::replication::transport::ReplySlot;
 
@@ -57,7 +57,7 @@ pub(super) enum ConsensusEvent {
         from: NodeId,
         term: Term,
         snapshot: LeaderSnapshot,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         reply: ReplySlot,
     },
     /// An append request ended without a response.
@@ -115,7 +115,7 @@ pub(super) struct IncomingMessage {
     pub(super) from: NodeId,
     pub(super) message: Message,
     /// Identifies the sender's last committed entry, so that forked logs can be detected.
-    pub(super) tag: Option<HistoryTag>,
+    pub(super) tag: Option<ProvenanceTag>,
     /// The entries of an append, with their bodies.
     pub(super) entries: Vec<Entry>,
     /// Receives the response, if the sender waits for one.
@@ -125,7 +125,7 @@ pub(super) struct IncomingMessage {
 /// A database received from a leader. Its file is complete and synced, and is removed after use.
 pub(super) struct LeaderSnapshot {
     pub(super) file: PathBuf,
-    pub(super) applied_state: Standing,
+    pub(super) applied_state: AppliedState,
 }
 
 /// An input to the writer thread.

@@ -21,9 +21,11 @@ use super::shared::SharedState;
 use crate::common::os::fs::{self, File};
 use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::snapshot::SnapshotConnection;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::query::readers::Readers;
-use crate::replication::raft::{Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term};
+use crate::replication::raft::{
+    Configuration, EntryId, Index, Message, NodeId, ProvenanceTag, Term,
+};
 use crate::replication::storage::Entry;
 use crate::replication::transport::{
     BodySource, Events, Inbox, Known, ReceivedSnapshot, ReplySlot, SnapshotSource, SnapshotStream,
@@ -37,7 +39,7 @@ pub(super) struct PeerInbox {
 }
 
 impl Events for PeerInbox {
-    fn received(&self, from: &NodeId, message: Message, tag: Option<HistoryTag>) {
+    fn received(&self, from: &NodeId, message: Message, tag: Option<ProvenanceTag>) {
         let incoming =
             IncomingMessage { from: from.clone(), message, tag, entries: Vec::new(), reply: None };
         self.events.send(ConsensusEvent::Message(incoming));
@@ -107,7 +109,7 @@ impl Inbox for PeerInbox {
         from: NodeId,
         message: Message,
         entries: Vec<Entry>,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         reply: ReplySlot,
     ) {
         self.events.send(ConsensusEvent::Message(IncomingMessage {
@@ -149,10 +151,10 @@ impl Inbox for PeerInbox {
         from: NodeId,
         term: Term,
         snapshot: ReceivedSnapshot,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         reply: ReplySlot,
     ) {
-        match Standing::decode(&snapshot.settings) {
+        match AppliedState::decode(&snapshot.settings) {
             Some(applied_state) if applied_state.applied == snapshot.last => {
                 let received = LeaderSnapshot { file: snapshot.path, applied_state };
                 self.events.send(ConsensusEvent::LeaderSnapshot {
@@ -202,7 +204,7 @@ impl SnapshotSource for SnapshotProvider {
         };
         let pinned = backups::take_snapshot_by(&self.readers, &self.writer_queue, message);
         let snapshot = pinned.map_err(io::Error::other)?;
-        let (bytes, applied_state) = (snapshot.bytes(), snapshot.standing());
+        let (bytes, applied_state) = (snapshot.bytes(), snapshot.applied_state());
         Ok(SnapshotStream {
             last: applied_state.applied,
             membership: applied_state.membership.clone(),

@@ -155,7 +155,7 @@ fn replay_intact(
     let Ok(mut replay) = Replay::open(&temp.database()) else { return Ok(None) };
     let checkpoint = replay.machine().applied();
     let salvaged = temp.read_log(directory, checkpoint)?;
-    let log_damage = describe_log_damage(&salvaged, replay.machine().standing().begins_log);
+    let log_damage = describe_log_damage(&salvaged, replay.machine().applied_state().begins_log);
     let stopped = apply_all(&mut replay, &salvaged.log, directory);
     if !replay.is_intact() {
         return Ok(None);
@@ -179,7 +179,7 @@ fn salvage_damaged(
     temp.fill(directory, file, 2)?;
     let mut remains = DatabaseRemains::from_dir(&temp.database()).map_err(start_error)?;
     durable::remove_dir_tree(&temp.database()).map_err(start_error)?;
-    let applied_state = remains.standing.clone();
+    let applied_state = remains.applied_state.clone();
     let (salvaged, start) = log_for(&remains, directory, temp)?;
     let (log, body_of) = (salvaged.log.reader(), |sha256: &str| body_in(directory, sha256));
     let mut replay = RemainsReplay::new(&mut remains, &body_of, start, log.start().index);
@@ -219,7 +219,7 @@ fn log_for(
     directory: &Path,
     temp: &RescueTempDir,
 ) -> Result<(Salvage, ReplayStart), StartError> {
-    let checkpoint = remains.standing.as_ref().map(|applied_state| applied_state.applied);
+    let checkpoint = remains.applied_state.as_ref().map(|applied_state| applied_state.applied);
     let starts = Salvage::starts(&directory.join(LOG));
     if let Some(&first) = starts.first()
         && !remains.is_consistent
@@ -249,7 +249,7 @@ fn describe_pages(remains: &DatabaseRemains) -> (Vec<String>, Vec<String>) {
         "whose checksums are lost or unreliable, so that their rows may be wrong or outdated";
     let mut warnings = describe(PageStatus::Unverified, unverified);
     if !remains.is_consistent {
-        let what = if remains.standing.is_some() { "The WAL" } else { "db/mark" };
+        let what = if remains.applied_state.is_some() { "The WAL" } else { "db/mark" };
         warnings.push(format!("{what} is damaged or missing, so rows may be missing or outdated"));
     }
     (describe(PageStatus::Lost, "that fail their checksums"), warnings)

@@ -48,7 +48,7 @@ impl<'r> RemainsReplay<'r> {
         start: ReplayStart,
         applied: Index,
     ) -> Self {
-        let known = remains.standing.as_ref().filter(|state| state.applied.index == applied);
+        let known = remains.applied_state.as_ref().filter(|state| state.applied.index == applied);
         Self { chain: known.and_then(|state| state.chain), remains, body_of, start, applied }
     }
 

@@ -40,7 +40,7 @@ use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::undo_log;
 use crate::replication::storage::Reader;
 use crate::replication::storage::lock::DirectoryLock;
-use crate::replication::transport::{Inbound, Links, Outbound, Own};
+use crate::replication::transport::{Inbound, Links, LocalNode, Outbound};
 
 /// Stack size of the writer thread. SQLite compiles nested triggers recursively, up to 1000 deep at
 /// about 2 KiB each, and a logged write must never crash the process. Unused stack takes no memory.
@@ -316,7 +316,7 @@ pub(super) struct NodeParts {
 
 /// The parts of a node that the transport needs.
 pub(super) struct TransportParts {
-    pub(super) own: Arc<Own>,
+    pub(super) own: Arc<LocalNode>,
     pub(super) log: Reader,
     /// Receives messages from other nodes.
     pub(super) inbox: Arc<PeerInbox>,
@@ -354,8 +354,8 @@ pub(super) fn assemble<T>(
     channels.shared.writer.undo_log.set(undo_log);
     let backups = BackupTracker::new(machine.snapshots());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
-    channels.shared.writer.cluster_state.set(machine.standing().cluster_state());
-    let logged = state_at_end(machine.standing(), &directory.log);
+    channels.shared.writer.cluster_state.set(machine.applied_state().cluster_state());
+    let logged = state_at_end(machine.applied_state(), &directory.log);
     let last = directory.log.last();
     channels.shared.writer.cluster_state.set_logged(logged, last.term, last.index);
     channels.shared.set_start(machine.applied(), directory.log.last());
@@ -435,8 +435,8 @@ fn peer_identity(
     identity: &IdentityFile,
     settings: &ClusterSettings,
     keeps_voters: bool,
-) -> Arc<Own> {
-    let local = Own::new(identity.node_id(), settings.secret.clone());
+) -> Arc<LocalNode> {
+    let local = LocalNode::new(identity.node_id(), settings.secret.clone());
     let local = local.encrypted(settings.tls.clone()).with_key(settings.key.clone());
     if let Some(cluster) = identity.cluster() {
         local.set_cluster(cluster);

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use serde_json::{Value, json};
 
 use crate::common::util::utc;
-use crate::replication::command::{Asked, Command, split_user};
+use crate::replication::command::{Command, RecordedRequest, split_user};
 use crate::replication::raft::EntryKind;
 use crate::replication::storage::Kind;
 use crate::replication::storage::inspect::{self, Condition, Piece, Record};
@@ -152,7 +152,7 @@ fn format_json(part: &Piece) -> Value {
 
 /// Converts a request to JSON, with the number of rows that each statement changed. The number is
 /// null for a statement that failed.
-fn request_to_json(request: &Asked) -> Value {
+fn request_to_json(request: &RecordedRequest) -> Value {
     let payload = json_or_text(&String::from_utf8_lossy(split_user(&request.payload).0));
     json!({ "payload": payload, "rows": request.outcomes })
 }

@@ -23,7 +23,7 @@ use crate::common::http::{Reply, Request};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::node::{Neighbours, Node, Reach};
-use crate::replication::transport::{KEY_HEADER, Own, SECRET_HEADER};
+use crate::replication::transport::{KEY_HEADER, LocalNode, SECRET_HEADER};
 
 /// This and the next three lists hold the permissions of which a caller needs one: to add a voter,
 /// to add a replica, and to remove either.
@@ -89,7 +89,7 @@ impl Refusal {
 }
 
 pub(super) struct PeerAccess {
-    own: Arc<Own>,
+    own: Arc<LocalNode>,
     neighbours: Arc<Neighbours>,
     users: Arc<Users>,
     has_users_file: bool,

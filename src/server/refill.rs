@@ -16,7 +16,7 @@ use super::restart::AfterStop;
 use super::supervisor;
 use crate::common::http::{Handler, Listener, Reply, Request};
 use crate::node::{Refill, Settings};
-use crate::replication::transport::{self, KEY_HEADER, Own, SECRET_HEADER};
+use crate::replication::transport::{self, KEY_HEADER, LocalNode, SECRET_HEADER};
 
 /// Runs a refill if one is needed. Returns `None` if startup can continue. A signal interrupts the
 /// refill with `Stop`, and a change of this host's address interrupts it with `Restart`.
@@ -27,7 +27,7 @@ pub(super) fn run(
     signals: &mut Signals,
 ) -> Result<Option<AfterStop>, ServerError> {
     let Some((refill, _lock)) = Refill::if_needed(settings) else { return Ok(None) };
-    let own = Own::new(String::new(), settings.cluster.secret.clone());
+    let own = LocalNode::new(String::new(), settings.cluster.secret.clone());
     let own = own.with_key(settings.cluster.key.clone());
     let handler = Arc::new(RefillHandler { refill, own });
     let server = bind()?.start("node", handler.clone()).map_err(to_error)?;
@@ -50,7 +50,7 @@ pub(super) fn run(
 struct RefillHandler {
     refill: Refill,
     /// Checks the cluster's secret and key in each request.
-    own: Own,
+    own: LocalNode,
 }
 
 impl Handler for RefillHandler {

@@ -97,8 +97,9 @@ pub(super) fn check(config: &Config, users: Option<&Arc<Users>>) -> Result<(), S
 /// Checks that the user of `-http-socket-user` is known. A user that was removed by a command still
 /// passes, so that the node can start; its clients then have to log in.
 fn check_user(name: &str, users: Option<&Arc<Users>>, data_dir: &Path) -> Result<(), ServerError> {
-    let state =
-        Mark::read(&data_dir.join("db")).ok().map(|checkpoint| checkpoint.standing.cluster_state());
+    let state = Mark::read(&data_dir.join("db"))
+        .ok()
+        .map(|checkpoint| checkpoint.applied_state.cluster_state());
     if name != EVERYBODY && state.is_some_and(|state| state.get::<ClusterUser>(name).is_some()) {
         return Ok(());
     }

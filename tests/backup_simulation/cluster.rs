@@ -14,7 +14,7 @@ use crate::chance::Random;
 use crate::common::os;
 use crate::engine::export::snapshot::{self, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::node::Content;
 use crate::recovery::archive::NotLeading;
 use crate::recovery::backup::error::BackupError;
@@ -32,7 +32,7 @@ pub(super) struct SimulatedCluster {
     pub(super) path: PathBuf,
     pub(super) leader: usize,
     pub(super) term: u64,
-    applied_state: Standing,
+    applied_state: AppliedState,
     random: Random,
     /// The unique number that the application wrote last.
     pub(super) version: u64,
@@ -44,7 +44,7 @@ pub(super) struct DiskImage {
     pub(super) cluster: String,
     bytes: Vec<u8>,
     /// The term, the applied state and the version.
-    at: (u64, Standing, u64),
+    at: (u64, AppliedState, u64),
 }
 
 impl SimulatedCluster {
@@ -55,7 +55,7 @@ impl SimulatedCluster {
         model: Arc<Mutex<DescentModel>>,
         restored: Option<(&Path, &Lineage, Vec<StateKey>)>,
     ) -> Self {
-        let (mut applied_state, random) = (Standing::default(), Random::new(seed));
+        let (mut applied_state, random) = (AppliedState::default(), Random::new(seed));
         applied_state.set_membership(r#"{"members":[]}"#);
         let replaced = Vec::new();
         let mut site = Self {
@@ -127,7 +127,8 @@ impl SimulatedCluster {
     }
 
     fn tag(&self) -> String {
-        let Standing { changed: EntryId { term, index }, changed_seed, .. } = self.applied_state;
+        let AppliedState { changed: EntryId { term, index }, changed_seed, .. } =
+            self.applied_state;
         format!("{}-{term}-{index}.{changed_seed:016x}", self.cluster)
     }
 }
@@ -191,7 +192,7 @@ impl BackupHost for SimulatedNode {
                 .and_then(|open| open.pin(at, &OpenSnapshots::new(limits)));
             let snapshot = pinned.map_err(|fault| BackupError::Node(fault.to_string()))?;
             Ok(BackupSource::Snapshot(Content {
-                snapshot: snapshot.with_standing(site.applied_state.clone()),
+                snapshot: snapshot.with_applied_state(site.applied_state.clone()),
                 tag: site.tag(),
             }))
         })

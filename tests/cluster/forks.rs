@@ -195,8 +195,8 @@ fn a_lost_lock_is_reported() {
     assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "locks or members"]);
 }
 
-/// Restores node 1 from an image taken when it was the only voter. Node 1 writes the row `new` before
-/// node 2, which has the later row `paid`, stops it. Node 3 also has `paid`, but is stopped.
+/// Restores node 1 from an image taken when it was the only voter. Node 1 writes the row `new`
+/// before node 2, which has the later row `paid`, stops it. Node 3 also has `paid`, but is stopped.
 fn restore_former_sole_voter() -> Cluster {
     let mut cluster = start(Plan::default());
     ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["demote", id]));
@@ -355,7 +355,7 @@ fn a_database_on_another_page_chain_is_saved_before_its_repair() {
     cluster.node_mut(diverged).terminate();
     let dir = cluster.node(diverged).directory().join("db");
     let mut mark = Mark::read(&dir).unwrap();
-    mark.standing.chain = mark.standing.chain.map(|chain| !chain);
+    mark.applied_state.chain = mark.applied_state.chain.map(|chain| !chain);
     mark.write(&dir).unwrap();
     insert(&cluster, &cluster.others(diverged), "new");
     cluster.spawn(diverged);

@@ -59,9 +59,9 @@ fn a_copy_opens_after_loads_vacuums_crashes_and_partial_checkpoints() {
                 home = crashed;
             }
             7 => {
-                let (file, standing) = (home.path().join("load"), node.applied_state());
+                let (file, applied_state) = (home.path().join("load"), node.applied_state());
                 node.writer.execute("VACUUM INTO ?1", [file.to_str()]).unwrap();
-                replace::replace(&mut node.marked, None, &file, standing).unwrap();
+                replace::replace(&mut node.marked, None, &file, applied_state).unwrap();
                 fs::remove_file(file).unwrap();
                 (reader, node) = (None, Node::start(home.path()));
                 assert_only_intact_copies_open(home.path(), "a load");

@@ -131,9 +131,9 @@ fn a_checkpoint_that_waits_for_readers_lets_the_wal_restart() {
             drop(reader);
         })
         .unwrap();
-    let standing = node.applied_state();
+    let applied_state = node.applied_state();
     let timeout = Duration::from_secs(20);
-    let checkpoint = node.marked.checkpoint(&mut node.writer, &standing, timeout).unwrap();
+    let checkpoint = node.marked.checkpoint(&mut node.writer, &applied_state, timeout).unwrap();
     reader_thread.join().unwrap();
     assert!(checkpoint.complete, "it waited for the reader");
     let before = checkpoint.frames;

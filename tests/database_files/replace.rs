@@ -50,8 +50,8 @@ fn the_new_database_is_used_and_the_old_one_is_kept_for_undo() {
         let old = node.checkpoint();
         let file = create_upload(uploads.path(), round * 10);
         node.index += 1;
-        let standing = node.applied_state();
-        let path = replace::replace(&mut node.marked, Some(&old), &file, standing).unwrap();
+        let applied_state = node.applied_state();
+        let path = replace::replace(&mut node.marked, Some(&old), &file, applied_state).unwrap();
         assert!(file.exists(), "the body is the caller's to remove");
         node.writer = open_writer(&path);
         assert_eq!(query(&node.writer, "PRAGMA journal_mode"), ["text wal"]);
@@ -96,8 +96,8 @@ fn the_checkpoint_record_decides_which_database_survives_a_crash() {
         assert!(!crashed.path().join("database-2.sqlite").exists(), "leftovers are swept");
     }
     node.index += 1;
-    let standing = node.applied_state();
-    replace::replace(&mut node.marked, Some(&old), &file, standing).unwrap();
+    let applied_state = node.applied_state();
+    replace::replace(&mut node.marked, Some(&old), &file, applied_state).unwrap();
     let crashed = crash_image(home.path());
     assert_eq!(recover_and_select(crashed.path()), ["Integer(2)"]);
     // Crash after writing the checkpoint record but before removing the old files.
@@ -121,8 +121,8 @@ fn readers_finish_on_the_old_database() {
     assert!(!old.complete, "a reader is in the way");
     let file = create_upload(uploads.path(), 2);
     node.index += 1;
-    let standing = node.applied_state();
-    let path = replace::replace(&mut node.marked, Some(&old), &file, standing).unwrap();
+    let applied_state = node.applied_state();
+    let path = replace::replace(&mut node.marked, Some(&old), &file, applied_state).unwrap();
     node.writer = open_writer(&path);
     node.apply("UPDATE t SET a = 3");
     assert_eq!(query(&reader, "SELECT a FROM t"), ["Integer(1)"]);
@@ -145,13 +145,14 @@ fn a_file_that_is_not_a_database_changes_nothing() {
     let old = node.checkpoint();
     let file = uploads.path().join("body");
     fs::write(&file, [9; 8192]).unwrap();
-    let standing = node.applied_state();
+    let applied_state = node.applied_state();
     let error =
-        replace::replace(&mut node.marked, Some(&old), &file, standing.clone()).unwrap_err();
+        replace::replace(&mut node.marked, Some(&old), &file, applied_state.clone()).unwrap_err();
     assert!(matches!(error, ReplaceError::Unusable(_)), "{error}");
     assert!(file.exists(), "the body is still there");
     let missing = uploads.path().join("none");
-    let error = replace::replace(&mut node.marked, Some(&old), &missing, standing).unwrap_err();
+    let error =
+        replace::replace(&mut node.marked, Some(&old), &missing, applied_state).unwrap_err();
     assert!(matches!(error, ReplaceError::Files(_)), "{error}");
     node.apply("UPDATE t SET a = 4");
     node.checkpoint();

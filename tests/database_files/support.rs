@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorlite::engine::export::snapshot::{self, Limits, OpenSnapshots, Snapshot};
 use quorlite::engine::files::checkpoint::{Checkpoint, Marked};
-use quorlite::engine::files::mark::Standing;
+use quorlite::engine::files::mark::AppliedState;
 use quorlite::engine::files::recovery;
 use quorlite::replication::raft::EntryId;
 use rusqlite::Connection;
@@ -39,7 +39,7 @@ impl Node {
     pub(crate) fn start(dir: &Path) -> Self {
         let marked = recovery::recover(dir).expect("the folder is good");
         let writer = open_writer(&marked.database());
-        let index = marked.mark().standing.applied.index;
+        let index = marked.mark().applied_state.applied.index;
         Self { marked, writer, index }
     }
 
@@ -47,11 +47,11 @@ impl Node {
         EntryId { term: 1, index: self.index }
     }
 
-    pub(crate) fn applied_state(&self) -> Standing {
-        Standing {
+    pub(crate) fn applied_state(&self) -> AppliedState {
+        AppliedState {
             applied: self.last_applied(),
             changed: self.last_applied(),
-            ..Standing::default()
+            ..AppliedState::default()
         }
     }
 
@@ -62,9 +62,9 @@ impl Node {
     }
 
     pub(crate) fn checkpoint(&mut self) -> Checkpoint {
-        let standing = self.applied_state();
+        let applied_state = self.applied_state();
         self.marked
-            .checkpoint(&mut self.writer, &standing, Duration::ZERO)
+            .checkpoint(&mut self.writer, &applied_state, Duration::ZERO)
             .expect("nothing is in the way")
     }
 

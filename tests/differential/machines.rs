@@ -79,7 +79,7 @@ impl Subject for Machines {
             machine.replace(next_entry_id(machine, 1), Stamp::default(), &path).unwrap().unwrap();
             fs::remove_file(&path).unwrap();
         }
-        if self.machines[0].standing().settings.foreign_keys {
+        if self.machines[0].applied_state().settings.foreign_keys {
             self.set_foreign_keys(false);
         }
     }

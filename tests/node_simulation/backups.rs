@@ -67,7 +67,8 @@ impl World {
                 let pinned = pinning.recv().expect("it is there");
                 let snapshot = pinned.expect("a snapshot can be pinned");
                 self.backs_up_at += snapshot.bytes() / BYTES_PER_MILLISECOND;
-                let (index, pages) = (snapshot.standing().applied.index, Box::new(open(snapshot)));
+                let (index, pages) =
+                    (snapshot.applied_state().applied.index, Box::new(open(snapshot)));
                 Some(BackupState::Open {
                     index,
                     pages,

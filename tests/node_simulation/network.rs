@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::os::lock;
-use crate::replication::raft::{Append, EntryId, HistoryTag, Index, Message, NodeId, Term};
+use crate::replication::raft::{Append, EntryId, Index, Message, NodeId, ProvenanceTag, Term};
 use crate::replication::storage::Entry;
 use crate::replication::transport::{Outbound, PeerStatus};
 
 /// An outgoing item, which a link thread would send in a real node.
 pub(super) enum OutboxItem {
-    Message(Message, Index, Option<HistoryTag>),
-    Append(Append, Vec<Entry>, Index, Option<HistoryTag>),
-    FullSnapshot(Term, Option<HistoryTag>),
+    Message(Message, Index, Option<ProvenanceTag>),
+    Append(Append, Vec<Entry>, Index, Option<ProvenanceTag>),
+    FullSnapshot(Term, Option<ProvenanceTag>),
     Body(String),
     Probe,
 }
@@ -58,7 +58,7 @@ impl Outbound for SimulatedLinks {
         outbox.appends_out.retain(is_peer);
     }
 
-    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: HistoryTag) {
+    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: ProvenanceTag) {
         self.queue_item(to, OutboxItem::Message(message, membership_index, Some(tag)));
     }
 
@@ -67,7 +67,7 @@ impl Outbound for SimulatedLinks {
         append: Append,
         recent: Vec<Entry>,
         membership_index: Index,
-        tag: HistoryTag,
+        tag: ProvenanceTag,
     ) -> bool {
         let to = append.to.clone();
         let is_free = lock(&self.0).appends_out.insert(to.clone());
@@ -77,7 +77,7 @@ impl Outbound for SimulatedLinks {
         is_free
     }
 
-    fn snapshot(&self, to: &NodeId, term: Term, _: Index, tag: HistoryTag) {
+    fn snapshot(&self, to: &NodeId, term: Term, _: Index, tag: ProvenanceTag) {
         lock(&self.0).waiting.retain(|(peer, queue_item)| {
             peer != to || !matches!(queue_item, OutboxItem::FullSnapshot(..))
         });
@@ -141,7 +141,7 @@ pub(super) struct Endpoint {
 #[derive(Clone)]
 pub(super) struct FullSnapshot {
     pub(super) term: Term,
-    pub(super) tag: Option<HistoryTag>,
+    pub(super) tag: Option<ProvenanceTag>,
     pub(super) last: EntryId,
     pub(super) membership: String,
     pub(super) settings: Vec<u8>,
@@ -151,12 +151,12 @@ pub(super) struct FullSnapshot {
 /// The payload of a message.
 #[derive(Clone)]
 pub(super) enum Packet {
-    Message(Message, Index, Option<HistoryTag>),
+    Message(Message, Index, Option<ProvenanceTag>),
     Append {
         append: Append,
         entries: Vec<Entry>,
         membership_index: Index,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
     },
     FullSnapshot(FullSnapshot),
     Body {
@@ -167,7 +167,7 @@ pub(super) enum Packet {
     },
     /// Completes a message or append request, with or without a response.
     Answer {
-        message: Option<(Message, Option<HistoryTag>)>,
+        message: Option<(Message, Option<ProvenanceTag>)>,
         is_append: bool,
     },
     BodyHeld(String),

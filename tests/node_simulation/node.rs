@@ -31,7 +31,7 @@ use crate::node::peer_requests::PeerInbox;
 use crate::node::settings::{ClusterSettings, Settings};
 use crate::node::start::{NodeParts, TransportParts, assemble};
 use crate::node::{DiskLimits, ScrubSettings, StartError};
-use crate::replication::raft::{HistoryTag, NodeId, Term};
+use crate::replication::raft::{NodeId, ProvenanceTag, Term};
 use crate::replication::storage::Reader;
 use crate::replication::storage::watermark::StoredWatermark;
 use crate::replication::transport::{APPEND_BYTES_MAX, BodySource, gather};
@@ -64,7 +64,7 @@ pub(super) struct RunningNode {
     pub(super) background: Background,
     pub(super) waiting_peers: Vec<WaitingPeer>,
     /// Snapshots requested from the writer, with their recipients.
-    snapshots: Vec<(NodeId, (Term, Option<HistoryTag>), PendingSnapshot)>,
+    snapshots: Vec<(NodeId, (Term, Option<ProvenanceTag>), PendingSnapshot)>,
     pub(super) backup: Option<BackupState>,
     pub(super) next_tick: u64,
     /// The writer is running a statement or waiting for the disk until this time.
@@ -328,7 +328,7 @@ impl RunningNode {
                 continue;
             };
             let snapshot = pinned.expect("a snapshot can be pinned");
-            let applied_state = snapshot.standing().clone();
+            let applied_state = snapshot.applied_state().clone();
             let packet = Packet::FullSnapshot(FullSnapshot {
                 term,
                 tag,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::super::configuration::Configuration;
-use super::super::history::{History, LeadershipId, NO_ID};
+use super::super::history::{LeadershipId, Leaderships, NO_ID};
 use super::super::message::Content;
 use super::super::types::{EntryId, Term};
 use super::ancestry::Serial;
@@ -63,7 +63,7 @@ pub(super) struct Machine {
     pub(super) digest: u64,
     /// The configuration at the applied index.
     pub(super) configuration: Configuration,
-    pub(super) history: History,
+    pub(super) history: Leaderships,
     /// The serial number of the applied entry.
     pub(super) serial: Serial,
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::super::message::{Message, Payload};
-use super::super::provenance::HistoryTag;
+use super::super::provenance::ProvenanceTag;
 use super::super::types::NodeId;
 use super::ancestry::SenderLog;
 use super::machine::{Entry, Machine};
@@ -21,7 +21,7 @@ pub(super) enum Packet {
 #[derive(Clone, Debug)]
 pub(super) struct Envelope {
     pub(super) message: Message,
-    pub(super) tag: HistoryTag,
+    pub(super) tag: ProvenanceTag,
     pub(super) entries: Vec<Entry>,
     pub(super) state: Option<Box<Machine>>,
     /// Only the invariants read this.

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorlite::common::http::{Count, Limits, Listener, Server};
 use quorlite::replication::raft::{
-    Append, Configuration, EntryId, EntryKind, HistoryTag, Index, Message, NodeId, Payload, Term,
+    Append, Configuration, EntryId, EntryKind, Index, Message, NodeId, Payload, ProvenanceTag, Term,
 };
 use quorlite::replication::storage::bodies::Bodies;
 use quorlite::replication::storage::{Entry, Log, Options, Reader};
 use quorlite::replication::transport::Outbound as _;
 use quorlite::replication::transport::{
-    BodySource, Events, Inbound, Inbox, Known, Links, Own, ReceivedSnapshot, ReplySlot, Secret,
-    SnapshotSource, SnapshotStream,
+    BodySource, Events, Inbound, Inbox, Known, Links, LocalNode, ReceivedSnapshot, ReplySlot,
+    Secret, SnapshotSource, SnapshotStream,
 };
 use tempfile::TempDir;
 
@@ -101,7 +101,7 @@ impl RecordingNode {
 }
 
 impl Events for RecordingNode {
-    fn received(&self, from: &NodeId, message: Message, _: Option<HistoryTag>) {
+    fn received(&self, from: &NodeId, message: Message, _: Option<ProvenanceTag>) {
         self.record(RecordedEvent::Answer(from.clone(), message));
     }
     fn append_ended(&self, to: &NodeId) {
@@ -137,7 +137,7 @@ impl Inbox for RecordingNode {
         from: NodeId,
         message: Message,
         entries: Vec<Entry>,
-        _: Option<HistoryTag>,
+        _: Option<ProvenanceTag>,
         reply: ReplySlot,
     ) {
         self.answer(&reply, &message);
@@ -164,7 +164,7 @@ impl Inbox for RecordingNode {
         from: NodeId,
         term: Term,
         snapshot: ReceivedSnapshot,
-        _: Option<HistoryTag>,
+        _: Option<ProvenanceTag>,
         reply: ReplySlot,
     ) {
         let payload = Payload::Appended { matched: snapshot.last.index, round: 0 };
@@ -212,7 +212,7 @@ impl BodySource for RecordingNode {
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: String,
-    pub(crate) identity: Arc<Own>,
+    pub(crate) identity: Arc<LocalNode>,
     pub(crate) recorder: Arc<RecordingNode>,
     pub(crate) links: Links,
     pub(crate) log: Log,
@@ -244,7 +244,7 @@ impl Node {
             records_only_answers: AtomicBool::new(false),
         });
         let secret = secret.map(|secret| Secret::new(secret.as_bytes()));
-        let identity = Arc::new(Own::new(id.to_owned(), secret));
+        let identity = Arc::new(LocalNode::new(id.to_owned(), secret));
         identity.set_cluster(cluster);
         let links = links(&identity, log.reader(), &recorder);
         let address = format!("127.0.0.1:{}", crate::support::ports::free_port());
@@ -352,7 +352,7 @@ impl Node {
     }
 }
 
-fn links(identity: &Arc<Own>, log: Reader, recorder: &Arc<RecordingNode>) -> Links {
+fn links(identity: &Arc<LocalNode>, log: Reader, recorder: &Arc<RecordingNode>) -> Links {
     let (source, bodies): (Arc<dyn SnapshotSource>, Arc<dyn BodySource>) =
         (Arc::<RecordingNode>::clone(recorder), Arc::<RecordingNode>::clone(recorder));
     Links::new(Arc::clone(identity), log, source, bodies, Arc::<RecordingNode>::clone(recorder))
@@ -360,7 +360,7 @@ fn links(identity: &Arc<Own>, log: Reader, recorder: &Arc<RecordingNode>) -> Lin
 
 fn serve(
     address: &str,
-    identity: &Arc<Own>,
+    identity: &Arc<LocalNode>,
     log: Reader,
     recorder: &Arc<RecordingNode>,
 ) -> io::Result<(Server, String)> {
@@ -372,8 +372,8 @@ fn serve(
 }
 
 /// The history tag of every message in these tests.
-pub(crate) fn tag() -> HistoryTag {
-    HistoryTag::default()
+pub(crate) fn tag() -> ProvenanceTag {
+    ProvenanceTag::default()
 }
 
 pub(crate) fn heartbeat(round: u64) -> Message {

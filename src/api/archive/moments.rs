@@ -96,7 +96,7 @@ pub(in crate::api) fn read(
     call: &RouteCall<'_, '_>,
     (state, mut job): (OpenState, MemoryJob),
     Submission { statements, held, .. }: Submission,
-    form: ResultOptions,
+    result_options: ResultOptions,
 ) -> RouteResult {
     let limits = call.api.limits();
     let options = QueryOptions {
@@ -114,7 +114,7 @@ pub(in crate::api) fn read(
         reading,
         statements: statements.into(),
         work: None,
-        form,
+        options: result_options,
         started,
         shows_index: false,
     };
@@ -122,5 +122,5 @@ pub(in crate::api) fn read(
         let _until_the_last_row = (readers, held);
         job.run(|| responder.run(outlet, None, drop))
     }));
-    Ok(attach_state(call, call.served(form.with_content_type(reply)), state))
+    Ok(attach_state(call, call.served(result_options.with_content_type(reply)), state))
 }

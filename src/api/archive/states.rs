@@ -51,13 +51,14 @@ pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Responds as `/db/query` would have in the requested state.
 pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let (form, body) = (ResultOptions::new(SqlEndpoint::Query, call.params), call.body()?);
+    let (result_options, body) =
+        (ResultOptions::new(SqlEndpoint::Query, call.params), call.body()?);
     let submission = call.parse(body, body::BodyFormat::JsonOrText)?;
-    call.check_pragmas(&submission.statements, form)?;
+    call.check_pragmas(&submission.statements, result_options)?;
     call.forward_unless_leader(ForwardBody::AsJson(&submission.payload), ForwardKind::Backup)?;
     let opened = moments::open_locally(call)?;
     check_state_tag(call, &opened.0)?;
-    moments::read(call, opened, submission, form)
+    moments::read(call, opened, submission, result_options)
 }
 
 /// Replaces the live database with the requested state. The state is loaded like an uploaded file,

@@ -78,8 +78,8 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Builds the response to an upload that was not run.
 fn refusal(call: &RouteCall<'_, '_>, error: &str) -> Reply {
-    let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
-    Reply { status: 400, ..call.without_results(error, form) }
+    let result_options = ResultOptions::new(SqlEndpoint::Execute, call.params);
+    Reply { status: 400, ..call.without_results(error, result_options) }
 }
 
 /// Whether the upload had no data or statements. Such an upload gets no log entry.
@@ -98,8 +98,9 @@ pub(in crate::api) fn load_reply(
         seconds: started.elapsed().as_secs_f64(),
         ..ResponseEnvelope::default()
     };
-    let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
-    let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
+    let result_options = ResultOptions::new(SqlEndpoint::Execute, call.params);
+    let reply =
+        call.served(reply::bytes(results::encode(&answer.outcomes, envelope, result_options)));
     match error_of(answer) {
         None => with_foreign_key_warning(call, reply),
         Some(HAS_TABLES) => Reply { status: 409, ..reply }.with_code(ErrorCode::HasTables),

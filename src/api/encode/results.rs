@@ -131,9 +131,9 @@ const CAPACITY: usize = 256;
 pub(in crate::api) fn encode(
     outcomes: &[Outcome],
     envelope: ResponseEnvelope<'_>,
-    form: ResultOptions,
+    options: ResultOptions,
 ) -> Vec<u8> {
-    encode_with_texts(outcomes, &StoredTexts::new(), envelope, form)
+    encode_with_texts(outcomes, &StoredTexts::new(), envelope, options)
 }
 
 /// Like `encode`, with the raw bytes of some text values in `texts`. If `texts` is not empty, there
@@ -142,13 +142,13 @@ pub(in crate::api) fn encode_with_texts(
     outcomes: &[Outcome],
     texts: &StoredTexts,
     envelope: ResponseEnvelope<'_>,
-    form: ResultOptions,
+    options: ResultOptions,
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(CAPACITY);
     out.extend(HEAD);
-    push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, texts, form));
-    push_envelope(&mut out, envelope, form);
-    if form.pretty { indent(&out) } else { out }
+    push_array(&mut out, outcomes, |out, outcome| push_buffered(out, outcome, texts, options));
+    push_envelope(&mut out, envelope, options);
+    if options.pretty { indent(&out) } else { out }
 }
 
 /// The start of a response, up to the results array.
@@ -158,13 +158,13 @@ pub(in crate::api) const HEAD: &[u8] = b"{\"results\":";
 pub(in crate::api) fn push_envelope(
     out: &mut Vec<u8>,
     envelope: ResponseEnvelope<'_>,
-    form: ResultOptions,
+    options: ResultOptions,
 ) {
     if let Some(error) = envelope.error {
         out.extend(b",\"error\":");
         push_string(out, error);
     }
-    if form.timings {
+    if options.timings {
         out.extend(b",\"time\":");
         push_double(out, envelope.seconds);
     }
@@ -180,16 +180,21 @@ pub(in crate::api) fn push_envelope(
 }
 
 /// Appends an outcome whose rows are in memory.
-fn push_buffered(out: &mut Vec<u8>, outcome: &Outcome, texts: &StoredTexts, form: ResultOptions) {
+fn push_buffered(
+    out: &mut Vec<u8>,
+    outcome: &Outcome,
+    texts: &StoredTexts,
+    options: ResultOptions,
+) {
     out.push(b'{');
     let StatementResult::Rows(rows) = &outcome.result else {
-        return push_outcome(out, None, outcome, form);
+        return push_outcome(out, None, outcome, options);
     };
-    let mut table = ResultSetEncoder::new(rows.heading(), form);
+    let mut table = ResultSetEncoder::new(rows.heading(), options);
     for (number, row) in rows.values.chunks_exact(rows.columns.len().max(1)).enumerate() {
         table.push_row(out, &RowWithTexts { row, first: number * row.len(), texts });
     }
-    push_outcome(out, Some(table), outcome, form);
+    push_outcome(out, Some(table), outcome, options);
 }
 
 /// Completes a statement's open result object. `table` is the encoder that has written the
@@ -198,9 +203,10 @@ pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
     table: Option<ResultSetEncoder>,
     Outcome { result, seconds, code }: &Outcome<R>,
-    form: ResultOptions,
+    options: ResultOptions,
 ) {
-    let shows_no_rows = table.is_none() && form.endpoint == SqlEndpoint::Query && form.associative;
+    let shows_no_rows =
+        table.is_none() && options.endpoint == SqlEndpoint::Query && options.associative;
     if let Some(table) = table {
         table.push_end(out);
     }
@@ -214,21 +220,21 @@ pub(in crate::api) fn push_outcome<R>(
             out.extend(if shows_no_rows { &br#""rows":[],"error":"#[..] } else { br#""error":"# });
             push_string(out, error);
             out.push(b',');
-            if form.codes
+            if options.codes
                 && let Some(code) = *code
             {
                 push_code(out, codes::name(code), error);
             }
         }
     }
-    if form.timings
+    if options.timings
         && let Some(seconds) = *seconds
     {
         out.extend(b"\"time\":");
         push_double(out, seconds);
         out.push(b',');
     }
-    if form.associative && !shows_no_rows && matches!(result, StatementResult::Written { .. }) {
+    if options.associative && !shows_no_rows && matches!(result, StatementResult::Written { .. }) {
         out.extend(b"\"rows\":null,");
     }
     // Every field ends with a comma, so drop the last one.
@@ -328,9 +334,10 @@ mod tests {
         text: None,
     };
 
-    fn text(result: StatementResult, seconds: Option<f64>, form: ResultOptions) -> String {
+    fn text(result: StatementResult, seconds: Option<f64>, options: ResultOptions) -> String {
         let outcomes = [Outcome::new(result, seconds)];
-        let all = String::from_utf8(encode(&outcomes, ResponseEnvelope::default(), form)).unwrap();
+        let all =
+            String::from_utf8(encode(&outcomes, ResponseEnvelope::default(), options)).unwrap();
         let inner = all.strip_prefix("{\"results\":[").unwrap();
         inner.split_once("],\"time\":0}").map_or_else(
             || inner.strip_suffix("]}").unwrap().to_owned(),
@@ -360,7 +367,7 @@ mod tests {
         let timed = ResultOptions { timings: true, ..PLAIN };
         let objects = ResultOptions { associative: true, ..PLAIN };
         let query = ResultOptions { endpoint: SqlEndpoint::Query, associative: true, ..PLAIN };
-        for (result, form, expected) in [
+        for (result, options, expected) in [
             (written(0, 0), PLAIN, "{}"),
             (written(-3, 2), PLAIN, r#"{"last_insert_id":-3,"rows_affected":2}"#),
             (written(0, 2), timed, r#"{"rows_affected":2,"time":0.5}"#),
@@ -371,7 +378,7 @@ mod tests {
             (failed(), query, r#"{"rows":[],"error":"near \"x\""}"#),
             (written(0, 0), query, r#"{"types":{},"rows":[]}"#),
         ] {
-            assert_eq!(text(result, Some(0.5), form), expected);
+            assert_eq!(text(result, Some(0.5), options), expected);
         }
         assert_eq!(text(failed(), None, timed), r#"{"error":"near \"x\""}"#);
     }
@@ -439,10 +446,10 @@ mod tests {
             sequence_number: Some(3),
             raft_index: 9,
         };
-        let form = ResultOptions { timings: true, ..PLAIN };
+        let options = ResultOptions { timings: true, ..PLAIN };
         let expected =
             r#"{"results":[],"error":"stale read","time":0.25,"sequence_number":3,"raft_index":9}"#;
-        assert_eq!(String::from_utf8(encode(&[], envelope, form)).unwrap(), expected);
+        assert_eq!(String::from_utf8(encode(&[], envelope, options)).unwrap(), expected);
         let pretty =
             encode(&[], ResponseEnvelope::default(), ResultOptions { pretty: true, ..PLAIN });
         assert_eq!(pretty, b"{\n    \"results\": []\n}");

@@ -43,7 +43,7 @@ pub(in crate::api) struct QueryResponder {
     /// The registration in the node's list of running work. `None` if the request as a whole is
     /// already registered.
     pub(in crate::api) work: Option<ListedWork>,
-    pub(in crate::api) form: ResultOptions,
+    pub(in crate::api) options: ResultOptions,
     pub(in crate::api) started: Instant,
     /// Whether the client asked for `raft_index`.
     pub(in crate::api) shows_index: bool,
@@ -66,7 +66,7 @@ impl QueryResponder {
         tag: Option<&mut ResultEtag>,
         count: impl FnOnce(OutcomeCounts),
     ) -> io::Result<Vec<u8>> {
-        let Self { reading, statements, form, started, shows_index, work: _work } = self;
+        let Self { reading, statements, options, started, shows_index, work: _work } = self;
         running::with_current(|work| {
             work.facts().sql = WorkSql::Queries(Arc::downgrade(&statements));
         });
@@ -75,13 +75,13 @@ impl QueryResponder {
             Some(tag) => reading.run(&statements, &mut EtagReceiver(tag, receiver)),
             None => reading.run(&statements, receiver),
         };
-        if let Some(text) = form.text {
-            let mut text_encoder = TextEncoder::new(outlet, text, form);
+        if let Some(text) = options.text {
+            let mut text_encoder = TextEncoder::new(outlet, text, options);
             let result = run(&mut text_encoder);
             count(text_encoder.counted);
             return text_encoder.finish(result);
         }
-        let mut encoder = JsonEncoder::new(outlet, form);
+        let mut encoder = JsonEncoder::new(outlet, options);
         let result = run(&mut encoder);
         count(encoder.counted);
         let seconds = started.elapsed().as_secs_f64();
@@ -98,10 +98,10 @@ pub(in crate::api) fn send_buffered(
     outlet: &mut Outlet<'_>,
     outcomes: Vec<Outcome>,
     envelope: ResponseEnvelope<'_>,
-    form: ResultOptions,
+    options: ResultOptions,
 ) -> io::Result<Vec<u8>> {
     // The caller has seen all errors, and has set the status.
-    let mut encoder = JsonEncoder::new(outlet, ResultOptions { fails: false, ..form });
+    let mut encoder = JsonEncoder::new(outlet, ResultOptions { fails: false, ..options });
     for Outcome { result, seconds, code } in outcomes {
         let result = result.map_rows(|Rows { columns: names, declared, untyped, values }| {
             let rows = values.chunks_exact(names.len().max(1));
@@ -121,7 +121,7 @@ pub(in crate::api) fn send_buffered(
 /// A response being encoded.
 struct JsonEncoder<'o> {
     outlet: &'o mut dyn ResponseSink,
-    form: ResultOptions,
+    options: ResultOptions,
     /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
     indenter: Indenter,
@@ -141,13 +141,13 @@ struct JsonEncoder<'o> {
 }
 
 impl<'o> JsonEncoder<'o> {
-    fn new(outlet: &'o mut dyn ResponseSink, form: ResultOptions) -> Self {
+    fn new(outlet: &'o mut dyn ResponseSink, options: ResultOptions) -> Self {
         let mut buffer = Vec::with_capacity(CAPACITY);
         buffer.extend(HEAD);
         buffer.push(b'[');
         Self {
             outlet,
-            form,
+            options,
             statement_at: Some(buffer.len()),
             buffer,
             indenter: Indenter::default(),
@@ -164,7 +164,7 @@ impl<'o> JsonEncoder<'o> {
     fn record_failure(&mut self, status: u16, error: &str) {
         self.outlet.set_status(status);
         self.has_error_status |= !self.outlet.has_begun();
-        if self.form.fails && !self.has_error_status {
+        if self.options.fails && !self.has_error_status {
             self.late_error.get_or_insert_with(|| error.to_owned());
         }
     }
@@ -186,8 +186,8 @@ impl<'o> JsonEncoder<'o> {
             return Err(io::Error::other(error));
         }
         self.buffer.push(b']');
-        push_envelope(&mut self.buffer, envelope, self.form);
-        if !self.form.pretty {
+        push_envelope(&mut self.buffer, envelope, self.options);
+        if !self.options.pretty {
             return Ok(self.buffer);
         }
         let mut indented = Vec::with_capacity(self.buffer.len() * 2);
@@ -200,24 +200,24 @@ impl<'o> JsonEncoder<'o> {
         if self.is_lost {
             return Err(ErrorKind::ConnectionAborted.into());
         }
-        let (status, error) = ApiError::from(error).into_read_failure(self.form.fails);
+        let (status, error) = ApiError::from(error).into_read_failure(self.options.fails);
         self.record_failure(status, &error);
         let envelope = ResponseEnvelope { error: Some(&error), ..ResponseEnvelope::default() };
         if !self.outlet.has_begun() {
-            return Ok(results::encode(&[], envelope, self.form));
+            return Ok(results::encode(&[], envelope, self.options));
         }
         if let Some(start) = self.statement_at {
             self.buffer.truncate(start);
         } else {
             let cut = Outcome::<()>::new(StatementResult::Failed(error.clone()), None);
-            push_outcome(&mut self.buffer, self.table.take(), &cut, self.form);
+            push_outcome(&mut self.buffer, self.table.take(), &cut, self.options);
         }
         self.finish(envelope)
     }
 
     /// Sends and empties `part`. Once the client is lost, only empties it.
     fn send_part(&mut self, part: &mut Vec<u8>, is_wanted: &dyn Fn() -> bool) {
-        if self.form.pretty {
+        if self.options.pretty {
             let mut indented = Vec::new();
             for chunk in part.chunks(INDENT_CHUNK_BYTES) {
                 indented.clear();
@@ -236,7 +236,7 @@ impl<'o> JsonEncoder<'o> {
 impl Receiver for JsonEncoder<'_> {
     fn columns(&mut self, columns: Columns) {
         self.open();
-        self.table = Some(ResultSetEncoder::new(columns, self.form));
+        self.table = Some(ResultSetEncoder::new(columns, self.options));
     }
 
     fn row(&mut self, row: &dyn Row) -> bool {
@@ -261,7 +261,7 @@ impl Receiver for JsonEncoder<'_> {
     fn end(&mut self, outcome: Outcome<()>) -> bool {
         if let StatementResult::Failed(error) = &outcome.result {
             self.counted.failures += 1;
-            if self.form.fails {
+            if self.options.fails {
                 self.record_failure(SQL_FAILED, error);
             }
             // The error replaces the rows, unless some were already sent.
@@ -273,7 +273,7 @@ impl Receiver for JsonEncoder<'_> {
         if self.table.is_none() {
             self.open();
         }
-        push_outcome(&mut self.buffer, self.table.take(), &outcome, self.form);
+        push_outcome(&mut self.buffer, self.table.take(), &outcome, self.options);
         self.counted.outcomes += 1;
         self.statement_at = Some(self.buffer.len());
         self.should_send()

@@ -19,7 +19,7 @@ pub(in crate::api) struct ResultSetEncoder {
     order: Vec<usize>,
     /// As in [`Columns`].
     untyped: Vec<usize>,
-    form: ResultOptions,
+    options: ResultOptions,
     has_rows: bool,
 }
 
@@ -34,20 +34,20 @@ struct OutputColumn {
 }
 
 impl ResultSetEncoder {
-    pub(in crate::api) fn new(columns: Columns, form: ResultOptions) -> Self {
-        let order = if form.associative { sorted_indexes(&columns.names) } else { Vec::new() };
+    pub(in crate::api) fn new(columns: Columns, options: ResultOptions) -> Self {
+        let order = if options.associative { sorted_indexes(&columns.names) } else { Vec::new() };
         let (untyped, columns) = (columns.untyped, columns.names.into_iter().zip(columns.declared));
         let column = |(name, declared): (String, String)| {
-            let key = if form.associative { key(&name) } else { Vec::new() };
+            let key = if options.associative { key(&name) } else { Vec::new() };
             let rendering = match rendering_for(&declared) {
-                _ if form.lossless => Rendering::Lossless,
-                _ if form.exact => Rendering::Exact,
-                Rendering::Boolean | Rendering::DateTime if form.stored => Rendering::Plain,
+                _ if options.lossless => Rendering::Lossless,
+                _ if options.exact => Rendering::Exact,
+                Rendering::Boolean | Rendering::DateTime if options.stored => Rendering::Plain,
                 other => other,
             };
-            OutputColumn { key, name, rendering, declared, blobs: form.blobs }
+            OutputColumn { key, name, rendering, declared, blobs: options.blobs }
         };
-        Self { columns: columns.map(column).collect(), order, untyped, form, has_rows: false }
+        Self { columns: columns.map(column).collect(), order, untyped, options, has_rows: false }
     }
 
     /// Appends a row, preceded by the heading if it is the first.
@@ -76,9 +76,9 @@ impl ResultSetEncoder {
         } else {
             self.has_rows = true;
             self.push_heading(out, Some(row));
-            out.extend(if self.form.associative { &b"\"rows\":["[..] } else { b"\"values\":[" });
+            out.extend(if self.options.associative { &b"\"rows\":["[..] } else { b"\"values\":[" });
         }
-        if self.form.associative {
+        if self.options.associative {
             return self.push_object(out, push);
         }
         push_array(out, self.columns.iter().enumerate(), |out, (at, column)| push(out, at, column));
@@ -106,7 +106,7 @@ impl ResultSetEncoder {
             return;
         }
         self.push_heading(out, None);
-        if self.form.associative {
+        if self.options.associative {
             out.extend(b"\"rows\":[],");
         }
     }
@@ -119,7 +119,7 @@ impl ResultSetEncoder {
             (Some(row), "") => storage_class(&row.cell(index)),
             (_, declared) => declared,
         };
-        if self.form.associative {
+        if self.options.associative {
             out.extend(b"\"types\":");
             self.push_object(out, |out, index, _| push_string(out, kind(index)));
         } else {
@@ -130,7 +130,7 @@ impl ResultSetEncoder {
         }
         out.push(b',');
         // rqlite ignores the parameter, so the client needs this confirmation.
-        if self.form.lossless {
+        if self.options.lossless {
             out.extend(b"\"lossless\":true,");
             if !self.untyped.is_empty() {
                 out.extend(b"\"untyped\":");

@@ -70,7 +70,7 @@ impl TextFormat {
 pub(super) struct TextEncoder<'s> {
     sink: &'s mut dyn ResponseSink,
     text: TextFormat,
-    form: ResultOptions,
+    options: ResultOptions,
     /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
     /// The number of columns of the current statement.
@@ -86,13 +86,13 @@ impl<'s> TextEncoder<'s> {
     pub(super) fn new(
         sink: &'s mut dyn ResponseSink,
         text: TextFormat,
-        form: ResultOptions,
+        options: ResultOptions,
     ) -> Self {
         let counted = OutcomeCounts::default();
         Self {
             sink,
             text,
-            form,
+            options,
             buffer: Vec::new(),
             width: 0,
             error: None,
@@ -118,7 +118,7 @@ impl<'s> TextEncoder<'s> {
 
     /// Appends a row. With `is_wanted`, a long row is sent in several chunks.
     fn push_row(&mut self, row: &dyn Row, is_wanted: Option<&dyn Fn() -> bool>) {
-        let (text, form, width) = (self.text, self.form, self.width);
+        let (text, options, width) = (self.text, self.options, self.width);
         let mut out = std::mem::take(&mut self.buffer);
         let spill = &mut |out: &mut Vec<u8>| {
             if let Some(is_wanted) = is_wanted
@@ -131,7 +131,7 @@ impl<'s> TextEncoder<'s> {
             if at > 0 {
                 out.push(text.separator());
             }
-            push_cell(&mut out, &row.cell(at), text, form, spill);
+            push_cell(&mut out, &row.cell(at), text, options, spill);
         }
         out.push(b'\n');
         self.buffer = out;
@@ -155,16 +155,16 @@ fn push_cell(
     out: &mut Vec<u8>,
     cell: &Cell<'_>,
     text: TextFormat,
-    form: ResultOptions,
+    options: ResultOptions,
     spill: Spill<'_>,
 ) {
-    let fields = text.fields(form.no_formulas);
+    let fields = text.fields(options.no_formulas);
     match cell {
         Cell::Null => out.extend(fields.null.as_bytes()),
         Cell::Integer(value) => push_integer(out, *value),
         Cell::Real(f64::INFINITY) => out.extend(b"Infinity"),
         Cell::Real(f64::NEG_INFINITY) => out.extend(b"-Infinity"),
-        Cell::Real(value) if form.exact || form.lossless => push_real(out, *value),
+        Cell::Real(value) if options.exact || options.lossless => push_real(out, *value),
         Cell::Real(value) => push_double(out, *value),
         Cell::Text(text) => fields.push_text(out, text.as_bytes(), ColumnKind::Text, spill),
         Cell::Blob(bytes) => {
@@ -189,7 +189,7 @@ impl Receiver for TextEncoder<'_> {
             if at > 0 {
                 self.buffer.push(self.text.separator());
             }
-            self.text.fields(self.form.no_formulas).push_name(&mut self.buffer, name);
+            self.text.fields(self.options.no_formulas).push_name(&mut self.buffer, name);
         }
         self.buffer.push(b'\n');
     }

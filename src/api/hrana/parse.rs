@@ -438,7 +438,8 @@ impl HranaResult {
     /// Returns the response body that `/db/query` would have for these rows with this query string.
     /// Returns `None` if either is malformed.
     pub(crate) fn into_response(self, query: &str) -> Option<Vec<u8>> {
-        let form = ResultOptions::new(results::SqlEndpoint::Query, &Params::parse(query).ok()?);
+        let result_options =
+            ResultOptions::new(results::SqlEndpoint::Query, &Params::parse(query).ok()?);
         let seconds = self.seconds();
         if self.rows.iter().any(|row| row.len() != self.cols.len()) {
             return None;
@@ -454,7 +455,12 @@ impl HranaResult {
             texts.insert(index, BASE64.decode(base64).ok()?);
         }
         let outcomes = [Outcome::new(result, seconds)];
-        Some(results::encode_with_texts(&outcomes, &texts, ResponseEnvelope::default(), form))
+        Some(results::encode_with_texts(
+            &outcomes,
+            &texts,
+            ResponseEnvelope::default(),
+            result_options,
+        ))
     }
 }
 

@@ -79,7 +79,7 @@ impl Api {
 pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     stats::add(Stat::QueuedExecutions, 1);
-    let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
+    let result_options = ResultOptions::new(SqlEndpoint::Execute, call.params);
     let waits = call.has(QueryFlag::Wait);
     let body = call.body()?;
     let is_empty = body.bytes.is_empty();
@@ -95,7 +95,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
         Err(bad) => return Ok(body::refuse(&bad)),
     };
-    call.check_pragmas(&submission.statements, form)?;
+    call.check_pragmas(&submission.statements, result_options)?;
     if let Some(reason) =
         call.node.monitor().wiped_member_error().or_else(|| call.node.stop_reason())
     {
@@ -116,10 +116,10 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     {
         return Ok(call.refer_to(&leader));
     }
-    untyped::choose_types_for_queue(call, &mut submission, form)?;
+    untyped::choose_types_for_queue(call, &mut submission, result_options)?;
     stats::add(Stat::QueuedStatementsIn, submission.statements.len() as u64);
     let undo_losses = || call.api.queue.shared.undo_losses.load(Ordering::Relaxed);
-    let (before, reply) = (undo_losses(), put(call, submission, form, started));
+    let (before, reply) = (undo_losses(), put(call, submission, result_options, started));
     if waits && undo_losses() > before {
         call.node.request().record_loss();
     }
@@ -130,7 +130,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
 fn put(
     call: &RouteCall<'_, '_>,
     submission: Submission,
-    form: ResultOptions,
+    result_options: ResultOptions,
     started: Instant,
 ) -> RouteResult {
     let credentials = call.request.header("Authorization").map(str::to_owned);
@@ -178,9 +178,9 @@ fn put(
         sequence_number: Some(number),
         ..ResponseEnvelope::default()
     };
-    let reply = reply::bytes(results::encode(&[], envelope, form));
+    let reply = reply::bytes(results::encode(&[], envelope, result_options));
     Ok(match unwritten {
-        Some(unwritten) => form.failed(unwritten.apply_to(reply)),
+        Some(unwritten) => result_options.failed(unwritten.apply_to(reply)),
         None => reply,
     })
 }

@@ -15,7 +15,7 @@ use crate::engine::history::REQUEST_SEPARATOR;
 use crate::engine::sql::lexer::{Kind, Tokens};
 use crate::engine::sql::scan::{contains, must_run_alone};
 use crate::replication::command::sender::{CALLER_IDS_BYTES_MAX, WriteSender};
-use crate::replication::command::{Asked, Statement, parse_statements};
+use crate::replication::command::{RecordedRequest, Statement, parse_statements};
 
 /// A request in the queue.
 pub(super) struct WriteQueueItem {
@@ -154,7 +154,7 @@ impl QueuedBatch {
         // beyond it. A batch with caller ids must therefore stay within that prefix.
         let keeps_caller_ids = !self.has_caller_id && item.caller_id.is_empty()
             || self.caller_ids.len() + item.caller_id.len() < CALLER_IDS_BYTES_MAX
-                && bytes <= Asked::JSON_BYTES_MAX as u64;
+                && bytes <= RecordedRequest::JSON_BYTES_MAX as u64;
         !(item.is_alone || self.is_alone)
             && keeps_caller_ids
             && item.credentials == self.credentials

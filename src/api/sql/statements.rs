@@ -79,10 +79,10 @@ pub(super) fn read_historical(call: &mut RouteCall<'_, '_>, mode: RequestMode) -
     }
     let here = RequestMode { level: Level::None, ..mode };
     let submission = submission(call, body::BodyFormat::JsonOrText, here)?;
-    call.check_pragmas(&submission.statements, mode.form)?;
+    call.check_pragmas(&submission.statements, mode.result_options)?;
     let node = if mode.level == Level::None { AnsweredBy::ThisNode } else { AnsweredBy::Leader };
     let opened = moments::open_or_forward(call, ForwardBody::AsJson(&submission.payload), node)?;
-    moments::read(call, opened, submission, mode.form)
+    moments::read(call, opened, submission, mode.result_options)
 }
 
 /// Runs a mix of reads and writes, which goes through the log if any statement writes.
@@ -104,7 +104,7 @@ pub(in crate::api) fn request(call: &mut RouteCall<'_, '_>) -> RouteResult {
     match is_read_only {
         Ok(true) => read(call, submission, mode),
         Ok(false) => write(call, submission, mode),
-        Err(error) => Ok(call.fail_results(error.into(), mode.form)),
+        Err(error) => Ok(call.fail_results(error.into(), mode.result_options)),
     }
 }
 
@@ -124,14 +124,14 @@ fn queue_timeout(params: &Params) -> Option<Duration> {
 /// A request's output options, consistency level and start time.
 #[derive(Clone, Copy)]
 pub(super) struct RequestMode {
-    pub(super) form: ResultOptions,
+    pub(super) result_options: ResultOptions,
     pub(super) level: Level,
     pub(super) started: Instant,
 }
 
 impl RequestMode {
-    pub(super) fn new(form: ResultOptions, level: Level) -> Self {
-        Self { form, level, started: Instant::now() }
+    pub(super) fn new(result_options: ResultOptions, level: Level) -> Self {
+        Self { result_options, level, started: Instant::now() }
     }
 }
 
@@ -142,31 +142,34 @@ type StartedRead = (QueryResponder, MemoryJob, u64);
 /// level is `Level::None`. `Err` holds the final response, which may be the leader's success.
 fn submission(
     call: &mut RouteCall<'_, '_>,
-    form: body::BodyFormat,
+    format: body::BodyFormat,
     mode: RequestMode,
 ) -> Result<Submission, Reply> {
     let body = if call.request.method == Method::Get { None } else { Some(call.body()?) };
     if mode.level != Level::None && !call.node.is_leader() {
         let sent = body.as_ref().map_or(&[][..], |body| &body.bytes);
-        call.forward_within_budget(sent, ForwardKind::Data(mode.form))?;
+        call.forward_within_budget(sent, ForwardKind::Data(mode.result_options))?;
     }
-    body.map_or_else(|| Ok(call.sql_in_query()), |body| call.parse(body, form))
+    body.map_or_else(|| Ok(call.sql_in_query()), |body| call.parse(body, format))
 }
 
 fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, mut payload, held } = submission;
-    call.check_pragmas(&statements, mode.form)?;
+    call.check_pragmas(&statements, mode.result_options)?;
     if statements.is_empty() {
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
     if mode.level == Level::None && !call.node.is_leader() {
-        call.forward_unless_leader(ForwardBody::AsJson(&payload), ForwardKind::Data(mode.form))?;
+        call.forward_unless_leader(
+            ForwardBody::AsJson(&payload),
+            ForwardKind::Data(mode.result_options),
+        )?;
     }
     let limits = call.api.limits();
     let mut batch = Batch {
         statements,
         transaction: call.has(QueryFlag::Transaction),
-        returns_rows: mode.form.endpoint == SqlEndpoint::Request,
+        returns_rows: mode.result_options.endpoint == SqlEndpoint::Request,
         qualify_columns: call.has(QueryFlag::QualifyColumns),
         instructions_max: shorter(call.params.db_timeout, limits.write_time_max)
             .map_or(0, instructions),
@@ -174,7 +177,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let wait_max = call.api.settings.apply_timeout;
     let user = writing_user(call);
     let key = keys::read_key(call.request, user.as_deref(), &batch, &payload);
-    untyped::choose_types(call, &mut batch.statements, &mut payload, mode.form)?;
+    untyped::choose_types(call, &mut batch.statements, &mut payload, mode.result_options)?;
     let json_bytes = payload.len();
     if let Some(sender) = recorded_sender(call, user) {
         sender.append_to(&mut payload);
@@ -182,12 +185,13 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let allowance =
         if call.has(QueryFlag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
     let begin_by = queue_timeout(call.params).and_then(|wait| Instant::now().checked_add(wait));
-    let turns_keys_on = request_state::turns_keys_on(mode.form.endpoint, &batch.statements);
+    let turns_keys_on =
+        request_state::turns_keys_on(mode.result_options.endpoint, &batch.statements);
     let client_options = Some(ClientOptions {
         new_foreign_keys: turns_keys_on.then_some(true),
         stops_on_error: call.has(QueryFlag::StopOnError),
     });
-    let terms = WriteOptions {
+    let write_options = WriteOptions {
         begin_by,
         client: Some((mode.started, call.gone())),
         key,
@@ -197,50 +201,47 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     };
     let write = || {
         let work = call.begin_write();
-        let answer = call.node.execute(batch, &payload, wait_max, allowance, &terms);
-        let caution = if terms.key.is_some() { OTHER_ATTEMPTS } else { "" };
+        let answer = call.node.execute(batch, &payload, wait_max, allowance, &write_options);
+        let caution = if write_options.key.is_some() { OTHER_ATTEMPTS } else { "" };
         work.finish().map_err(|reason| ProposeError::killed(reason + caution)).and(answer)
     };
     let answered = |answer| results(call, answer, held, mode);
-    Ok(
-        match (
-            stats::timed_write(write),
-            terms.key.and_then(|key| os::lock(&key.skip_reason).take()),
-        ) {
-            (Ok(answer), None) => answered(answer),
-            (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
-                answered(Answer { outcomes, ..answer }).with(keys::REPLAYED, "true")
-            }
-            (Ok(_), Some(skip_reason))
-            | (
-                Err(ProposeError::Refused(_) | ProposeError::RefusedBecause(..)),
-                Some(skip_reason @ (SkipReason::AnswerTooLarge | SkipReason::BadTable(_))),
-            ) => keys::refused(&skip_reason),
-            (Err(ProposeError::NotLeader), _) => {
-                call.retry_elsewhere(&payload[..json_bytes], mode.form)
-            }
-            (Err(error), _) => call.fail_results(error.into(), mode.form),
-        },
-    )
+    let written = stats::timed_write(write);
+    let skip_reason = write_options.key.and_then(|key| os::lock(&key.skip_reason).take());
+    Ok(match (written, skip_reason) {
+        (Ok(answer), None) => answered(answer),
+        (Ok(answer), Some(SkipReason::Repeat(outcomes))) => {
+            answered(Answer { outcomes, ..answer }).with(keys::REPLAYED, "true")
+        }
+        (Ok(_), Some(skip_reason))
+        | (
+            Err(ProposeError::Refused(_) | ProposeError::RefusedBecause(..)),
+            Some(skip_reason @ (SkipReason::AnswerTooLarge | SkipReason::BadTable(_))),
+        ) => keys::refused(&skip_reason),
+        (Err(ProposeError::NotLeader), _) => {
+            call.retry_elsewhere(&payload[..json_bytes], mode.result_options)
+        }
+        (Err(error), _) => call.fail_results(error.into(), mode.result_options),
+    })
 }
 
 fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode) -> RouteResult {
     let Submission { statements, payload, held } = submission;
-    call.check_pragmas(&statements, mode.form)?;
-    if statements.is_empty() && mode.form.text.is_none() {
+    call.check_pragmas(&statements, mode.result_options)?;
+    if statements.is_empty() && mode.result_options.text.is_none() {
         return Ok(results(call, Answer { index: 0, outcomes: Vec::new() }, held, mode));
     }
     let Some((responder, mut job, unapplied)) = begin_read(call, statements, mode)? else {
-        return Ok(call.retry_elsewhere(&payload, mode.form));
+        return Ok(call.retry_elsewhere(&payload, mode.result_options));
     };
-    let (form, transaction) = (mode.form, call.has(QueryFlag::Transaction));
-    let count = move |counted| count_outcomes(&counted, form.endpoint, transaction);
+    let (result_options, transaction) = (mode.result_options, call.has(QueryFlag::Transaction));
+    let count = move |counted| count_outcomes(&counted, result_options.endpoint, transaction);
     let reply = reply::pushed(Box::new(move |outlet| {
         // Keep the statements' memory reserved until the last row is sent.
         let _held = held;
         job.run(|| responder.run(outlet, None, count))
     }));
-    Ok(call.served(form.with_content_type(reply::with_unapplied(reply, unapplied))))
+    Ok(call.served(result_options.with_content_type(reply::with_unapplied(reply, unapplied))))
 }
 
 /// Reserves the memory for a read, and waits until its consistency level is met. Returns `None` if
@@ -250,7 +251,7 @@ pub(super) fn begin_read(
     statements: Vec<Statement>,
     mode: RequestMode,
 ) -> Result<Option<StartedRead>, Reply> {
-    let RequestMode { form, level, started } = mode;
+    let RequestMode { result_options, level, started } = mode;
     let limits = call.api.limits();
     let (work, statements) = (call.begin_work(WorkKind::Query), Arc::new(statements));
     work.facts().sql = WorkSql::Queries(Arc::downgrade(&statements));
@@ -276,12 +277,21 @@ pub(super) fn begin_read(
         Ok(reading) => reading,
         Err(ReadError::NotLeader) if work.finish().is_ok() => return Ok(None),
         Err(error) => {
-            return Err(reply::with_unapplied(call.fail_results(error.into(), form), unapplied));
+            return Err(reply::with_unapplied(
+                call.fail_results(error.into(), result_options),
+                unapplied,
+            ));
         }
     };
     let shows_index = call.has(QueryFlag::RaftIndex);
-    let responder =
-        QueryResponder { reading, statements, work: Some(work), form, started, shows_index };
+    let responder = QueryResponder {
+        reading,
+        statements,
+        work: Some(work),
+        options: result_options,
+        started,
+        shows_index,
+    };
     Ok(Some((responder, job, unapplied)))
 }
 
@@ -305,21 +315,21 @@ fn results(
     let has_failed = |outcome: &&Outcome| matches!(outcome.result, StatementResult::Failed(_));
     let failures = answer.outcomes.iter().filter(has_failed).count() as u64;
     let counted = OutcomeCounts { outcomes: answer.outcomes.len() as u64, failures };
-    count_outcomes(&counted, mode.form.endpoint, call.has(QueryFlag::Transaction));
+    count_outcomes(&counted, mode.result_options.endpoint, call.has(QueryFlag::Transaction));
     let seconds = mode.started.elapsed().as_secs_f64();
     let raft_index = if call.has(QueryFlag::RaftIndex) { answer.index } else { 0 };
     let envelope = ResponseEnvelope { seconds, raft_index, ..ResponseEnvelope::default() };
     let bytes: u64 = answer.outcomes.iter().map(Outcome::bytes).sum();
     let reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
-        reply::bytes(results::encode(&answer.outcomes, envelope, mode.form))
+        reply::bytes(results::encode(&answer.outcomes, envelope, mode.result_options))
     } else {
         let kept = memory::work().record(bytes);
         reply::pushed(Box::new(move |outlet| {
             let _until_the_last_row = (held, kept);
-            rows::send_buffered(outlet, answer.outcomes, envelope, mode.form)
+            rows::send_buffered(outlet, answer.outcomes, envelope, mode.result_options)
         }))
     };
-    call.served(if failures > 0 { mode.form.failed(reply) } else { reply })
+    call.served(if failures > 0 { mode.result_options.failed(reply) } else { reply })
 }
 
 fn count_outcomes(counted: &OutcomeCounts, endpoint: SqlEndpoint, is_transaction: bool) {

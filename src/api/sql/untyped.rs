@@ -21,7 +21,7 @@ pub(super) fn choose_types(
     call: &RouteCall<'_, '_>,
     statements: &mut Vec<Statement>,
     payload: &mut Vec<u8>,
-    form: ResultOptions,
+    result_options: ResultOptions,
 ) -> Result<(), Reply> {
     if !call.has(QueryFlag::Untyped) {
         return Ok(());
@@ -32,7 +32,7 @@ pub(super) fn choose_types(
             .map_err(ApiError::InResults)
     };
     let typed: Result<Vec<_>, _> = call.job(0)?.run(|| statements.iter().map(choose).collect());
-    let typed = typed.map_err(|error| call.fail_results(error, form))?;
+    let typed = typed.map_err(|error| call.fail_results(error, result_options))?;
     if typed != *statements {
         *payload = Json::from_iter(typed.iter().map(to_json)).to_string().into_bytes();
         *statements = typed;
@@ -45,12 +45,15 @@ pub(super) fn choose_types(
 pub(in crate::api) fn choose_types_for_queue(
     call: &mut RouteCall<'_, '_>,
     Submission { statements, payload, .. }: &mut Submission,
-    form: ResultOptions,
+    result_options: ResultOptions,
 ) -> Result<(), Reply> {
-    choose_types(call, statements, payload, form).or_else(|_| {
+    choose_types(call, statements, payload, result_options).or_else(|_| {
         call.api.flush_queue();
-        call.forward_unless_leader(ForwardBody::AsJson(payload), ForwardKind::Data(form))?;
-        choose_types(call, statements, payload, form)
+        call.forward_unless_leader(
+            ForwardBody::AsJson(payload),
+            ForwardKind::Data(result_options),
+        )?;
+        choose_types(call, statements, payload, result_options)
     })
 }
 

@@ -135,7 +135,7 @@ fn read_statements(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Result<Su
     if submission.statements.is_empty() {
         return Err(reply::text(400, "watch needs a statement, in q or in the body"));
     }
-    call.check_pragmas(&submission.statements, mode.form)?;
+    call.check_pragmas(&submission.statements, mode.result_options)?;
     Ok(submission)
 }
 
@@ -155,14 +155,19 @@ fn run_once(
     let mode = RequestMode { started: Instant::now(), ..mode };
     if mode.level != Level::None && !call.node.is_leader() {
         let (job, body) = (call.job(FORWARD_BYTES)?, ForwardBody::AsJson(&submission.payload));
-        if let Err(response) = call.forward_unless_leader(body, ForwardKind::Data(mode.form)) {
+        if let Err(response) =
+            call.forward_unless_leader(body, ForwardKind::Data(mode.result_options))
+        {
             return Ok(reply::holding(response, job));
         }
     }
     let begun = begin_read(call, submission.statements.clone(), mode)?;
     let Some((responder, mut job, unapplied)) = begun else {
         let job = call.job(FORWARD_BYTES)?;
-        return Ok(reply::holding(call.retry_elsewhere(&submission.payload, mode.form), job));
+        return Ok(reply::holding(
+            call.retry_elsewhere(&submission.payload, mode.result_options),
+            job,
+        ));
     };
     let (mut buffered, mut tag) = (BufferedResponse::default(), ResultEtag::default());
     let result = job.run(|| responder.run(&mut buffered, Some(&mut tag), drop));
@@ -176,7 +181,7 @@ fn run_once(
         reply::empty(UNCHANGED)
     } else {
         let reply = reply::stream(Some(bytes.len() as u64), Box::new(Cursor::new(bytes)));
-        reply::holding(mode.form.with_content_type(Reply { status, ..reply }), job)
+        reply::holding(mode.result_options.with_content_type(Reply { status, ..reply }), job)
     };
     if status == 200 {
         reply = reply.with("ETag", tag).with("Cache-Control", "no-store");
@@ -235,8 +240,9 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let text = TextFormat::named(call.params.text.as_deref());
     let text = text.map_err(|bad| reply::text(400, &bad.to_string()))?;
     let fails = call.has(QueryFlag::Fail) || text.is_some() || call.params.watch.is_some();
-    let form = ResultOptions { fails, text, ..ResultOptions::new(SqlEndpoint::Query, call.params) };
-    let mode = RequestMode::new(form, level(call));
+    let result_options =
+        ResultOptions { fails, text, ..ResultOptions::new(SqlEndpoint::Query, call.params) };
+    let mode = RequestMode::new(result_options, level(call));
     if call.params.has_moment() {
         return read_historical(call, mode);
     }

@@ -3,7 +3,7 @@
 //!
 //! There are usually two requests: one for the preview and, after confirmation, one that applies
 //! exactly what was shown. Each response is a line with a JSON `RevertReport`, which the file of
-//! `--conflicts` may follow. Older leaders are detected by the parameters that they reject.
+//! `--conflicts` may follow.
 
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
@@ -27,9 +27,6 @@ use crate::recovery::revert::{RefusalKind, RevertReport, RevertStep};
 
 /// How often the leader's progress is polled. A spinner also appears after this time.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-
-const OLD_LEADER: &str =
-    "the leader's release keeps no undo log. Upgrade it, or name an archive with --from";
 
 impl RevertDialogue {
     /// Requests the preview from the leader and then, if it is to be applied, the revert.
@@ -65,12 +62,6 @@ impl RevertDialogue {
             let call = ClientCall::post(&route, CallBody::Json(b""), effect);
             let response =
                 session.client.send(call.with_timeout(TimeoutPolicy::Transfer(LOAD_TIMEOUT)))?;
-            // A leader that is old enough to ignore the options does not support `entries` either,
-            // so it refuses the request. A newer leader puts its refusals into the report instead.
-            let is_node = response.header("x-rqlite-version").is_some();
-            if is_node && (matches!(response.status, 400 | 409) || response.lacks_route()) {
-                return Err(Failure::refused(self.report.nothing_changed(OLD_LEADER)));
-            }
             self.receive(response.successful()?, effect)?;
             let is_behind = matches!(self.report.refusal, Some((RefusalKind::Behind, _)));
             if !is_behind || os::now() >= deadline {

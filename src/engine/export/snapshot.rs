@@ -23,7 +23,7 @@ use crate::common::{memory, os};
 use crate::engine::cache::{self, PinnedVersion};
 use crate::engine::check::load::immutable_uri;
 use crate::engine::files::checksum;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::files::page_sums::PageLocation;
 use crate::engine::run::fault::{self, Fault};
 use crate::engine::run::{checksum_vfs, extensions};
@@ -105,7 +105,7 @@ pub struct Snapshot {
     pin: Arc<OpenSnapshot>,
     snapshots: OpenSnapshots,
     /// The applied state: the position in the log and the replicated metadata.
-    standing: Standing,
+    applied_state: AppliedState,
     page_bytes: u32,
     pages: u32,
     /// The same version as in `pin.source`, for use while that mutex is locked.
@@ -170,14 +170,17 @@ impl SnapshotConnection {
     pub(in crate::engine) fn pin_version(
         self,
         pinned: Arc<PinnedVersion>,
-        standing: Standing,
+        applied_state: AppliedState,
         snapshots: &OpenSnapshots,
     ) -> Snapshot {
         let (current, version) = (pinned.version(), Arc::downgrade(&pinned));
         let (pages, page_bytes) = (current.pages, current.stored.sums().page_bytes());
-        let pin =
-            snapshots.add(self.purpose, standing.applied, SnapshotSource::Version(pinned, None));
-        Snapshot { pin, snapshots: snapshots.clone(), standing, page_bytes, pages, version }
+        let pin = snapshots.add(
+            self.purpose,
+            applied_state.applied,
+            SnapshotSource::Version(pinned, None),
+        );
+        Snapshot { pin, snapshots: snapshots.clone(), applied_state, page_bytes, pages, version }
     }
 
     /// Pins the committed state of the file, which must be that of `at`.
@@ -243,11 +246,11 @@ impl Snapshot {
         let pages = connection.query_row("PRAGMA main.page_count", [], |row| row.get(0))?;
         let page_bytes = connection.query_row("PRAGMA main.page_size", [], |row| row.get(0))?;
         let pin = snapshots.add(purpose, at, SnapshotSource::File(connection));
-        let standing = Standing { applied: at, ..Standing::default() };
+        let applied_state = AppliedState { applied: at, ..AppliedState::default() };
         Ok(Self {
             pin,
             snapshots: snapshots.clone(),
-            standing,
+            applied_state,
             page_bytes,
             pages,
             version: Weak::new(),
@@ -256,8 +259,8 @@ impl Snapshot {
 
     /// Sets the applied state of a simulated node's snapshot.
     #[cfg(test)]
-    pub(crate) fn with_standing(mut self, standing: Standing) -> Self {
-        self.standing = standing;
+    pub(crate) fn with_applied_state(mut self, applied_state: AppliedState) -> Self {
+        self.applied_state = applied_state;
         self
     }
 
@@ -302,12 +305,12 @@ impl Snapshot {
 
     /// The last entry included in the snapshot.
     pub fn at(&self) -> EntryId {
-        self.standing.applied
+        self.applied_state.applied
     }
 
     /// The applied state: the position in the log and the replicated metadata.
-    pub fn standing(&self) -> &Standing {
-        &self.standing
+    pub fn applied_state(&self) -> &AppliedState {
+        &self.applied_state
     }
 
     /// Page size in bytes.

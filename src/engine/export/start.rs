@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::snapshot::Snapshot;
 use crate::engine::files::header::HEADER_BYTES;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::write::changes::without_counters;
 
 /// Pages that are hashed at a time: 4 MiB at the largest page size.
@@ -21,7 +21,7 @@ const PAGES_PER_READ: u32 = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
     /// The applied state: the position in the log and the replicated metadata.
-    pub standing: Standing,
+    pub applied_state: AppliedState,
     /// The file header. SQLite's backup API changes it, and entries expect the original.
     pub(in crate::engine) header: [u8; HEADER_BYTES],
     /// The [`digest`] of the pages.
@@ -30,8 +30,9 @@ pub struct Start {
 
 #[derive(Serialize, Deserialize)]
 struct StoredStart {
-    /// As [`Standing::encode`] writes it.
-    standing: Value,
+    /// As [`AppliedState::encode`] writes it.
+    #[serde(rename = "standing")]
+    applied_state: Value,
     /// In base64.
     header: String,
     digest: String,
@@ -43,16 +44,16 @@ impl Start {
         let mut page = vec![0; snapshot.page_bytes() as usize];
         snapshot.read_pages(1, &mut page)?;
         let header = *page.first_chunk().expect("a page is longer than the header");
-        Ok(Self::new(snapshot.standing(), header, digest(snapshot, should_continue)?))
+        Ok(Self::new(snapshot.applied_state(), header, digest(snapshot, should_continue)?))
     }
 
     pub(in crate::engine) fn new(
-        standing: &Standing,
+        applied_state: &AppliedState,
         header: [u8; HEADER_BYTES],
         digest: String,
     ) -> Self {
         Self {
-            standing: Standing { membership: String::new(), ..standing.clone() },
+            applied_state: AppliedState { membership: String::new(), ..applied_state.clone() },
             header,
             digest,
         }
@@ -60,16 +61,17 @@ impl Start {
 
     /// Serialises the metadata for storage.
     pub fn to_json(&self) -> Value {
-        let standing: Value = serde_json::from_slice(&self.standing.encode()).expect("it is JSON");
+        let applied_state: Value =
+            serde_json::from_slice(&self.applied_state.encode()).expect("it is JSON");
         let (header, digest) = (STANDARD.encode(self.header), self.digest.clone());
-        json!(StoredStart { standing, header, digest })
+        json!(StoredStart { applied_state, header, digest })
     }
 
     /// Parses the output of [`Self::to_json`].
     pub fn from_json(value: &Value) -> Option<Self> {
-        let StoredStart { standing, header, digest } = StoredStart::deserialize(value).ok()?;
+        let StoredStart { applied_state, header, digest } = StoredStart::deserialize(value).ok()?;
         Some(Self {
-            standing: Standing::decode(standing.to_string().as_bytes())?,
+            applied_state: AppliedState::decode(applied_state.to_string().as_bytes())?,
             header: STANDARD.decode(header).ok()?.try_into().ok()?,
             digest,
         })

@@ -26,7 +26,7 @@ use rusqlite::Connection;
 
 use super::checksum::DatabaseChecksum;
 use super::healing::Healer;
-use super::mark::{Mark, Stamp, Standing, State};
+use super::mark::{AppliedState, Mark, Stamp, State};
 use super::page_sums::PageSums;
 use super::verify::{self, VerifiedSums};
 use super::wal::{self, FrameSummary};
@@ -185,8 +185,8 @@ impl Marked {
         Ok(())
     }
 
-    /// Checkpoints everything that the writer has committed. `standing` is the applied state after
-    /// those commits.
+    /// Checkpoints everything that the writer has committed. `applied_state` is the applied state
+    /// after those commits.
     ///
     /// Waits up to `timeout` for older readers, so that the WAL can restart even if reads overlap.
     ///
@@ -195,10 +195,10 @@ impl Marked {
     pub fn checkpoint(
         &mut self,
         writer: &mut Connection,
-        standing: &Standing,
+        applied_state: &AppliedState,
         timeout: Duration,
     ) -> Result<Checkpoint, CheckpointError> {
-        self.checkpoint_with(writer, standing, &mut || Some(timeout))
+        self.checkpoint_with(writer, applied_state, &mut || Some(timeout))
     }
 
     /// Like `checkpoint`, but calls `on_marked` between steps 3 and 4. The callback returns the
@@ -206,21 +206,21 @@ impl Marked {
     pub(in crate::engine) fn checkpoint_with(
         &mut self,
         writer: &mut Connection,
-        standing: &Standing,
+        applied_state: &AppliedState,
         on_marked: &mut dyn FnMut() -> Option<Duration>,
     ) -> Result<Checkpoint, CheckpointError> {
         let (frames, copied) = count(writer).map_err(CheckpointError::Database)?;
-        let draining = self.begin(standing, (frames, copied))?;
+        let draining = self.begin(applied_state, (frames, copied))?;
         let timeout = if frames > copied { on_marked() } else { None };
         let copied = timeout.map_or(Ok(copied), |timeout| copy(writer, timeout));
-        self.end(standing, &draining, copied)
+        self.end(applied_state, &draining, copied)
     }
 
     /// Performs steps 2 and 3 for a WAL of `frames` frames, of which `copied` are already in the
     /// main file.
     pub(in crate::engine) fn begin(
         &mut self,
-        standing: &Standing,
+        applied_state: &AppliedState,
         (frames, copied): (u32, u32),
     ) -> Result<Draining, CheckpointError> {
         if frames == copied {
@@ -253,7 +253,7 @@ impl Marked {
         let state = State::Draining { frames, salts: header.salts };
         let checksum = self.checksum_after(&written);
         checksum
-            .and_then(|checksum| self.write_state(standing, state, checksum))
+            .and_then(|checksum| self.write_state(applied_state, state, checksum))
             .map_err(CheckpointError::Files)?;
         self.verified.marked.add(written);
         Ok(Draining { frames })
@@ -263,16 +263,16 @@ impl Marked {
     /// If that is all of them, this performs step 5.
     pub(in crate::engine) fn end(
         &mut self,
-        standing: &Standing,
+        applied_state: &AppliedState,
         &Draining { frames }: &Draining,
         copied: rusqlite::Result<u32>,
     ) -> Result<Checkpoint, CheckpointError> {
         let copied = copied.map_err(CheckpointError::Database)?;
         if copied == frames {
-            self.write_whole(standing).map_err(CheckpointError::Unmarked)?;
+            self.write_whole(applied_state).map_err(CheckpointError::Unmarked)?;
         }
         let complete = frames == copied;
-        Ok(Checkpoint { compacted_to: standing.applied, complete, frames, copied })
+        Ok(Checkpoint { compacted_to: applied_state.applied, complete, frames, copied })
     }
 
     /// The database checksum after applying `written` to the state in the checkpoint record.
@@ -283,17 +283,17 @@ impl Marked {
         checksum.after((marked.database_pages, sums.page_bytes()), sum_of, written)
     }
 
-    /// Records in `mark.spare` that the WAL's last commit left the database at `standing`. `pages`
-    /// lists the pages in the WAL, sorted, each with its checksum.
+    /// Records in `mark.spare` that the WAL's last commit left the database at `applied_state`.
+    /// `pages` lists the pages in the WAL, sorted, each with its checksum.
     pub(in crate::engine) fn record_commit(
         &self,
-        standing: &Standing,
+        applied_state: &AppliedState,
         (pages, database_pages): (Vec<(u32, u32)>, u32),
     ) {
         if let Ok(checksum) = self.checksum_after(&FrameSummary { pages, database_pages }) {
-            let mut mark = Mark { standing: standing.clone(), ..self.mark.clone() };
-            mark.standing.shorten_cluster_state(&self.mark.standing);
-            mark.standing.shorten_history(&self.mark.standing);
+            let mut mark = Mark { applied_state: applied_state.clone(), ..self.mark.clone() };
+            mark.applied_state.shorten_cluster_state(&self.mark.applied_state);
+            mark.applied_state.shorten_history(&self.mark.applied_state);
             spare_mark::append(&self.dir, &mark.to_text(Some(checksum)));
         }
     }
@@ -303,34 +303,35 @@ impl Marked {
     pub fn mark_if_copied(
         &mut self,
         writer: &Connection,
-        standing: &Standing,
+        applied_state: &AppliedState,
     ) -> Result<(), CheckpointError> {
         let (frames, copied) = count(writer).map_err(CheckpointError::Database)?;
         if frames > copied {
             return Ok(());
         }
-        self.write_whole(standing).map_err(CheckpointError::Unmarked)
+        self.write_whole(applied_state).map_err(CheckpointError::Unmarked)
     }
 
     /// Performs step 5, once the main file holds all frames.
-    fn write_whole(&mut self, standing: &Standing) -> io::Result<()> {
+    fn write_whole(&mut self, applied_state: &AppliedState) -> io::Result<()> {
         if let State::Draining { .. } = self.mark.state {
             self.verified.sums.record_checkpointed(&self.verified.marked)?;
             self.verified.marked.pages = Vec::new();
             self.save_sums();
         }
         let stamp = Stamp::of(&self.database())?;
-        self.write_state(standing, State::Whole(stamp), self.verified.checksum)
+        self.write_state(applied_state, State::Whole(stamp), self.verified.checksum)
     }
 
-    /// Writes the checkpoint record with these values, unless `standing` and `state` are unchanged.
+    /// Writes the checkpoint record with these values, unless `applied_state` and `state` are
+    /// unchanged.
     fn write_state(
         &mut self,
-        standing: &Standing,
+        applied_state: &AppliedState,
         state: State,
         checksum: DatabaseChecksum,
     ) -> io::Result<()> {
-        let mark = Mark { standing: standing.clone(), state, ..self.mark.clone() };
+        let mark = Mark { applied_state: applied_state.clone(), state, ..self.mark.clone() };
         if mark == self.mark { Ok(()) } else { self.replace_with_checksum(mark, checksum) }
     }
 }

@@ -1,11 +1,11 @@
 //! Stores the cluster state (the replicated users, backup targets, settings and locks) as the last
-//! key in the JSON of [`Standing::membership`].
+//! key in the JSON of [`AppliedState::membership`].
 //!
-//! `Standing` is the database's applied state. Embedding the cluster state there means that the
+//! `AppliedState` is the database's applied state. Embedding the cluster state there means that the
 //! checkpoint record (`Mark`) persists it, a snapshot carries it to other nodes, and loading
 //! another database leaves it unchanged.
 
-use super::mark::Standing;
+use super::mark::AppliedState;
 use crate::common::settings::{ClusterState, StateChange};
 
 /// This text cannot occur inside a JSON string, where its quotes would be escaped.
@@ -15,12 +15,12 @@ fn text_in(membership: &str) -> Option<&str> {
     membership.split_once(KEY)?.1.strip_suffix('}')
 }
 
-/// Extracts the cluster state from the text of a [`Standing::membership`].
+/// Extracts the cluster state from the text of a [`AppliedState::membership`].
 pub(crate) fn state_in(membership: &str) -> ClusterState {
     text_in(membership).and_then(ClusterState::decode).unwrap_or_default()
 }
 
-impl Standing {
+impl AppliedState {
     pub(crate) fn cluster_state(&self) -> ClusterState {
         state_in(&self.membership)
     }
@@ -95,32 +95,36 @@ mod tests {
     use crate::replication::command::Stamp;
     use crate::replication::raft::EntryId;
 
-    fn standing_with(records: &Value, version: u64) -> Standing {
-        let mut standing = Standing::default();
-        standing.set_membership(&json!({ "cluster": KEY }).to_string());
+    fn state_with(records: &Value, version: u64) -> AppliedState {
+        let mut applied_state = AppliedState::default();
+        applied_state.set_membership(&json!({ "cluster": KEY }).to_string());
         let change = json!({ "version": version, "settings_version": 1, "records": records });
-        standing.change_cluster_state(serde_json::from_value(change).unwrap());
-        standing
+        applied_state.change_cluster_state(serde_json::from_value(change).unwrap());
+        applied_state
     }
 
     #[test]
     fn the_state_survives_membership_changes_and_loads_and_old_releases_reject_it() {
-        let mut standing = standing_with(&json!({ "a/b": { "a": KEY, "cluster_state": 1 } }), 1);
-        let state = standing.cluster_state();
-        standing = standing.after_load(EntryId { term: 2, index: 5 }, Stamp::default(), "");
-        standing.set_membership(r#"{"cluster":"d"}"#);
-        assert!(state.has_settings() && standing.cluster_state() == state);
-        assert_eq!(serde_json::from_str::<Value>(&standing.membership).unwrap()["cluster"], "d");
-        assert!(serde_json::from_slice::<Standing>(&standing.encode()).is_err());
-        assert_eq!(Standing::decode(&standing.encode()).as_ref(), Some(&standing));
-        standing.set_state_text("{}");
-        assert_eq!(Standing::decode(&standing.encode()), None);
+        let mut applied_state = state_with(&json!({ "a/b": { "a": KEY, "cluster_state": 1 } }), 1);
+        let state = applied_state.cluster_state();
+        applied_state =
+            applied_state.after_load(EntryId { term: 2, index: 5 }, Stamp::default(), "");
+        applied_state.set_membership(r#"{"cluster":"d"}"#);
+        assert!(state.has_settings() && applied_state.cluster_state() == state);
+        assert_eq!(
+            serde_json::from_str::<Value>(&applied_state.membership).unwrap()["cluster"],
+            "d"
+        );
+        assert!(serde_json::from_slice::<AppliedState>(&applied_state.encode()).is_err());
+        assert_eq!(AppliedState::decode(&applied_state.encode()).as_ref(), Some(&applied_state));
+        applied_state.set_state_text("{}");
+        assert_eq!(AppliedState::decode(&applied_state.encode()), None);
     }
 
     #[test]
     fn a_later_mark_holds_only_what_has_changed() {
-        let base = standing_with(&json!({ "a/same": 1, "a/gone": 1 }), 1);
-        let later = standing_with(&json!({ "a/same": 1, "a/new": 1 }), 9);
+        let base = state_with(&json!({ "a/same": 1, "a/gone": 1 }), 1);
+        let later = state_with(&json!({ "a/same": 1, "a/new": 1 }), 9);
         let mut short = later.clone();
         short.shorten_cluster_state(&base);
         assert!(!short.membership.contains("same") && short.is_cluster_state_readable());

@@ -1,26 +1,26 @@
-//! Stores the history of leaderships as a key in the JSON of [`Standing::membership`]. A leadership
-//! is a term together with the random id that its leader chose, which lets Raft detect a term that
-//! was used twice.
+//! Stores the history of leaderships as a key in the JSON of [`AppliedState::membership`]. A
+//! leadership is a term together with the random id that its leader chose, which lets Raft detect a
+//! term that was used twice.
 //!
-//! `Standing` is the database's applied state: its position in the log and the replicated metadata.
-//! Each checkpoint persists it in the checkpoint record (`Mark`) and a snapshot carries it, so the
-//! history outlives the log entries that it describes. Release 0.6.0 predates this key, and either
-//! keeps it without updating it, or drops it. In both cases [`History::parse`] detects this, and
-//! the earlier leaderships count as unknown.
+//! `AppliedState` is the database's applied state: its position in the log and the replicated
+//! metadata. Each checkpoint persists it in the checkpoint record (`Mark`) and a snapshot carries
+//! it, so the history outlives the log entries that it describes. Release 0.6.0 predates this key,
+//! and either keeps it without updating it, or drops it. In both cases [`Leaderships::parse`]
+//! detects this, and the earlier leaderships count as unknown.
 
 use std::ops::Range;
 
-use super::mark::Standing;
-use crate::replication::raft::{EntryId, History, LeadershipId};
+use super::mark::AppliedState;
+use crate::replication::raft::{EntryId, LeadershipId, Leaderships};
 
 /// This text cannot occur inside a JSON string, where its quotes would be escaped.
 const KEY: &str = ",\"leaderships\":\"";
 
-impl Standing {
+impl AppliedState {
     /// The leaderships up to the applied entry.
-    pub(crate) fn history(&self) -> History {
-        let stored = self.history_text().and_then(|text| History::parse(text, self.applied));
-        stored.unwrap_or_else(|| History::starting_at(self.applied))
+    pub(crate) fn history(&self) -> Leaderships {
+        let stored = self.history_text().and_then(|text| Leaderships::parse(text, self.applied));
+        stored.unwrap_or_else(|| Leaderships::starting_at(self.applied))
     }
 
     /// Records the leadership of `noop`, which is the next entry to be applied.
@@ -76,40 +76,49 @@ mod tests {
     use super::*;
     use crate::replication::command::Stamp;
 
-    fn elect(standing: &mut Standing, leadership: LeadershipId) {
-        let noop = EntryId { term: standing.applied.term + 1, index: standing.applied.index + 1 };
-        standing.begin_leadership(noop, leadership);
-        standing.advance(noop, None, false);
+    fn elect(applied_state: &mut AppliedState, leadership: LeadershipId) {
+        let noop = EntryId {
+            term: applied_state.applied.term + 1,
+            index: applied_state.applied.index + 1,
+        };
+        applied_state.begin_leadership(noop, leadership);
+        applied_state.advance(noop, None, false);
     }
 
-    fn new_cluster() -> Standing {
-        let mut standing = Standing::default();
-        standing.set_membership(&json!({ "cluster": KEY }).to_string());
-        standing.advance(EntryId { term: 1, index: 1 }, None, false);
-        elect(&mut standing, 0xaa);
-        standing
+    fn new_cluster() -> AppliedState {
+        let mut applied_state = AppliedState::default();
+        applied_state.set_membership(&json!({ "cluster": KEY }).to_string());
+        applied_state.advance(EntryId { term: 1, index: 1 }, None, false);
+        elect(&mut applied_state, 0xaa);
+        applied_state
     }
 
     #[test]
     fn the_history_outlives_changes_of_members_settings_and_data() {
-        let mut standing = new_cluster();
+        let mut applied_state = new_cluster();
         let records = json!({ "a/b": { "a": 1, "leaderships": "x" } });
         let change = json!({ "version": 1, "settings_version": 1, "records": records });
-        standing.change_cluster_state(serde_json::from_value(change).unwrap());
-        standing = standing.after_load(EntryId { term: 2, index: 5 }, Stamp::default(), "");
-        standing.set_membership(r#"{"cluster":"d"}"#);
-        elect(&mut standing, 0xbb);
-        assert_eq!(standing.history().to_string(), "1::1,2:aa:2,3:bb:6");
-        assert!(standing.cluster_state().has_settings() && !standing.lineage().is_empty());
-        assert_eq!(serde_json::from_str::<Value>(&standing.membership).unwrap()["cluster"], "d");
+        applied_state.change_cluster_state(serde_json::from_value(change).unwrap());
+        applied_state =
+            applied_state.after_load(EntryId { term: 2, index: 5 }, Stamp::default(), "");
+        applied_state.set_membership(r#"{"cluster":"d"}"#);
+        elect(&mut applied_state, 0xbb);
+        assert_eq!(applied_state.history().to_string(), "1::1,2:aa:2,3:bb:6");
+        assert!(
+            applied_state.cluster_state().has_settings() && !applied_state.lineage().is_empty()
+        );
+        assert_eq!(
+            serde_json::from_str::<Value>(&applied_state.membership).unwrap()["cluster"],
+            "d"
+        );
     }
 
     #[test]
     fn a_history_that_an_older_release_has_not_updated_is_dropped() {
-        let mut standing = new_cluster();
-        standing.advance(EntryId { term: 4, index: 9 }, None, false);
-        elect(&mut standing, 0xbb);
-        assert_eq!(standing.history().to_string(), "4::9,5:bb:10");
+        let mut applied_state = new_cluster();
+        applied_state.advance(EntryId { term: 4, index: 9 }, None, false);
+        elect(&mut applied_state, 0xbb);
+        assert_eq!(applied_state.history().to_string(), "4::9,5:bb:10");
     }
 
     #[test]

@@ -21,14 +21,14 @@
 //! | `loaded-INDEX` | all changes were loads; the last, at INDEX, loaded the first ancestor |
 //! | `NAME:TIME` | a file was loaded at TIME; NAME is its cluster, or a prefix of its SHA-256 |
 //!
-//! The text is stored as a key in the JSON of [`Standing::membership`]. Every release stores that
-//! string, sends it along with a database, and ignores keys that it does not know.
+//! The text is stored as a key in the JSON of [`AppliedState::membership`]. Every release stores
+//! that string, sends it along with a database, and ignores keys that it does not know.
 
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::mark::Standing;
+use super::mark::AppliedState;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
@@ -220,7 +220,7 @@ impl Lineage {
         self
     }
 
-    /// Splits a [`Standing::membership`] into its lineage and the remaining JSON, without the
+    /// Splits a [`AppliedState::membership`] into its lineage and the remaining JSON, without the
     /// opening brace.
     pub(crate) fn split(membership: &str) -> (Self, &str) {
         let parts = membership.strip_prefix(KEY).and_then(|rest| rest.split_once("\","));
@@ -290,7 +290,7 @@ impl TermRange {
     }
 }
 
-impl Standing {
+impl AppliedState {
     pub(crate) fn lineage(&self) -> Lineage {
         Lineage::split(&self.membership).0.up_to(self.changed)
     }
@@ -396,21 +396,22 @@ impl<'de> Deserialize<'de> for Lineage {
 mod tests {
     use super::*;
 
-    fn changed(changes: &[(u64, u64)]) -> Standing {
-        let mut standing = Standing::default();
-        standing.set_membership(r#"{"cluster":"c"}"#);
+    fn changed(changes: &[(u64, u64)]) -> AppliedState {
+        let mut applied_state = AppliedState::default();
+        applied_state.set_membership(r#"{"cluster":"c"}"#);
         for (term, index) in changes {
-            standing.record_change(EntryId { term: *term, index: *index }, (index + 160) << 40);
+            applied_state
+                .record_change(EntryId { term: *term, index: *index }, (index + 160) << 40);
         }
-        standing
+        applied_state
     }
 
     #[test]
     fn each_term_with_a_change_is_a_term_range() {
-        let mut standing = changed(&[(2, 3), (2, 5), (4, 9), (4, 10)]);
-        standing.set_membership(r#"{"cluster":"d"}"#);
-        assert_eq!(standing.lineage().to_string(), "born,0:0:0,2:a3:5,4:a9:10");
-        let members: serde_json::Value = serde_json::from_str(&standing.membership).unwrap();
+        let mut applied_state = changed(&[(2, 3), (2, 5), (4, 9), (4, 10)]);
+        applied_state.set_membership(r#"{"cluster":"d"}"#);
+        assert_eq!(applied_state.lineage().to_string(), "born,0:0:0,2:a3:5,4:a9:10");
+        let members: serde_json::Value = serde_json::from_str(&applied_state.membership).unwrap();
         assert_eq!(members["cluster"], "d");
         let many: Vec<_> = (1..300).map(|term| (term, term)).collect();
         assert_eq!(changed(&many).lineage().term_ranges.len(), TERM_RANGES_MAX);
@@ -418,11 +419,11 @@ mod tests {
 
     #[test]
     fn entries_applied_by_an_older_release_reset_the_term_ranges() {
-        let mut standing = changed(&[(2, 3)]);
-        standing.changed = EntryId { term: 3, index: 7 };
-        assert_eq!(standing.lineage().term_ranges, []);
-        standing.record_change(EntryId { term: 5, index: 9 }, 1 << 40);
-        assert_eq!(standing.lineage().to_string(), "born,3:0:7,5:1:9");
+        let mut applied_state = changed(&[(2, 3)]);
+        applied_state.changed = EntryId { term: 3, index: 7 };
+        assert_eq!(applied_state.lineage().term_ranges, []);
+        applied_state.record_change(EntryId { term: 5, index: 9 }, 1 << 40);
+        assert_eq!(applied_state.lineage().to_string(), "born,3:0:7,5:1:9");
     }
 
     #[test]
@@ -439,12 +440,12 @@ mod tests {
 
     #[test]
     fn a_load_adds_only_what_is_new_and_harmless() {
-        let mut standing = changed(&[(2, 3), (2, 4)]);
-        standing.record_load("born,9:9:9,c:2:a3:3,old:2:bb:70,\"x:1,old:2:bb:70");
-        (0..100).for_each(|time| standing.record_load(&format!("0123456789abcdef:{time}")));
-        let text = standing.lineage().to_string();
+        let mut applied_state = changed(&[(2, 3), (2, 4)]);
+        applied_state.record_load("born,9:9:9,c:2:a3:3,old:2:bb:70,\"x:1,old:2:bb:70");
+        (0..100).for_each(|time| applied_state.record_load(&format!("0123456789abcdef:{time}")));
+        let text = applied_state.lineage().to_string();
         assert!(text.starts_with("born,0:0:0,2:a3:4,old:2:bb:70,0123456789abcdef:0,"), "{text}");
-        assert_eq!(Lineage::parse(&text), standing.lineage());
-        assert_eq!(standing.lineage().ancestors.len(), ANCESTORS_MAX);
+        assert_eq!(Lineage::parse(&text), applied_state.lineage());
+        assert_eq!(applied_state.lineage().ancestors.len(), ANCESTORS_MAX);
     }
 }

@@ -58,7 +58,7 @@ pub struct Settings {
 /// The applied state: a database's position in the log, and the replicated metadata at that
 /// position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct AppliedState {
     /// The last entry applied.
     #[serde(with = "StoredEntryId")]
     pub applied: EntryId,
@@ -122,7 +122,7 @@ pub struct Mark {
     pub undo: Option<String>,
     /// The database's position in the log.
     #[serde(flatten)]
-    pub standing: Standing,
+    pub applied_state: AppliedState,
     /// Which files hold the data up to that position.
     pub state: State,
 }
@@ -141,7 +141,7 @@ pub enum MarkError {
     Damaged(String),
 }
 
-impl Standing {
+impl AppliedState {
     /// Whether page replication has yet to begin, so that the nodes' pages may differ.
     pub(crate) fn is_legacy(&self) -> bool {
         self.chain.is_none()
@@ -156,7 +156,7 @@ impl Standing {
         [prefix, value.to_string().as_bytes()].concat()
     }
 
-    /// Parses the output of [`Standing::encode`]. Returns `None` for invalid input.
+    /// Parses the output of [`AppliedState::encode`]. Returns `None` for invalid input.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let json = bytes.strip_prefix(PREFIX_WITH_STATE).unwrap_or(bytes);
         serde_json::from_slice(json).ok().filter(Self::is_cluster_state_readable)
@@ -240,8 +240,11 @@ impl Mark {
     pub(in crate::engine) fn to_text(&self, checksum: Option<DatabaseChecksum>) -> String {
         // `json!` sorts the keys, which is the order that every release has written.
         let mut value = json!(self);
-        value["version"] =
-            json!(if self.standing.has_cluster_state() { VERSION_WITH_STATE } else { VERSION });
+        value["version"] = json!(if self.applied_state.has_cluster_state() {
+            VERSION_WITH_STATE
+        } else {
+            VERSION
+        });
         value["seal"] = json!(checksum.map(|checksum| checksum.0));
         let line = value.to_string();
         let sum = crc32c::crc32c(line.as_bytes());
@@ -265,7 +268,7 @@ impl Mark {
         }
         let is_usable = |mark: &Self| {
             mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name))
-                && mark.standing.is_cluster_state_readable()
+                && mark.applied_state.is_cluster_state_readable()
         };
         let checksum = value["seal"].as_u64().map(DatabaseChecksum);
         Ok((
@@ -334,7 +337,7 @@ mod tests {
         Mark {
             database: "database-3.sqlite".to_owned(),
             undo: Some("database-2.sqlite".to_owned()),
-            standing: Standing {
+            applied_state: AppliedState {
                 applied: EntryId { term: 4, index: 1 << 60 },
                 changed: EntryId { term: 3, index: 7 },
                 changed_seed: u64::MAX,
@@ -375,7 +378,7 @@ mod tests {
 
     #[test]
     fn the_format_is_stable() {
-        let standing = r#""chain":18446744073709551615,"changed":{"index":7,"term":3},"changed_seed":18446744073709551615,"clock":1795000000000"#;
+        let applied_state = r#""chain":18446744073709551615,"changed":{"index":7,"term":3},"changed_seed":18446744073709551615,"clock":1795000000000"#;
         let applied = r#""applied":{"index":1152921504606846976,"term":4}"#;
         let membership = r#""membership":"{\"a\":\"line\\nbreak\"}""#;
         let settings = r#""settings":{"foreign_keys":true}"#;
@@ -394,21 +397,22 @@ mod tests {
             ),
         ] {
             let line = format!(
-                r#"{{{applied},"begins_log":true,{standing},"database":"database-3.sqlite",{membership},"seal":{sealed},{settings},"state":{written},"undo":"database-2.sqlite","version":1}}"#
+                r#"{{{applied},"begins_log":true,{applied_state},"database":"database-3.sqlite",{membership},"seal":{sealed},{settings},"state":{written},"undo":"database-2.sqlite","version":1}}"#
             );
             assert_eq!(mark(state).to_text(checksum), with_checksum_line(&line));
-            let sent = format!("{{{applied},{standing},{membership},{settings}}}").into_bytes();
-            assert_eq!(mark(state).standing.encode(), sent);
-            let received = Standing { begins_log: false, ..mark(state).standing };
-            assert_eq!(Standing::decode(&sent), Some(received));
+            let sent =
+                format!("{{{applied},{applied_state},{membership},{settings}}}").into_bytes();
+            assert_eq!(mark(state).applied_state.encode(), sent);
+            let received = AppliedState { begins_log: false, ..mark(state).applied_state };
+            assert_eq!(AppliedState::decode(&sent), Some(received));
         }
     }
 
     #[test]
     fn newer_fields_are_optional_but_paths_must_stay_in_the_directory() {
         let line = r#"{"applied":{"index":6,"term":2},"changed":{"index":4,"term":2},"clock":1,"database":"d","membership":"","settings":{"foreign_keys":false},"state":{"whole":{"bytes":8192,"modified":"1"}},"undo":null,"version":1}"#;
-        let Standing { changed_seed, chain, begins_log, .. } =
-            Mark::from_text(with_checksum_line(line).as_bytes()).unwrap().0.standing;
+        let AppliedState { changed_seed, chain, begins_log, .. } =
+            Mark::from_text(with_checksum_line(line).as_bytes()).unwrap().0.applied_state;
         assert_eq!((changed_seed, chain, begins_log), (0, None, false));
         for (good, bad) in [(r#""d""#, r#""../d""#), ("null", r#""..""#), (r#""clock":1,"#, "")] {
             assert!(

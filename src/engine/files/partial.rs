@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::checksum::{self, DatabaseChecksum};
 use super::header::DatabaseHeader;
-use super::mark::{self, BadMark, Mark, Stamp, Standing, State};
+use super::mark::{self, AppliedState, BadMark, Mark, Stamp, State};
 use super::recovery::{self, EMPTY_BYTES};
 use super::{spare_mark, sums_table, wal};
 use crate::common::os::fs::{self, File};
@@ -167,7 +167,7 @@ impl PartialDatabase {
 
     /// Installs the patched part of the file as the database. The next recovery removes the other
     /// files.
-    pub(crate) fn finish(self, standing: Standing) -> io::Result<()> {
+    pub(crate) fn finish(self, applied_state: AppliedState) -> io::Result<()> {
         let OldDatabase { dir, aside } = &self.old_database;
         self.file.set_len(self.offset)?;
         durable::sync(&self.file, &aside.join(NAME))?;
@@ -175,8 +175,8 @@ impl PartialDatabase {
         let path = dir.join(&database);
         durable::rename(&aside.join(NAME), &path)?;
         durable::sync_folder(aside)?;
-        let standing = Standing { begins_log: true, ..standing };
-        Mark { database, undo: None, standing, state: State::Whole(Stamp::of(&path)?) }
+        let applied_state = AppliedState { begins_log: true, ..applied_state };
+        Mark { database, undo: None, applied_state, state: State::Whole(Stamp::of(&path)?) }
             .write_with_checksum(dir, Some(self.checksum))
     }
 }
@@ -220,7 +220,7 @@ mod tests {
         let (directory, dir) = (home.path(), home.path().join("db"));
         let all = [database(4096, 150_000), database(512, 70_000), database(65536, 200_000)];
         recovery::recover(&dir).unwrap();
-        patch(directory, &all[2], usize::MAX).finish(Standing::default()).unwrap();
+        patch(directory, &all[2], usize::MAX).finish(AppliedState::default()).unwrap();
         for (round, new) in all.iter().cycle().take(12).enumerate() {
             let loses_mark = round % 2 == 0;
             if loses_mark {
@@ -232,7 +232,7 @@ mod tests {
             assert_eq!(OldDatabase::new(directory).has_lost_mark(), loses_mark);
             assert!(!recovery::recover(&dir).is_ok_and(|marked| !marked.sums().is_unverified()));
 
-            patch(directory, new, usize::MAX).finish(Standing::default()).unwrap();
+            patch(directory, new, usize::MAX).finish(AppliedState::default()).unwrap();
             let marked = recovery::recover(&dir).unwrap();
             assert!(
                 !marked.sums().is_unverified()

@@ -13,7 +13,7 @@ use rusqlite::Connection;
 
 use super::checkpoint::Marked;
 use super::checksum::DatabaseChecksum;
-use super::mark::{self, Mark, MarkError, NAME_SUFFIX, Stamp, Standing, State, number_in};
+use super::mark::{self, AppliedState, Mark, MarkError, NAME_SUFFIX, Stamp, State, number_in};
 use super::{spare_mark, sums_table, wal, wal_index};
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
@@ -234,7 +234,7 @@ fn create(dir: &Path) -> Result<(Mark, Option<DatabaseChecksum>), RecoveryError>
     let name = next_name("");
     let path = dir.join(&name);
     let state = State::Whole(install_empty(&path)?);
-    let mark = Mark { database: name, undo: None, standing: Standing::default(), state };
+    let mark = Mark { database: name, undo: None, applied_state: AppliedState::default(), state };
     let checksum = DatabaseChecksum::compute(&path, |_, _| ()).map_err(RecoveryError::Files)?;
     mark.write_with_checksum(dir, checksum).map_err(RecoveryError::Files)?;
     Ok((mark, checksum))
@@ -333,7 +333,7 @@ fn identify_state(
         log::warn!(
             "another program has opened {} after a crash, and changed no data; it is as of entry {}",
             database.display(),
-            later.standing.applied.index
+            later.applied_state.applied.index
         );
         (later, checksum)
     }))

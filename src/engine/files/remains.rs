@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::checksum::{self, DatabaseChecksum};
 use super::header::{DatabaseHeader, HEADER_BYTES, word};
-use super::mark::{self, BadMark, Mark, Standing, State};
+use super::mark::{self, AppliedState, BadMark, Mark, State};
 use super::sums_table::{self, SumsTable};
 use super::wal::{self, FrameSummary};
 use crate::common::os::fs::{self, File};
@@ -66,7 +66,7 @@ pub(crate) struct DatabaseRemains {
     /// The status of each page.
     statuses: Vec<PageStatus>,
     /// The applied state. `None` if the checkpoint record is lost.
-    pub(crate) standing: Option<Standing>,
+    pub(crate) applied_state: Option<AppliedState>,
     /// Whether all pages are known to belong to that single state.
     pub(crate) is_consistent: bool,
 }
@@ -92,8 +92,8 @@ impl DatabaseRemains {
             size_in_sums.or(size_in_wal).or(page_bytes_of(&file)?).unwrap_or(PAGE_BYTES);
         let sums = SumsTable::open_as(&sums_path, page_bytes);
         let sums = sums.unwrap_or_else(|| SumsTable::new(None, page_bytes));
-        let (standing, state) = mark.map(|mark| (mark.standing, mark.state)).unzip();
-        let mut remains = Self::new(file, page_bytes, standing);
+        let (applied_state, state) = mark.map(|mark| (mark.applied_state, mark.state)).unzip();
+        let mut remains = Self::new(file, page_bytes, applied_state);
         let (mut frames, bytes) = match state {
             Some(State::Whole(stamp)) => (FrameSummary::default(), stamp.bytes),
             _ => (remains.copy_frames(&wal_path, state)?, remains.file.length()),
@@ -116,12 +116,12 @@ impl DatabaseRemains {
     /// counts as lost.
     pub(crate) fn from_state(
         state: &dyn StatePages,
-        standing: Standing,
+        applied_state: AppliedState,
         dir: &Path,
     ) -> io::Result<Self> {
         let file = CheckedFile::unnamed(dir)?;
         let page_bytes = state.page_bytes();
-        let mut remains = Self::new(file, page_bytes, Some(standing));
+        let mut remains = Self::new(file, page_bytes, Some(applied_state));
         remains.resize(state.pages())?;
         let mut page = vec![0; page_bytes as usize];
         for number in 1..=state.pages() {
@@ -135,8 +135,14 @@ impl DatabaseRemains {
         Ok(remains)
     }
 
-    fn new(file: CheckedFile, page_bytes: u32, standing: Option<Standing>) -> Self {
-        Self { file, page_bytes, statuses: Vec::new(), is_consistent: standing.is_some(), standing }
+    fn new(file: CheckedFile, page_bytes: u32, applied_state: Option<AppliedState>) -> Self {
+        Self {
+            file,
+            page_bytes,
+            statuses: Vec::new(),
+            is_consistent: applied_state.is_some(),
+            applied_state,
+        }
     }
 
     /// Copies the intact WAL frames that the checkpoint record covers, or the committed frames if

@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::{Checkpoint, Marked};
-use super::mark::{Mark, Stamp, Standing, State};
+use super::mark::{AppliedState, Mark, Stamp, State};
 use super::{recovery, wal, wal_index};
 use crate::common::os::fs::{self, File, OpenOptions};
 use crate::common::stats::{self, Stat};
@@ -37,8 +37,8 @@ pub enum ReplaceError {
     Mark(io::Error),
 }
 
-/// Makes `file` the database, with the applied state `standing`. Returns the new path, on which the
-/// caller must reopen the writer and readers.
+/// Makes `file` the database, with the applied state `applied_state`. Returns the new path, on
+/// which the caller must reopen the writer and readers.
 ///
 /// `old` is a fresh checkpoint of the old database, which becomes the undo point. Without it, the
 /// old database is deleted. `file` must be closed and on the same file system. It stays intact
@@ -51,21 +51,21 @@ pub fn replace(
     marked: &mut Marked,
     old: Option<&Checkpoint>,
     file: &Path,
-    standing: Standing,
+    applied_state: AppliedState,
 ) -> Result<PathBuf, ReplaceError> {
     let before = marked.mark().clone();
-    let has_data = before.standing.changed.index > 0;
+    let has_data = before.applied_state.changed.index > 0;
     let checkpoint = match old {
         Some(checkpoint) if has_data => checkpoint,
-        _ => return switch(marked, file, standing, None),
+        _ => return switch(marked, file, applied_state, None),
     };
     // A user who has lost the response loads the file again. That changes nothing, and must not
     // cost them the state before the first load.
-    if before.standing.is_freshly_loaded() && marked.has_same_pages_as(file) {
-        return rewrite(marked, file, standing);
+    if before.applied_state.is_freshly_loaded() && marked.has_same_pages_as(file) {
+        return rewrite(marked, file, applied_state);
     }
     let previous = marked.duplicate();
-    let path = switch(marked, file, standing, Some(before.database.clone()))?;
+    let path = switch(marked, file, applied_state, Some(before.database.clone()))?;
     if let Err(error) = previous.save_undo_checksum() {
         log::warn!("an undo cannot check the previous database: {error}");
     }
@@ -79,9 +79,9 @@ pub fn replace(
 pub(in crate::engine) fn rewrite(
     marked: &mut Marked,
     file: &Path,
-    standing: Standing,
+    applied_state: AppliedState,
 ) -> Result<PathBuf, ReplaceError> {
-    switch(marked, file, standing, marked.mark().undo.clone())
+    switch(marked, file, applied_state, marked.mark().undo.clone())
 }
 
 /// Makes `file` the database, and removes the databases that the new checkpoint record does not
@@ -89,7 +89,7 @@ pub(in crate::engine) fn rewrite(
 fn switch(
     marked: &mut Marked,
     file: &Path,
-    standing: Standing,
+    applied_state: AppliedState,
     undo: Option<String>,
 ) -> Result<PathBuf, ReplaceError> {
     let before = marked.mark().clone();
@@ -103,7 +103,7 @@ fn switch(
     // Once the record names the new file, a full disk must not keep it from being opened.
     wal_index::create(&path).map_err(ReplaceError::Files)?;
     let state = State::Whole(Stamp::of(&path).map_err(ReplaceError::Files)?);
-    marked.replace(Mark { database, undo, standing, state }).map_err(ReplaceError::Mark)?;
+    marked.replace(Mark { database, undo, applied_state, state }).map_err(ReplaceError::Mark)?;
     let names = before.undo.into_iter().chain([before.database]);
     for name in names.filter(|name| marked.mark().undo.as_ref() != Some(name)) {
         let old = marked.folder().join(name);

@@ -1,13 +1,13 @@
 //! Records which log entries were the latest restores, so that `undo` knows what it reverses.
 //!
 //! Each node updates the record as it applies an entry. The record is part of the applied state
-//! (`Standing`), so it survives a restart, travels with a snapshot, and outlives the log. Release
-//! 0.7.0 drops the record whenever it writes that state, so a record is never out of date, but it
-//! may be missing.
+//! (`AppliedState`), so it survives a restart, travels with a snapshot, and outlives the log.
+//! Release 0.7.0 drops the record whenever it writes that state, so a record is never out of date,
+//! but it may be missing.
 
 use serde::{Deserialize, Serialize};
 
-use super::mark::Standing;
+use super::mark::AppliedState;
 use crate::engine::history::is_sql_restore;
 use crate::engine::write::changes::ChainChecksum;
 use crate::replication::raft::Index;
@@ -31,7 +31,7 @@ impl Restores {
     }
 }
 
-impl Standing {
+impl AppliedState {
     /// Whether the last change was a load, which begins a new checksum chain.
     pub(in crate::engine) fn is_freshly_loaded(&self) -> bool {
         self.changed.index > 0 && self.chain == Some(ChainChecksum::begun_by(self.changed).0)

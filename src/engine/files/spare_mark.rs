@@ -44,13 +44,13 @@ pub(super) fn last_after(
 ) -> Option<(Mark, DatabaseChecksum)> {
     let matching = texts(dir).filter_map(|text| {
         let (other, checksum) = Mark::from_text(&text).ok()?;
-        let is_later = other.standing.applied.index > mark.standing.applied.index;
+        let is_later = other.applied_state.applied.index > mark.applied_state.applied.index;
         let fits = is_later && other.database == mark.database && is_match(checksum?);
         fits.then_some((other, checksum?))
     });
     let (mut latest, checksum) = matching.last()?;
-    latest.standing.complete_cluster_state(&mark.standing);
-    latest.standing.complete_history(&mark.standing);
+    latest.applied_state.complete_cluster_state(&mark.applied_state);
+    latest.applied_state.complete_history(&mark.applied_state);
     Some((latest, checksum))
 }
 

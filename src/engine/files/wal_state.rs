@@ -12,7 +12,7 @@ use std::path::Path;
 
 use super::checkpoint::Marked;
 use super::checksum::{self, DatabaseChecksum, PageId};
-use super::mark::{Mark, Standing, State};
+use super::mark::{AppliedState, Mark, State};
 use super::page_sums::PageLocation;
 use super::verify::VerifiedSums;
 use super::{spare_mark, wal};
@@ -39,8 +39,8 @@ pub(crate) struct WalState {
 }
 
 impl WalState {
-    pub(crate) const fn standing(&self) -> &Standing {
-        &self.mark.standing
+    pub(crate) const fn applied_state(&self) -> &AppliedState {
+        &self.mark.applied_state
     }
 
     /// Returns the database in this state. `recovery::finish` writes its checkpoint record.

@@ -1,8 +1,8 @@
 //! A whole copy of a captured state in a temporary file, for a full backup or an integrity check.
 //!
 //! The copy is written at the speed of the local disk, so an upload never has to keep up with the
-//! application. Its first pass may mix many states. Later passes rewrite only the pages that differ,
-//! which makes them about as quick as a scan.
+//! application. Its first pass may mix many states. Later passes rewrite only the pages that
+//! differ, which makes them about as quick as a scan.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use crate::engine::export::start::{PagesDigest, Start};
 use crate::engine::files::header::{
     HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, reset_counters,
 };
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::temporary_vfs;
 use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::durable::{self, TemporaryPath};
@@ -83,7 +83,7 @@ impl WholeCopy {
     /// applied to it.
     pub(crate) fn finish(
         self,
-        standing: &Standing,
+        applied_state: &AppliedState,
         stop: &Stop,
     ) -> io::Result<(CheckedFile, Start)> {
         let (mut digest, mut header) = (PagesDigest::default(), [0; HEADER_BYTES]);
@@ -95,7 +95,7 @@ impl WholeCopy {
             io::Result::Ok(())
         })?;
         reset_counters(&mut header);
-        Ok((self.file, Start::new(standing, header, digest.finish())))
+        Ok((self.file, Start::new(applied_state, header, digest.finish())))
     }
 
     fn offset(&self, page: u32) -> u64 {

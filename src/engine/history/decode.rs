@@ -14,7 +14,7 @@ use crate::replication::command::record::{
     RequestRecord, StatementOutcome, StatementRecord, WriteOrigin,
 };
 use crate::replication::command::sender::{WriteSender, find_record, split_sender};
-use crate::replication::command::{Asked, Command, HEAD_LENGTH, Work, split_json};
+use crate::replication::command::{Command, HEAD_LENGTH, RecordedRequest, Work, split_json};
 
 /// The parsed JSON of a request.
 struct RequestTexts {
@@ -62,7 +62,7 @@ pub(crate) fn requests(index: u64, body: &[u8]) -> Vec<Vec<LoggedStatement>> {
     let stored = match work {
         Work::Pages(_) => Command::requests(body).unwrap_or_default(),
         Work::Batch(_) => {
-            vec![Asked { payload: body[HEAD_LENGTH..].to_vec(), outcomes: Vec::new() }]
+            vec![RecordedRequest { payload: body[HEAD_LENGTH..].to_vec(), outcomes: Vec::new() }]
         }
         Work::Load { .. } => return vec![vec![load(common, Command::load_sender(body))]],
         Work::Script { .. } => {
@@ -105,7 +105,7 @@ fn load(common: LoggedStatement, sender: WriteSender) -> LoggedStatement {
 
 /// Returns the texts of one request, or of several if the payload is a batch of queued writes.
 fn decode_request(
-    Asked { payload, outcomes: counts }: &Asked,
+    RecordedRequest { payload, outcomes: counts }: &RecordedRequest,
     has_records: bool,
     common: &LoggedStatement,
 ) -> Vec<Vec<LoggedStatement>> {

@@ -11,7 +11,7 @@
 
 use crate::engine::sql::class::{self, StatementClass};
 use crate::replication::command::record::{RequestRecord, StatementOutcome, StatementRecord};
-use crate::replication::command::{Asked, Statement};
+use crate::replication::command::{RecordedRequest, Statement};
 
 /// The pragmas that set a value in the database file.
 const STORED_PRAGMAS: [&str; 2] = ["user_version", "application_id"];
@@ -154,7 +154,7 @@ impl RequestEffects {
     }
 
     fn push(&mut self, effect: StatementEffect) {
-        if self.texts.len() < Asked::OUTCOMES_MAX {
+        if self.texts.len() < RecordedRequest::OUTCOMES_MAX {
             self.effects.push(effect);
         }
     }
@@ -212,7 +212,7 @@ impl RequestEffects {
             self.committed = if is_committed { self.effects.len() } else { self.committed };
         }
         let taken = std::mem::take(&mut self.taken);
-        if self.texts.len() == Asked::OUTCOMES_MAX {
+        if self.texts.len() == RecordedRequest::OUTCOMES_MAX {
             return;
         }
         let (names, values) = statement.parameters.parts();
@@ -246,7 +246,7 @@ impl RequestEffects {
         for (position, text) in self.texts.iter().enumerate() {
             let effects = self.for_text(position).effects;
             sql_bytes += text.sql_bytes;
-            if sql_bytes <= Asked::JSON_BYTES_MAX && !is_ordinary(effects) {
+            if sql_bytes <= RecordedRequest::JSON_BYTES_MAX && !is_ordinary(effects) {
                 let statement = |effect: &StatementEffect| StatementRecord {
                     rows: effect.record.rows.filter(|_| effects.len() > 1),
                     ..effect.record
@@ -261,7 +261,7 @@ impl RequestEffects {
             }
         }
         let mut rest = self.effects[self.start_of(writes_end)..].iter();
-        let is_known = self.texts.len() < Asked::OUTCOMES_MAX;
+        let is_known = self.texts.len() < RecordedRequest::OUTCOMES_MAX;
         record.undone_from = (is_known && rest.any(|effect| effect.record.outcome.is_undone()))
             .then_some(writes_end);
         record

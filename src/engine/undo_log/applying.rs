@@ -16,7 +16,7 @@ use super::segment_list::UndoLog;
 use crate::common::os::fs::File;
 use crate::engine::cache::ReadPurpose;
 use crate::engine::files::header::{DatabaseHeader, HEADER_BYTES};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::run::meanwhile;
 use crate::engine::state_machine::StateMachine;
 use crate::engine::write::base::PENDING_BYTE;
@@ -87,7 +87,7 @@ impl StateMachine {
     pub(in crate::engine) fn record_load(
         &mut self,
         file: &Path,
-        after: &Standing,
+        after: &AppliedState,
         sender: &WriteSender,
     ) {
         let (unix_milliseconds, seed) = (after.clock, after.changed_seed);
@@ -103,13 +103,13 @@ impl StateMachine {
     pub(in crate::engine) fn record_resize(
         &mut self,
         file: &Path,
-        after: &Standing,
+        after: &AppliedState,
         body: &[&[u8]],
     ) {
         self.record_file(file, after, UndoKind::Resized, body);
     }
 
-    fn record_file(&mut self, file: &Path, after: &Standing, kind: UndoKind, body: &[&[u8]]) {
+    fn record_file(&mut self, file: &Path, after: &AppliedState, kind: UndoKind, body: &[&[u8]]) {
         if !self.undo.is_on() || after.applied.index != self.state.applied.index + 1 {
             return;
         }

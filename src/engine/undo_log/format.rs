@@ -16,7 +16,7 @@ use std::ops::Range;
 
 use super::error::UndoPoint;
 use crate::common::util::clock_steps::SETBACK_MIN_MS;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::engine::write::changes::{PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
 use crate::replication::raft::{EntryId, Index};
@@ -78,7 +78,7 @@ pub(super) struct UndoPosition {
 
 impl UndoPosition {
     /// Returns `None` if there is no chain yet, because the Raft log still holds SQL and not pages.
-    pub(super) fn new(applied: &Standing, page_bytes: u32, pages: u32) -> Option<Self> {
+    pub(super) fn new(applied: &AppliedState, page_bytes: u32, pages: u32) -> Option<Self> {
         let (id, time) = (applied.applied, applied.clock);
         let is_unwritten = applied.changed.index == 0;
         Some(Self { id, chain: applied.chain?, time, page_bytes, pages, is_unwritten })

@@ -84,7 +84,7 @@ impl UndoReader {
     /// `snapshot` must come from the state machine that writes `log`.
     pub(crate) fn new(snapshot: Snapshot, log: &Arc<UndoLog>) -> Result<Self, UndoError> {
         let newest =
-            UndoPosition::new(snapshot.standing(), snapshot.page_bytes(), snapshot.pages());
+            UndoPosition::new(snapshot.applied_state(), snapshot.page_bytes(), snapshot.pages());
         Ok(Self(Arc::new(UndoLogSnapshot::new(
             snapshot,
             newest.ok_or(UndoError::Off)?,

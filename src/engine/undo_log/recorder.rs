@@ -34,7 +34,7 @@ use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 use crate::common::util::clock_steps::ClockSteps;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::write::changes::sums;
 
 /// A block ends at this size. Writing a block delays the next write by about 0.1 ms.
@@ -316,7 +316,7 @@ impl UndoRecorder {
 
     /// Confirms the entry that has produced the state `applied`. If `body` is given, the oldest
     /// finished step belongs to this entry.
-    pub(in crate::engine) fn note_entry(&mut self, applied: &Standing, body: Option<&[&[u8]]>) {
+    pub(in crate::engine) fn note_entry(&mut self, applied: &AppliedState, body: Option<&[&[u8]]>) {
         let Some(head) = self.head else { return };
         let has_changed = applied.changed == applied.applied;
         let kind = if has_changed { UndoKind::Changed } else { UndoKind::Unchanged };
@@ -326,7 +326,7 @@ impl UndoRecorder {
     /// Like `note_entry`, but the caller specifies the kind of entry and the page size after it.
     pub(super) fn note(
         &mut self,
-        applied: &Standing,
+        applied: &AppliedState,
         kind: UndoKind,
         page_bytes: u32,
         body: Option<&[&[u8]]>,

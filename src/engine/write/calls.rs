@@ -29,7 +29,7 @@ use crate::engine::session::{
 };
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::scan;
-use crate::replication::command::{Asked, Parameters, Stamp, Statement, Value};
+use crate::replication::command::{Parameters, RecordedRequest, Stamp, Statement, Value};
 
 /// The pragma that SQLite turns off at the end of each transaction.
 const DEFER: &str = "defer_foreign_keys";
@@ -59,7 +59,7 @@ pub(crate) struct CallResult {
     pub(crate) results: ResultBudget,
     pub(crate) end: CallEnd,
     /// The statements for the log entry.
-    pub(crate) recorded: Asked,
+    pub(crate) recorded: RecordedRequest,
 }
 
 /// The state of the transaction after a call.
@@ -119,7 +119,8 @@ impl SessionCall {
     }
 
     fn empty_result(&self, end: CallEnd) -> CallResult {
-        let (context, results, recorded) = (self.context.clone(), self.results, Asked::default());
+        let (context, results, recorded) =
+            (self.context.clone(), self.results, RecordedRequest::default());
         CallResult { done: Vec::new(), context, results, end, recorded }
     }
 
@@ -145,7 +146,10 @@ impl SessionCall {
             }
             StepAction::Run(_) | StepAction::Describe | StepAction::Invalid(_) => 1,
         };
-        Asked::bytes(self.rest().iter().map(bytes).sum(), self.rest().iter().map(count).sum())
+        RecordedRequest::bytes(
+            self.rest().iter().map(bytes).sum(),
+            self.rest().iter().map(count).sum(),
+        )
     }
 }
 
@@ -389,18 +393,18 @@ impl ActiveSession {
             let begin = || RequestSummary::from_position(self.outcomes.len());
             self.summary.get_or_insert_with(begin).note(&statement.sql);
         }
-        if is_recorded || self.outcomes.len() < Asked::OUTCOMES_MAX {
+        if is_recorded || self.outcomes.len() < RecordedRequest::OUTCOMES_MAX {
             self.outcomes.push(rows);
         }
     }
 
-    fn into_recorded(self) -> Asked {
+    fn into_recorded(self) -> RecordedRequest {
         let RecordedStatements(mut payload) = self.record;
-        if payload.len() < Asked::JSON_BYTES_MAX {
+        if payload.len() < RecordedRequest::JSON_BYTES_MAX {
             payload.extend_from_slice(if payload.is_empty() { b"[]" } else { b"]" });
         }
         payload.extend(self.summary.iter().flat_map(RequestSummary::encode));
-        Asked { payload, outcomes: self.outcomes }
+        RecordedRequest { payload, outcomes: self.outcomes }
     }
 }
 
@@ -443,7 +447,7 @@ impl RecordedStatements {
 
 impl Write for RecordedStatements {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(Asked::JSON_BYTES_MAX - self.0.len());
+        let count = bytes.len().min(RecordedRequest::JSON_BYTES_MAX - self.0.len());
         self.0.extend_from_slice(&bytes[..count]);
         Ok(count)
     }

@@ -18,7 +18,7 @@ use crate::engine::session::{
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::scan;
 use crate::engine::sql::splitter::Splitter;
-use crate::replication::command::{Asked, Statement};
+use crate::replication::command::{RecordedRequest, Statement};
 
 /// The most SQL text whose values are copied at a time. The memory budget does not count that copy.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
@@ -93,7 +93,7 @@ impl Applier {
         if let Some(summary) = &mut self.session.summary {
             summary.note_like(&done.sql, count);
         }
-        let capacity = Asked::OUTCOMES_MAX.saturating_sub(self.session.outcomes.len());
+        let capacity = RecordedRequest::OUTCOMES_MAX.saturating_sub(self.session.outcomes.len());
         self.session
             .outcomes
             .extend((0..count.min(capacity)).map(|at| inserted.counts.get(at).copied()));

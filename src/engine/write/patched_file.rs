@@ -12,7 +12,7 @@ use crate::engine::export::start::Start;
 use crate::engine::files::header::{
     DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES,
 };
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::replication::storage::checked_file::CheckedFile;
 
 pub(crate) struct PatchedFile {
@@ -24,13 +24,14 @@ pub(crate) struct PatchedFile {
     /// The length of the file.
     bytes: u64,
     /// The applied state after the last entry.
-    pub(crate) applied_state: Standing,
+    pub(crate) applied_state: AppliedState,
 }
 
 impl PatchedFile {
     /// Wraps `file`, which holds the backup that `start` describes.
     pub(crate) fn open(file: CheckedFile, start: &Start) -> io::Result<Self> {
-        let (header, bytes, applied_state) = (start.header, file.length(), start.standing.clone());
+        let (header, bytes, applied_state) =
+            (start.header, file.length(), start.applied_state.clone());
         file.write_at(&header, 0)?;
         let parsed = DatabaseHeader::parse(&header)
             .ok()

@@ -7,7 +7,7 @@
 
 use super::pace::UNSENT_PAGES_MAX;
 use super::{WriteBackGoal, WriteBackPhase};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::run::fault::Fault;
 use crate::engine::state_machine::StateMachine;
 use crate::engine::write::caching::Flush;
@@ -26,7 +26,7 @@ impl StateMachine {
         &mut self,
         mut flush: Option<Flush>,
         goal: WriteBackGoal,
-        applied: &Standing,
+        applied: &AppliedState,
         pages: usize,
     ) -> Result<Option<WriteBackPhase>, Fault> {
         let is_paced = is_paced(pages) && flush.is_some();

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use self::pace::{PAUSE_MAX, Pace, SliceBudget};
 use super::cache::{PageSlots, WriteCosts};
 use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
-use super::files::mark::Standing;
+use super::files::mark::AppliedState;
 use super::run::fault::Fault;
 use super::run::meanwhile;
 use super::run::sliced_checkpoint::SlicedCheckpoint;
@@ -72,14 +72,14 @@ pub(super) struct WriteBack {
     /// The minimum cache size at which a slow device can make a checkpoint due early.
     bytes_min: u64,
     /// The running phase, and the applied state that it is writing.
-    run: Option<(WriteBackPhase, Standing)>,
+    run: Option<(WriteBackPhase, AppliedState)>,
     /// Pages that entries have changed since the last slice.
     changed: usize,
     /// The result of the last checkpoint, or the error of a flush, until the writer collects it.
     ended: Option<Result<Checkpoint, Fault>>,
     /// Set after a failed checkpoint, whose checkpoint record may have to be written before the
     /// next transaction.
-    pub(super) pending_mark: Option<Standing>,
+    pub(super) pending_mark: Option<AppliedState>,
     pace: Pace,
     /// Makes the running checkpoint stop copying, and end as a partial checkpoint.
     stops_copying: Arc<AtomicBool>,
@@ -308,7 +308,7 @@ impl StateMachine {
     }
 
     /// Records the applied state that the files have reached with the WAL's last commit.
-    pub(super) fn note_commit(&self, applied: &Standing) {
+    pub(super) fn note_commit(&self, applied: &AppliedState) {
         self.marked.record_commit(applied, self.base.cache.version().stored.in_wal());
     }
 
@@ -381,7 +381,7 @@ impl StateMachine {
     fn phase_after(
         &mut self,
         phase: WriteBackPhase,
-        applied: &Standing,
+        applied: &AppliedState,
         pages: usize,
     ) -> Result<Option<WriteBackPhase>, Fault> {
         Ok(match phase {
@@ -430,7 +430,7 @@ impl StateMachine {
     fn copy_some(
         &mut self,
         mut copying: Copying,
-        applied: &Standing,
+        applied: &AppliedState,
         pages: usize,
     ) -> Result<WriteBackPhase, Fault> {
         let least = COPIED_PAGES_MIN.max(copying.draining.frames as usize / COPY_SLICES_MAX);
@@ -469,7 +469,7 @@ impl StateMachine {
     /// freed there too, because that is slow.
     fn mark_in_background(
         &mut self,
-        applied: &Standing,
+        applied: &AppliedState,
         flushed: Option<Flush>,
     ) -> Result<WriteBackPhase, Fault> {
         let (mut marked, applied) = (self.marked.duplicate(), applied.clone());
@@ -489,7 +489,7 @@ impl StateMachine {
     /// copied.
     fn sync_in_background(
         &mut self,
-        applied: &Standing,
+        applied: &AppliedState,
         draining: Draining,
         copied: rusqlite::Result<u32>,
     ) -> WriteBackPhase {

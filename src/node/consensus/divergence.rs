@@ -12,12 +12,12 @@ use std::time::Duration;
 use super::Consensus;
 use crate::common::stats::{self, Stat};
 use crate::engine::files::lineage::Lineage;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::CopyVerdict;
 use crate::node::clocks::is_due;
 use crate::node::cluster::describe;
 use crate::node::cluster::membership::id_of;
-use crate::replication::raft::{HistoryTag, Message, NodeId, Provenance};
+use crate::replication::raft::{Message, NodeId, Provenance, ProvenanceTag};
 
 /// Interval between log lines about dropped messages, so that a bad peer cannot fill the disk.
 const LOG_DROPPED_EVERY: Duration = Duration::from_mins(1);
@@ -31,8 +31,8 @@ impl Consensus {
     pub(super) fn require_tag(
         &mut self,
         from: &NodeId,
-        tag: Option<HistoryTag>,
-    ) -> Option<HistoryTag> {
+        tag: Option<ProvenanceTag>,
+    ) -> Option<ProvenanceTag> {
         if tag.is_none() {
             stats::add(Stat::TransportRefused, 1);
             if self.is_log_line_due() {
@@ -82,7 +82,7 @@ impl Consensus {
     /// The ids may be too old to be in the snapshot's history, or missing because an older release
     /// wrote the entries. This check uses the lineage (the database's own record of the terms that
     /// wrote to it), which reaches further back.
-    pub(super) fn lacks_unrecorded_change(&self, snapshot: &Standing) -> bool {
+    pub(super) fn lacks_unrecorded_change(&self, snapshot: &AppliedState) -> bool {
         let (history, committed) = (snapshot.history(), self.core.committed_point());
         let snapshot_leadership =
             history.point_at(committed.entry.index).and_then(|point| point.leadership);

@@ -25,7 +25,7 @@ use crate::node::settings::{
     Settings, TICKS_PER_ELECTION, TICKS_PER_IDLE_HEARTBEAT, TICKS_TO_MISS_HEARTBEAT,
 };
 use crate::replication::raft::{NodeId, Payload};
-use crate::replication::transport::{Outbound, Own};
+use crate::replication::transport::{LocalNode, Outbound};
 
 /// Limit on events per turn. Larger batches for one write and sync would not pay off.
 const EVENTS_PER_TURN: usize = 1024;
@@ -46,7 +46,7 @@ impl ConsensusDriver {
         settings: &Settings,
         channels: &NodeChannels,
         events: Receiver<ConsensusEvent>,
-        network: (Arc<Own>, Box<dyn Outbound>),
+        network: (Arc<LocalNode>, Box<dyn Outbound>),
     ) {
         let consensus = Consensus::new(directory, settings, channels, events, network);
         // Callers may ask for the members before the thread has started.

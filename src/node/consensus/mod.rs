@@ -56,7 +56,7 @@ use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::engine::files::lineage::TermRange;
 use crate::replication::raft::{Core, Index, LogSummary, NO_ID, NodeId, Ready, Role, Start, Term};
-use crate::replication::transport::{Outbound, Own};
+use crate::replication::transport::{LocalNode, Outbound};
 
 pub(super) use driver::{ConsensusDriver, EventSender};
 
@@ -84,7 +84,7 @@ pub(super) struct Consensus {
     /// The length of one tick.
     tick: Duration,
     /// The identity and state that this node shares with its transport.
-    transport: Arc<Own>,
+    transport: Arc<LocalNode>,
     links: Box<dyn Outbound>,
     peers: PeerTracker,
     /// The last change of data that this node applied before it was restarted. The database file
@@ -162,17 +162,18 @@ impl Consensus {
         settings: &Settings,
         channels: &NodeChannels,
         events: Receiver<ConsensusEvent>,
-        (transport, links): (Arc<Own>, Box<dyn Outbound>),
+        (transport, links): (Arc<LocalNode>, Box<dyn Outbound>),
     ) -> Self {
         let core = build_core(directory);
         let changed = directory.changed;
-        let standing = directory.machine.standing();
+        let applied_state = directory.machine.applied_state();
         // Entries that are not applied yet may change the setting.
-        let enforces = standing.settings.foreign_keys && standing.applied == directory.log.last();
+        let enforces =
+            applied_state.settings.foreign_keys && applied_state.applied == directory.log.last();
         channels.shared.follow_time(if directory.clock > 0 {
             directory.clock
         } else {
-            standing.clock
+            applied_state.clock
         });
         Self {
             core,

@@ -25,7 +25,7 @@ use crate::node::shared::ReplicationState;
 use crate::node::snapshot_transfers::ReceiverState;
 use crate::node::status::PeerStatus;
 use crate::replication::raft::{
-    Append, EntryId, EntryKind, HistoryTag, Index, Message, NodeId, Payload, Provenance, Term,
+    Append, EntryId, EntryKind, Index, Message, NodeId, Payload, Provenance, ProvenanceTag, Term,
     leadership_in,
 };
 use crate::replication::storage::Entry;
@@ -161,7 +161,7 @@ impl Consensus {
     pub(super) fn receive_snapshot(
         &mut self,
         from: &NodeId,
-        (term, tag): (Term, Option<HistoryTag>),
+        (term, tag): (Term, Option<ProvenanceTag>),
         snapshot: LeaderSnapshot,
         reply: ReplySlot,
     ) {
@@ -242,17 +242,17 @@ impl Consensus {
     /// Prepares the installation of the snapshot that the core has accepted.
     pub(super) fn install(&mut self, last: EntryId) -> LeaderSnapshot {
         let snapshot = self.peers.snapshot.take().expect("the core takes what has just arrived");
-        let LeaderSnapshot { file, applied_state: mut standing } = snapshot;
-        assert_eq!(standing.applied, last, "one copy arrives at a time");
-        standing.begins_log = true;
-        self.shared.follow_time(standing.clock);
+        let LeaderSnapshot { file, mut applied_state } = snapshot;
+        assert_eq!(applied_state.applied, last, "one copy arrives at a time");
+        applied_state.begins_log = true;
+        self.shared.follow_time(applied_state.clock);
         self.peers.forget_recent(0);
-        if let Some(members) = Membership::decode(standing.membership.as_bytes()) {
+        if let Some(members) = Membership::decode(applied_state.membership.as_bytes()) {
             let members = members.after(self.memberships.latest(), last.term);
             self.memberships.reset(last.index, members);
             self.members_changed();
         }
-        LeaderSnapshot { file, applied_state: standing }
+        LeaderSnapshot { file, applied_state }
     }
 
     /// Sends a message as the response to an open request, or else over the link.

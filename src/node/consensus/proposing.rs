@@ -270,10 +270,10 @@ mod tests {
     use crate::node::messages::{ConsensusEvent, IncomingMessage, WriterMessage};
     use crate::node::peer_requests::{PeerInbox, SnapshotProvider};
     use crate::replication::raft::{
-        Content, Core, HardState, Head, HistoryTag, Message, Payload, Start,
+        Content, Core, HardState, Head, Message, Payload, ProvenanceTag, Start,
     };
     use crate::replication::storage::{Log, Options};
-    use crate::replication::transport::{Links, Own};
+    use crate::replication::transport::{Links, LocalNode};
 
     /// Creates the leader of a single-node cluster. Its log is fully saved and ends with its no-op,
     /// entry 2.
@@ -310,7 +310,7 @@ mod tests {
         let snapshots =
             SnapshotProvider { writer_queue: writer.clone(), readers, shared: Arc::clone(&shared) };
         let (log, _) = Log::open(&dir.join("raft"), Options::default()).unwrap();
-        let transport = Arc::new(Own::new(member.node_id(), None));
+        let transport = Arc::new(LocalNode::new(member.node_id(), None));
         let links = Links::new(
             Arc::clone(&transport),
             log.reader(),
@@ -387,7 +387,7 @@ mod tests {
             let arrival = IncomingMessage {
                 from,
                 message,
-                tag: Some(HistoryTag::default()),
+                tag: Some(ProvenanceTag::default()),
                 entries: Vec::new(),
                 reply: None,
             };
@@ -408,7 +408,7 @@ mod tests {
         // The other leader has a different no-op at index 2, and so do the leaders of its later
         // terms.
         for term in [2, 3, 4] {
-            let tag = HistoryTag::parse("c=2:bb:2 l=bb");
+            let tag = ProvenanceTag::parse("c=2:bb:2 l=bb");
             let message = Message { term, payload: Payload::Heartbeat { commit: 9, round: 1 } };
             let from = "z/i".into();
             let arrival = IncomingMessage { from, message, tag, entries: Vec::new(), reply: None };
@@ -478,7 +478,7 @@ mod tests {
         consensus.step(ConsensusEvent::Message(IncomingMessage {
             from,
             message,
-            tag: Some(HistoryTag::default()),
+            tag: Some(ProvenanceTag::default()),
             entries: Vec::new(),
             reply,
         }));

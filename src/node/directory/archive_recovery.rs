@@ -27,7 +27,7 @@ use crate::common::os::fs::File;
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
 use crate::engine::files::lineage::{Lineage, TermRange};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::node::cluster::membership::Membership;
 use crate::replication::command::Command;
 use crate::replication::raft::{EntryId, EntryKind, HardState, Index};
@@ -50,7 +50,7 @@ const DOWNLOAD_DIR: &str = "refill";
 
 /// Returns the cluster state (users, targets, settings and locks) after all entries of the log.
 /// Stops silently at an unreadable entry, because the later replay reports that error.
-pub(in crate::node) fn state_at_end(checkpoint: &Standing, log: &Log) -> ClusterState {
+pub(in crate::node) fn state_at_end(checkpoint: &AppliedState, log: &Log) -> ClusterState {
     let mut state = checkpoint.cluster_state();
     let mut next = checkpoint.applied.index + 1;
     while next <= log.last().index
@@ -146,14 +146,14 @@ pub(super) struct ArchiveRecovery<'a> {
     pub(super) timeline_name: &'a str,
     pub(super) directory: &'a Path,
     /// The applied state of the database, as stored in the checkpoint record.
-    pub(super) checkpoint: &'a Standing,
+    pub(super) checkpoint: &'a AppliedState,
 }
 
 impl ArchiveRecovery<'_> {
     /// Builds the database as of the checkpoint in `temp_dir`, and returns its path. Returns `None`
     /// if no archive can supply it.
     pub(super) fn build_database(&self, temp_dir: &Path) -> Option<PathBuf> {
-        let Standing { applied, changed, .. } = *self.checkpoint;
+        let AppliedState { applied, changed, .. } = *self.checkpoint;
         let (state, local) = (self.checkpoint.cluster_state(), self.checkpoint.lineage());
         let build = |timeline: Box<dyn ArchivedTimeline>| {
             let (last, archived) = (timeline.last(), &timeline.lineage().term_ranges);

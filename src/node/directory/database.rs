@@ -14,7 +14,7 @@ use super::{StartError, TempDirGuard, start_error};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::engine::files::checkpoint::Marked;
-use crate::engine::files::mark::{Mark, Standing};
+use crate::engine::files::mark::{AppliedState, Mark};
 use crate::engine::files::partial::QUARANTINE_DIR;
 use crate::engine::files::recovery::{self, RecoveryError};
 use crate::engine::files::replace;
@@ -59,7 +59,7 @@ impl DatabasePlan {
         else {
             return keep(opened);
         };
-        let members = Membership::decode(mark.standing.membership.as_bytes());
+        let members = Membership::decode(mark.applied_state.membership.as_bytes());
         if has_peers(settings, identity, members.as_ref()) {
             // A member whose database opens is repaired while it runs.
             return Ok(opened.map_or(Self::Replace { mark, cause, built: None }, Self::Keep));
@@ -71,7 +71,7 @@ impl DatabasePlan {
         };
         let temp_dir = TempDirGuard(directory.join(BUILD_DIR));
         let source =
-            ArchiveRecovery { archives, timeline_name, directory, checkpoint: &mark.standing };
+            ArchiveRecovery { archives, timeline_name, directory, checkpoint: &mark.applied_state };
         match source.build_database(&temp_dir.0) {
             Some(file) => Ok(Self::Replace { mark, cause, built: Some((file, temp_dir)) }),
             None => keep(opened),
@@ -79,10 +79,10 @@ impl DatabasePlan {
     }
 
     /// Returns the applied state that the database will have.
-    pub(super) fn applied_state(&self) -> &Standing {
+    pub(super) fn applied_state(&self) -> &AppliedState {
         match self {
-            Self::Keep(marked) => &marked.mark().standing,
-            Self::Replace { mark, .. } => &mark.standing,
+            Self::Keep(marked) => &marked.mark().applied_state,
+            Self::Replace { mark, .. } => &mark.applied_state,
         }
     }
 
@@ -110,7 +110,7 @@ impl DatabasePlan {
                 if let Some((file, _)) = &built {
                     // A file in another journal mode would be copied, which needs free space.
                     replace::write_journal_bytes(file, replace::WAL_BYTES).map_err(start_error)?;
-                    machine.install(file, mark.standing).map_err(start_error)?;
+                    machine.install(file, mark.applied_state).map_err(start_error)?;
                 }
                 machine
             }
@@ -123,7 +123,7 @@ impl DatabasePlan {
 /// Checks that the database can be opened, with the members in its checkpoint record as a source
 /// for damaged pages.
 fn check_opens(marked: Marked, settings: &Settings) -> Result<Marked, OpenError> {
-    let members = Membership::decode(marked.mark().standing.membership.as_bytes());
+    let members = Membership::decode(marked.mark().applied_state.membership.as_bytes());
     let peers =
         page_source::peers(&settings.cluster, &settings.raft_address, move || members.clone());
     StateMachine::check_opens(&marked, peers).map(|()| marked)

@@ -79,7 +79,7 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
 /// empty string if it has none.
 pub(in crate::node) fn settings_warning(directory: &Path) -> &'static str {
     let mark = Mark::read(&directory.join("db"));
-    if !mark.is_ok_and(|mark| mark.standing.cluster_state().has_settings()) {
+    if !mark.is_ok_and(|mark| mark.applied_state.cluster_state().has_settings()) {
         return "";
     }
     "A new cluster has none of this one's users, backup targets and settings, and may ask for no \

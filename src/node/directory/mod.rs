@@ -45,7 +45,7 @@ use crate::engine::state_machine::StateMachine;
 use crate::engine::undo_log;
 use crate::replication::command::{Command, Pages, Work};
 use crate::replication::raft::{
-    Configuration, EntryId, EntryKind, HardState, History, Index, NO_ID, Term,
+    Configuration, EntryId, EntryKind, HardState, Index, Leaderships, NO_ID, Term,
 };
 use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::outbox::{Opening, Outbox};
@@ -102,7 +102,7 @@ pub(super) struct DataDirectory {
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
     /// Which leadership wrote each part of the log. It is used to detect forks; see `raft::forks`.
-    pub(super) history: History,
+    pub(super) history: Leaderships,
     /// The SHA-256 of each detached body (a large payload stored outside the log), with the index
     /// of the entry that refers to it.
     pub(super) referenced_bodies: Vec<(Index, String)>,
@@ -156,7 +156,7 @@ impl DataDirectory {
         if !machine.readers().has_unlocated_damage() {
             committed = committed.max(changed).max(if_in_log(plan.watermark.committed));
         }
-        let history = content.history(machine.standing());
+        let history = content.history(machine.applied_state());
         let mut opened = Self {
             lock: plan.lock,
             reserve: plan.reserve,

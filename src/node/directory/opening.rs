@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use super::archive_recovery::{ArchiveComparison, ArchiveRecovery, ArchiveSource, LogTail};
 use super::{StartError, TempDirGuard, start_error};
 use crate::common::util::advice::advice;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::files::stopped;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
@@ -65,7 +65,7 @@ pub(super) struct LogOpener<'a> {
     pub(super) settings: &'a Settings,
     pub(super) identity: Option<&'a IdentityFile>,
     /// The applied state of the database.
-    pub(super) applied_state: &'a Standing,
+    pub(super) applied_state: &'a AppliedState,
     pub(super) archives: Option<&'a dyn ArchiveSource>,
 }
 

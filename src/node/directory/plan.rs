@@ -21,7 +21,7 @@ use super::{StartError, is_full, skipped, start_error};
 use crate::common::os;
 use crate::common::os::fs;
 use crate::engine::files::checkpoint::Marked;
-use crate::engine::files::mark::{self, Standing};
+use crate::engine::files::mark::{self, AppliedState};
 use crate::engine::files::recovery::{self, RecoveryError};
 use crate::engine::files::wal_state::{UnmarkedFrames, WalState};
 use crate::node::cluster::identity_file::IdentityFile;
@@ -125,7 +125,7 @@ impl StartPlan {
     }
 
     /// Returns the applied state of the database.
-    pub(in crate::node) fn applied_state(&self) -> &Standing {
+    pub(in crate::node) fn applied_state(&self) -> &AppliedState {
         self.stored.database.applied_state()
     }
 
@@ -261,7 +261,7 @@ impl StateChooser<'_> {
             log::warn!(
                 "the log, a body or a page is damaged, so the entries up to {} are taken from the \
                  WAL; check the hardware",
-                marked.mark().standing.applied.index
+                marked.mark().applied_state.applied.index
             );
         }
         Ok(stored)
@@ -299,7 +299,7 @@ impl StoredState {
     /// Whether the log has all entries up to `state`, and their detached bodies (payloads stored
     /// outside the log) are intact.
     fn can_replay_to(&self, state: &WalState, directory: &Path) -> bool {
-        let end = state.standing().applied;
+        let end = state.applied_state().applied;
         let needed = self.database.applied_state().applied.index + 1..=end.index;
         let mut referenced = self.content.bodies.iter().filter(|(index, _)| needed.contains(index));
         scan::holds(&self.log, end)
@@ -322,7 +322,7 @@ fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
 
 /// Reads the membership from the checkpoint record. It can serve as the membership at the log's
 /// start, because applied entries are committed and no earlier membership can return.
-fn checkpoint_membership(state: &Standing) -> Result<Option<Membership>, StartError> {
+fn checkpoint_membership(state: &AppliedState) -> Result<Option<Membership>, StartError> {
     let text = &state.membership;
     if text.is_empty() {
         return Ok(None);

@@ -9,11 +9,11 @@ use std::path::Path;
 
 use super::{SCAN_BYTES, StartError, start_error};
 use crate::common::memory;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::node::cluster::membership::Membership;
 use crate::replication::command::Command;
 use crate::replication::raft::{
-    EntryId, EntryKind, History, Index, LeadershipId, NO_ID, Term, leadership_in,
+    EntryId, EntryKind, Index, LeadershipId, Leaderships, NO_ID, Term, leadership_in,
 };
 use crate::replication::storage::bodies::Bodies;
 use crate::replication::storage::{Entry, Log};
@@ -83,7 +83,7 @@ impl LogContent {
 
     /// Returns the leaderships in this log, preceded by the earlier ones that the database has
     /// recorded.
-    pub(super) fn history(&self, database: &Standing) -> History {
+    pub(super) fn history(&self, database: &AppliedState) -> Leaderships {
         let leadership_at = |index| self.noops.get(&index).copied().unwrap_or(NO_ID);
         let entries = self.terms.iter().copied().zip((self.start.index + 1..).map(leadership_at));
         database.history().continued_by(self.start, entries)

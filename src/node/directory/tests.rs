@@ -53,10 +53,10 @@ fn a_database_from_a_leader_resets_the_log_and_any_other_must_match_it() {
     let dir = bootstrapped_dir();
     let applied = EntryId { term: 5, index: 100 };
     let mut mark = Mark::read(&dir.path().join("db")).unwrap();
-    mark.standing.applied = applied;
-    mark.standing.membership = try_open(dir.path()).unwrap().membership().unwrap().1.encode();
+    mark.applied_state.applied = applied;
+    mark.applied_state.membership = try_open(dir.path()).unwrap().membership().unwrap().1.encode();
     for (begins_log, should_open) in [(false, false), (true, true), (false, true)] {
-        mark.standing.begins_log = begins_log;
+        mark.applied_state.begins_log = begins_log;
         mark.write(&dir.path().join("db")).unwrap();
         match try_open(dir.path()) {
             Err(error) => {
@@ -71,12 +71,12 @@ fn a_database_from_a_leader_resets_the_log_and_any_other_must_match_it() {
                 assert_eq!(*directory.log.hard_state(), HardState { term: 5, vote: None });
                 let first = &directory.configurations()[0];
                 assert_eq!((first.0, first.1.voters().len()), (100, 1), "as the mark says");
-                assert!(!directory.machine.standing().begins_log, "once");
+                assert!(!directory.machine.applied_state().begins_log, "once");
             }
         }
     }
     // The same index in another term is another entry.
-    mark.standing.applied.term = 6;
+    mark.applied_state.applied.term = 6;
     mark.write(&dir.path().join("db")).unwrap();
     assert!(try_open(dir.path()).is_err(), "another entry");
 }

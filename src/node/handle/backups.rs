@@ -25,7 +25,7 @@ use crate::engine::export::dump::{self, Selection};
 use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::snapshot::{self, OpenSnapshots, SnapshotConnection};
 use crate::engine::export::{compress, vacuum};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::query::readers::Readers;
 use crate::engine::run::connection;
@@ -214,7 +214,7 @@ pub(super) fn start(
     let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
     let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
     let BackupSource { snapshot, tag } = source(node, earlier, format, compress)?;
-    let (id, chain) = (snapshot.at(), snapshot.standing().chain);
+    let (id, chain) = (snapshot.at(), snapshot.applied_state().chain);
     let (length, source) = stream(node, snapshot, format)?;
     let (length, source): (_, Box<dyn io::Read + Send>) =
         if compress { (None, Box::new(compress::compress(source)?)) } else { (length, source) };
@@ -236,12 +236,12 @@ fn source(
     }
     refuse_damaged(node)?;
     let live = content(node, take_snapshot(&node.inner)?);
-    let uncompared = if live.snapshot.standing().is_legacy() { UNCOMPARED } else { "" };
+    let uncompared = if live.snapshot.applied_state().is_legacy() { UNCOMPARED } else { "" };
     Ok(BackupSource { tag: tag(&live.tag, format, compress) + uncompared, snapshot: live.snapshot })
 }
 
 pub(super) fn content(node: &Handle, snapshot: snapshot::Snapshot) -> Content {
-    let Standing { changed, changed_seed, .. } = *snapshot.standing();
+    let AppliedState { changed, changed_seed, .. } = *snapshot.applied_state();
     Content { snapshot, tag: content_tag(node, changed, changed_seed) }
 }
 

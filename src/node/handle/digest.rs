@@ -70,7 +70,7 @@ impl Digest {
         let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
         let pinned = take_snapshot().map_err(|error| DigestError::Backup(error.into()))?;
         let failed = |error: io::Error| DigestError::Backup(error.into());
-        let (id, changed) = (pinned.at(), pinned.standing().changed);
+        let (id, changed) = (pinned.at(), pinned.applied_state().changed);
         let mut source = dump::dump(pinned, Selection::All).map_err(failed)?;
         let mut hash = Sha256::new();
         let mut chunk = vec![0; CHUNK_BYTES];

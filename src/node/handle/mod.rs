@@ -81,7 +81,7 @@ pub(super) struct HandleInner {
     pub(super) monitor: IdentityMonitor,
     /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
-    pub(super) transport: Arc<crate::replication::transport::Own>,
+    pub(super) transport: Arc<crate::replication::transport::LocalNode>,
     /// The length of one Raft tick.
     pub(super) tick: Duration,
 }

@@ -33,7 +33,7 @@ use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::node::shared::SharedState;
-use crate::replication::transport::Own;
+use crate::replication::transport::LocalNode;
 use crate::replication::transport::id_of;
 
 /// Interval between calls to nodes that are not members, and that may be gone permanently.
@@ -69,7 +69,7 @@ pub(crate) struct IdentityMonitor {
     pub(super) shared: Arc<SharedState>,
     readers: Arc<Readers>,
     /// This node as the transport sees it. It records which node of another cluster has claimed it.
-    own: Arc<Own>,
+    own: Arc<LocalNode>,
     pub(in crate::node) settings: Settings,
     pub(in crate::node) join_state: JoinState,
     pub(in crate::node) caller: Arc<dyn PeerCaller + Send>,
@@ -91,7 +91,7 @@ impl IdentityMonitor {
         settings: Settings,
         identity: IdentityFile,
         caller: Arc<dyn PeerCaller + Send>,
-        (shared, readers, own): (Arc<SharedState>, Arc<Readers>, Arc<Own>),
+        (shared, readers, own): (Arc<SharedState>, Arc<Readers>, Arc<LocalNode>),
     ) -> Self {
         let join_state = JoinState::new(settings.local_member(&identity), identity);
         let (process, is_recovery_pending, announced_takeover, stalemate) = Default::default();

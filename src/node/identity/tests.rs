@@ -15,7 +15,7 @@ use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::info::{LogInfo, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
-use crate::replication::raft::{EntryId, History, Index, LogSummary, Term};
+use crate::replication::raft::{EntryId, Index, Leaderships, LogSummary, Term};
 
 fn peer_answers(answers: &[NodeInfo]) -> PeerAnswers {
     answers.iter().map(|info| (info.member.raft_address.clone(), info.clone())).collect()
@@ -38,7 +38,7 @@ fn facts_for(ids: &[&str]) -> NodeFacts {
         own,
         membership,
         last,
-        log: LogSummary::new(History::starting_at(EntryId { term: 2, index: 10 }), 0),
+        log: LogSummary::new(Leaderships::starting_at(EntryId { term: 2, index: 10 }), 0),
         local_data,
         has_settings: false,
         distrusts_log: false,
@@ -55,7 +55,7 @@ fn facts_for(ids: &[&str]) -> NodeFacts {
 fn answer(id: &str, last: (Term, Index)) -> NodeInfo {
     let info =
         json!({ "member": member(id), "cluster": "c", "members": 2, "version": "", "last": last });
-    let log = LogSummary::new(History::starting_at(EntryId { term: last.0, index: last.1 }), 0);
+    let log = LogSummary::new(Leaderships::starting_at(EntryId { term: last.0, index: last.1 }), 0);
     NodeInfo { log: Some(LogInfo::new(&log)), ..NodeInfo::from_json(&info).unwrap() }
 }
 
@@ -316,10 +316,12 @@ fn a_takeover_is_void_only_if_its_node_was_removed() {
     }
 }
 
-/// Returns node `ids[0]` with the leaderships `runs`, whose members last changed at entry `changed`.
+/// Returns node `ids[0]` with the leaderships `runs`, whose members last changed at entry
+/// `changed`.
 fn side(ids: &[&str], runs: &str, changed: Index) -> NodeFacts {
     let mut facts = facts_for(ids);
-    facts.log = LogSummary::new(History::parse(runs, EntryId { term: 2, index: 10 }).unwrap(), 10);
+    facts.log =
+        LogSummary::new(Leaderships::parse(runs, EntryId { term: 2, index: 10 }).unwrap(), 10);
     facts.membership.changed = changed;
     facts
 }
@@ -384,7 +386,8 @@ fn the_node_with_all_committed_entries_takes_over_from_an_image_and_a_removed_vo
     replica.membership.removed.push("a/i".to_owned());
     // The two voters have elected a leader once, which has committed nothing.
     let [a, b] = [["a", "b", "replica"], ["b", "a", "replica"]].map(|ids| {
-        let history = History::parse("1:1:1,2:a:6,3:b:8", EntryId { term: 3, index: 8 }).unwrap();
+        let history =
+            Leaderships::parse("1:1:1,2:a:6,3:b:8", EntryId { term: 3, index: 8 }).unwrap();
         NodeFacts { log: LogSummary::new(history, 7), last: (3, 8), ..facts_for(&ids) }
     });
     let answers = peer_answers(&[&a, &b, &replica].map(|facts| answer_of(facts, None)));

@@ -14,11 +14,11 @@ use super::neighbours::Neighbours;
 use crate::common::settings::TlsOnly;
 use crate::node::cluster::membership::Membership;
 use crate::node::identity::facts::{PeerAnswers, ask_all};
-use crate::replication::transport::Own;
+use crate::replication::transport::LocalNode;
 
 impl Neighbours {
     /// This node's identity and credentials.
-    pub(crate) fn own(&self) -> Arc<Own> {
+    pub(crate) fn own(&self) -> Arc<LocalNode> {
         Arc::clone(&self.handle.inner.transport)
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::node::cluster::membership::{Member, Membership, Takeover};
-use crate::replication::raft::{EntryId, History, Index, LogSummary, NodeId, Point, Term};
+use crate::replication::raft::{EntryId, Index, Leaderships, LogSummary, NodeId, Point, Term};
 
 /// The term and the index of a log's last entry. The greater one belongs to the newer log.
 pub(in crate::node) type LastEntry = (Term, Index);
@@ -103,7 +103,7 @@ pub(in crate::node) struct NodeInfo {
 /// The wire format of a [`LogSummary`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct LogInfo {
-    /// The text form of the log's `History`: which leadership wrote each part of the log.
+    /// The text form of the log's `Leaderships`: which leadership wrote each part of the log.
     leaderships: String,
     last: LastEntry,
     /// The text form of the last entry that is known to be committed.
@@ -128,7 +128,7 @@ impl LogInfo {
 
     fn summary(&self) -> Option<LogSummary> {
         Some(LogSummary {
-            history: History::parse(&self.leaderships, entry_id(self.last))?,
+            history: Leaderships::parse(&self.leaderships, entry_id(self.last))?,
             committed: Point::parse(&self.committed)?,
             announced_index: self.announced_index,
             announced_entry: entry_id(self.announced_entry),
@@ -144,7 +144,7 @@ impl NodeInfo {
     /// Returns the summary of the node's log. Without `log`, it has only the last entry.
     pub(in crate::node) fn log_summary(&self) -> LogSummary {
         self.log.as_ref().and_then(LogInfo::summary).unwrap_or_else(|| {
-            LogSummary::new(History::starting_at(entry_id(self.last.unwrap_or_default())), 0)
+            LogSummary::new(Leaderships::starting_at(entry_id(self.last.unwrap_or_default())), 0)
         })
     }
 

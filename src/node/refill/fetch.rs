@@ -22,7 +22,7 @@ use crate::common::os::{self, fs, lock};
 use crate::common::util::advice::advice;
 use crate::engine::export::delta::{self, Patched};
 use crate::engine::files::lineage::TermRange;
-use crate::engine::files::mark::{Mark, Standing};
+use crate::engine::files::mark::{AppliedState, Mark};
 use crate::engine::files::partial::OldDatabase;
 use crate::engine::files::{alone, owner};
 use crate::engine::undo_log;
@@ -91,7 +91,8 @@ impl Refill {
 
     pub(super) fn new(settings: &Settings, identity: Option<&IdentityFile>) -> Self {
         let directory = &settings.directory;
-        let state = Mark::read(&directory.join("db")).map(|mark| mark.standing).unwrap_or_default();
+        let state =
+            Mark::read(&directory.join("db")).map(|mark| mark.applied_state).unwrap_or_default();
         let members = Membership::decode(state.membership.as_bytes());
         let watermark = StoredWatermark::read(&directory.join("raft")).ok();
         let changed = watermark.map(|stored| stored.watermark().changed);
@@ -239,7 +240,7 @@ impl Refill {
         };
         let head = peer.call("delta", &json!(question)).map_err(io::Error::other)?;
         let head = DeltaHead::deserialize(head).unwrap_or_default();
-        let state = Standing::decode(head.standing.as_bytes());
+        let state = AppliedState::decode(head.applied_state.as_bytes());
         let (Some(state), length @ 1..) = (state, head.bytes) else {
             return Err(io::Error::other(format!("node {} runs a later release", source.id)));
         };

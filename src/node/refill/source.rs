@@ -55,7 +55,8 @@ pub(super) struct DeltaQuestion {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct DeltaHead {
     pub(super) bytes: u64,
-    pub(super) standing: String,
+    #[serde(rename = "standing")]
+    pub(super) applied_state: String,
 }
 
 /// The response to each later request.
@@ -154,8 +155,8 @@ impl DeltaSource {
         let provider =
             SnapshotProvider { writer_queue: orders, readers, shared: inner.shared.clone() };
         let stream = provider.open(&node)?;
-        let standing = String::from_utf8_lossy(&stream.settings).into_owned();
-        let answer = json!(DeltaHead { bytes: stream.bytes, standing });
+        let applied_state = String::from_utf8_lossy(&stream.settings).into_owned();
+        let answer = json!(DeltaHead { bytes: stream.bytes, applied_state });
         let (ticket, last_call_at) = (ticket.to_owned(), os::now());
         lock(&self.0).insert(node, DeltaSession { ticket, stream, offset: 0, last_call_at });
         Ok(answer)

@@ -141,7 +141,8 @@ fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
     fs::create_dir_all(temp_dir)?;
     let state = take_snapshot()?;
     let applied = state.0.at().index;
-    let mut remains = DatabaseRemains::from_state(&state, state.0.standing().clone(), temp_dir)?;
+    let mut remains =
+        DatabaseRemains::from_state(&state, state.0.applied_state().clone(), temp_dir)?;
     drop(state);
     // Replay the remaining log entries on the copy, because the writer thread cannot apply an entry
     // that changes a lost page.

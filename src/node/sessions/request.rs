@@ -12,7 +12,7 @@ use crate::common::os;
 use crate::engine::locks::SeenLocks;
 use crate::engine::session::StepError;
 use crate::engine::write::calls::{CallEnd, CallResult, SessionCall};
-use crate::replication::command::Asked;
+use crate::replication::command::RecordedRequest;
 use crate::replication::command::sender::{WriteSender, insert_record};
 use crate::replication::raft::EntryId;
 
@@ -53,7 +53,7 @@ impl SessionRequest {
 
     /// Takes the statements to record in the log entry, and adds their sender. A commit under a
     /// ticket also gets its receipt.
-    pub(in crate::node) fn take_logged_request(&self) -> Asked {
+    pub(in crate::node) fn take_logged_request(&self) -> RecordedRequest {
         let mut result = os::lock(&self.result);
         let logged = result.as_mut().map(|result| std::mem::take(&mut result.recorded));
         let mut logged = logged.unwrap_or_default();

@@ -10,7 +10,7 @@ use super::SharedValue;
 use crate::common::os::{self, lock};
 use crate::common::settings::{SettingValues, SharedClusterState};
 use crate::engine::files::cluster_state::state_in;
-use crate::engine::files::mark::{Restores, Standing};
+use crate::engine::files::mark::{AppliedState, Restores};
 use crate::engine::run::fault::Fault;
 use crate::engine::undo_log::UndoLog;
 use crate::node::sessions::request::SessionClient;
@@ -41,8 +41,8 @@ pub(in crate::node) struct DiskView {
     pub(in crate::node) changed_seed: u64,
     /// The chain checksum, which identifies the database's pages.
     pub(in crate::node) chain: Option<u64>,
-    /// The text of [`Standing::membership`], which also contains the lineage (the terms and loads
-    /// that produced the data) and the cluster state.
+    /// The text of [`AppliedState::membership`], which also contains the lineage (the terms and
+    /// loads that produced the data) and the cluster state.
     pub(in crate::node) membership: Arc<str>,
     /// The last entry that a checkpoint covers.
     pub(in crate::node) checkpoint: EntryId,
@@ -54,13 +54,13 @@ pub(in crate::node) struct DiskView {
 }
 
 impl DiskView {
-    /// Copies the identity of the data and its settings from the applied state (`Standing`).
-    pub(in crate::node) fn update_from(&mut self, standing: &Standing) {
-        (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
-        (self.chain, self.restores) = (standing.chain, standing.restores);
-        self.foreign_keys = standing.settings.foreign_keys;
-        if *self.membership != standing.membership {
-            self.membership = standing.membership.as_str().into();
+    /// Copies the identity of the data and its settings from the `AppliedState`.
+    pub(in crate::node) fn update_from(&mut self, applied_state: &AppliedState) {
+        (self.changed, self.changed_seed) = (applied_state.changed, applied_state.changed_seed);
+        (self.chain, self.restores) = (applied_state.chain, applied_state.restores);
+        self.foreign_keys = applied_state.settings.foreign_keys;
+        if *self.membership != applied_state.membership {
+            self.membership = applied_state.membership.as_str().into();
         }
     }
 }

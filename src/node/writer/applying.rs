@@ -285,7 +285,7 @@ impl Writer {
                 let voters = |text: &str| {
                     Membership::decode(text.as_bytes()).map(|members| members.voters())
                 };
-                let (old, new) = (voters(&self.machine.standing().membership), voters(&text));
+                let (old, new) = (voters(&self.machine.applied_state().membership), voters(&text));
                 if new == Some(1) && old > new {
                     alone::write(self.machine.folder(), id);
                 } else if new > Some(1) && old != new {
@@ -347,7 +347,7 @@ impl Writer {
     /// one failed outcome if the file is unusable.
     fn load(&mut self, new: &NewEntry, stamp: Stamp, sha256: &str) -> Result<Vec<Outcome>, Fault> {
         let (id, origin) = (new.entry.id, Command::origin(&new.entry.body));
-        let after = self.machine.standing().clone().after_load(id, stamp, &origin);
+        let after = self.machine.applied_state().clone().after_load(id, stamp, &origin);
         self.save_outbox()?;
         let file = self.saver().bodies.consume(sha256, id.index)?;
         let sender = Command::load_sender(&new.entry.body);
@@ -368,10 +368,10 @@ impl Writer {
     fn finish(&mut self, done: AppliedRun, run: &mut VecDeque<NewEntry>) {
         let AppliedRun { outcomes, stamp } = done;
         let applied = self.machine.applied();
-        let standing = self.machine.standing();
+        let applied_state = self.machine.applied_state();
         self.shared.writer.update_disk(|disk| {
             disk.applied = applied;
-            disk.update_from(standing);
+            disk.update_from(applied_state);
             if let Some(stamp) = stamp {
                 disk.applied_unix_milliseconds = stamp.unix_milliseconds;
             }

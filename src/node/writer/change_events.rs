@@ -70,7 +70,7 @@ impl Writer {
             self.open_outbox()?;
         }
         let Some(outbox) = self.outbox.clone() else { return Ok(()) };
-        let mut chain = self.machine.standing().chain;
+        let mut chain = self.machine.applied_state().chain;
         for (entry, command) in entries {
             let index = entry.id.index;
             let origin = (index, command.stamp.unix_milliseconds);

@@ -419,7 +419,7 @@ impl Writer {
 
     fn has_old_uncovered_change(&mut self) -> bool {
         let state = &mut self.checkpoints;
-        if self.machine.standing().changed.index <= state.last.index {
+        if self.machine.applied_state().changed.index <= state.last.index {
             state.uncovered_at = None;
             return false;
         }

@@ -27,7 +27,7 @@ pub(super) enum Difference {
 
 impl Writer {
     /// Returns how many of these entries to pass to the database. That is the number of leading
-    /// entries that continue the chain of checksums from the applied state (`Standing`), with one
+    /// entries that continue the chain of checksums from the `AppliedState`, with one
     /// exception.
     ///
     /// An entry that does not continue the chain means damage, unless its leader had no leadership
@@ -38,19 +38,19 @@ impl Writer {
         &self,
         entries: impl ExactSizeIterator<Item = &'a Pages>,
     ) -> usize {
-        let (standing, all) = (self.machine.standing(), entries.len());
-        let mut chain = standing.chain;
+        let (applied_state, all) = (self.machine.applied_state(), entries.len());
+        let mut chain = applied_state.chain;
         let fitting =
             entries.take_while(|pages| chain.replace(pages.to) == Some(pages.from)).count();
         let may_skip = || {
-            let point = standing.history().point_at(standing.applied.index);
+            let point = applied_state.history().point_at(applied_state.applied.index);
             match point.and_then(|point| point.leadership) {
                 Some(id) => id == NO_ID,
                 // The id is stored in the leader's first entry, a no-op. It is unknown if this node
                 // still ran an older release when it applied that entry. The leader may then run an
                 // older release too, unless the membership records that all voters run one with
                 // leadership ids.
-                None => !Membership::decode(standing.membership.as_bytes())
+                None => !Membership::decode(applied_state.membership.as_bytes())
                     .is_some_and(|members| members.are_all_voters_tagging()),
             }
         };

@@ -20,7 +20,7 @@ use crate::node::loads::StagedBody;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 use crate::replication::command::record::{RequestRecord, WriteOrigin};
 use crate::replication::command::sender::insert_record;
-use crate::replication::command::{Asked, Command, PagesEntry};
+use crate::replication::command::{Command, PagesEntry, RecordedRequest};
 
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: usize = 4 << 10;
@@ -45,7 +45,7 @@ pub(super) fn build_entry(
         WriteJob::Script(_) | WriteJob::Call(_) | WriteJob::State(_) => false,
     };
     let all = requests.iter().zip(&applied).zip(all_effects);
-    let logged: Vec<Asked> = all
+    let logged: Vec<RecordedRequest> = all
         .map(|((request, applied), effects)| describe_request(request, applied, effects.as_deref()))
         .collect();
     let entry = PagesEntry {
@@ -80,7 +80,7 @@ fn describe_request(
     request: &WriterRequest,
     applied: &Applied,
     effects: Option<&RequestEffects>,
-) -> Asked {
+) -> RecordedRequest {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
         StatementResult::Written { rows_affected, .. } => Some(*rows_affected),
@@ -88,21 +88,24 @@ fn describe_request(
             rows.values.len().checked_div(rows.columns.len()).map(|rows| rows as u64)
         }
     };
-    let outcomes: Vec<_> = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
+    let outcomes: Vec<_> =
+        applied.outcomes.iter().take(RecordedRequest::OUTCOMES_MAX).map(rows).collect();
     let mut record = effects.map(RequestEffects::to_record).unwrap_or_default();
     if request.options.is_queued {
         record.origin = WriteOrigin::Queue;
     }
-    let Asked { payload, outcomes } = match &request.job {
+    let RecordedRequest { payload, outcomes } = match &request.job {
         // A repeated request has not run again, so the history must not list it.
-        WriteJob::Batch(_) if outcomes.is_empty() => Asked { payload: b"[]".to_vec(), outcomes },
+        WriteJob::Batch(_) if outcomes.is_empty() => {
+            RecordedRequest { payload: b"[]".to_vec(), outcomes }
+        }
         WriteJob::Batch(batch) => {
-            let payload = Asked::recorded(&request.payload, || {
+            let payload = RecordedRequest::recorded(&request.payload, || {
                 let mut summary = RequestSummary::default();
                 batch.statements.iter().for_each(|statement| summary.note(&statement.sql));
                 summary.encode()
             });
-            Asked { payload, outcomes }
+            RecordedRequest { payload, outcomes }
         }
         WriteJob::Script(staged) => {
             let redact = if outcomes.contains(&None) { redact::no_op_sql } else { redact::script };
@@ -115,7 +118,7 @@ fn describe_request(
             if let Some(sender) = &request.options.upload_sender {
                 sender.append_to(&mut payload);
             }
-            Asked { payload, outcomes }
+            RecordedRequest { payload, outcomes }
         }
         WriteJob::Call(session_request) => session_request.take_logged_request(),
         WriteJob::State(_) => unreachable!("it has an entry of its own"),
@@ -124,7 +127,7 @@ fn describe_request(
     if record != RequestRecord::default() && !outcomes.is_empty() {
         insert_record(&mut payload, &record);
     }
-    Asked { payload, outcomes }
+    RecordedRequest { payload, outcomes }
 }
 
 /// Returns the redacted start of a script as a JSON array, and whether the script was truncated.

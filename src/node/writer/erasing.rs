@@ -37,7 +37,7 @@ impl From<Fault> for Obstacle {
 impl Writer {
     /// Makes one attempt. The leader's archives have the entries up to `archived`.
     pub(super) fn erase(&mut self, archived: Index) -> Result<(), Obstacle> {
-        let cutoff = UndoLogCutoff::entry_in(&self.machine.standing().cluster_state());
+        let cutoff = UndoLogCutoff::entry_in(&self.machine.applied_state().cluster_state());
         if self.erasure.cutoff != cutoff {
             let sealed = self.seal_log()?;
             self.erasure = Erasure { cutoff, sealed, checkpointed: None };
@@ -45,7 +45,7 @@ impl Writer {
         let sealed = self.erasure.sealed;
         let checkpointed = self.erasure.checkpointed.map_or_else(|| self.erase_wal(sealed), Ok)?;
         self.erasure.checkpointed = Some(checkpointed);
-        if self.machine.standing().restores.file > cutoff {
+        if self.machine.applied_state().restores.file > cutoff {
             return Err(Obstacle::Restored);
         }
         Previous::remove(self.machine.folder()).map_err(|error| Fault::unwritable(&error))?;

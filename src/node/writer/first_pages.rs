@@ -20,7 +20,7 @@ impl Writer {
     /// Proposes the entry that starts page replication, if it is needed and safe. The queued
     /// requests wait until that entry is applied.
     pub(super) fn begin_pages(&mut self) {
-        let changed = self.machine.standing().changed.index;
+        let changed = self.machine.applied_state().changed.index;
         let has_data = changed > 0;
         let has_requests = !self.saver().requests.is_empty();
         if !(self.is_ready_to_run() && (has_data || has_requests)) {

@@ -290,13 +290,13 @@ impl Writer {
     /// Runs `apply`, then enforces the undo log's space limits. If the undo log could not keep a
     /// change, publishes that before the change's caller gets its response.
     pub(super) fn with_undo_checks<T>(&mut self, apply: impl FnOnce(&mut Self) -> T) -> T {
-        let standing = self.machine.standing();
-        let (before, had_pages) = (standing.changed, standing.chain.is_some());
-        let first = standing.applied.index + 1;
+        let applied_state = self.machine.applied_state();
+        let (before, had_pages) = (applied_state.changed, applied_state.chain.is_some());
+        let first = applied_state.applied.index + 1;
         self.space.failed_space_check = false;
         let result = apply(self);
         self.shared.writer.claimed_bytes.set(0);
-        if self.machine.standing().changed == before {
+        if self.machine.applied_state().changed == before {
             return result;
         }
         // Skip the limits during the startup replay, because those entries were already given their

@@ -190,7 +190,8 @@ impl Writer {
         let bytes = if wal.to_copy == 0 { 0 } else { wal.bytes };
         // Frames written before a snapshot was pinned are only a temporary peak, because the next
         // checkpoint copies them. Only a snapshot older than the last change holds the WAL back.
-        let is_outdated = self.machine.snapshots().has_older_than(self.machine.standing().changed);
+        let is_outdated =
+            self.machine.snapshots().has_older_than(self.machine.applied_state().changed);
         let is_held_back = !self.machine.is_whole()
             && !self.machine.is_writing_back()
             && wal.to_copy > snapshot::WAL_BYTES_WORTH_FREEING;
@@ -257,15 +258,16 @@ impl Writer {
     /// Publishes the state of the database and the log for other threads.
     pub(super) fn publish_state(&self) {
         let applied = self.machine.applied();
-        let standing = self.machine.standing().clone();
+        let applied_state = self.machine.applied_state().clone();
         let (log_start, log_bytes) = {
             let saver = self.saver();
             (saver.log.start(), saver.bytes())
         };
         self.shared.writer.update_disk(|disk| {
             disk.applied = applied;
-            disk.update_from(&standing);
-            disk.applied_unix_milliseconds = disk.applied_unix_milliseconds.max(standing.clock);
+            disk.update_from(&applied_state);
+            disk.applied_unix_milliseconds =
+                disk.applied_unix_milliseconds.max(applied_state.clock);
             disk.checkpoint = self.checkpoints.last;
             disk.log_start = log_start;
             disk.log_bytes = log_bytes;

@@ -254,7 +254,9 @@ impl Writer {
             let Some(message) = message else { break };
             self.handle_message(message);
         }
-        self.saver().log.record_applied(self.machine.applied(), self.machine.standing().changed);
+        self.saver()
+            .log
+            .record_applied(self.machine.applied(), self.machine.applied_state().changed);
         self.write_back();
         self.run_maintenance();
         self.saver().is_over()

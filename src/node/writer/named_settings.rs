@@ -33,7 +33,7 @@ impl Writer {
     /// entry changed them, as opposed to a startup or a snapshot.
     pub(super) fn apply_settings(&mut self, is_at_entry: bool) {
         let before = self.shared.writer.setting_values.get();
-        let state = self.machine.standing().cluster_state();
+        let state = self.machine.applied_state().cluster_state();
         let host = &self.host_settings;
         let values = Arc::new(SettingValues::new(&host.flags, host.is_founder, &state));
         self.limit_undo_log(&values, UndoLogCutoff::entry_in(&state));

@@ -15,7 +15,7 @@ use super::Writer;
 use super::saving::or_die;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::run::fault::Fault;
 use crate::node::bodies::discard;
 use crate::node::messages::LeaderSnapshot;
@@ -27,14 +27,12 @@ use crate::replication::storage::Entry;
 impl Writer {
     /// Installs the leader's snapshot and restarts the log after it. The checkpoint record (`Mark`)
     /// is written first and includes the log's new start, in case of a crash between the two steps.
-    pub(super) fn install(
-        &mut self,
-        LeaderSnapshot { file, applied_state: standing }: LeaderSnapshot,
-    ) {
-        let last = standing.applied;
+    pub(super) fn install(&mut self, LeaderSnapshot { file, applied_state }: LeaderSnapshot) {
+        let last = applied_state.applied;
         // Hold the lock, because later appends must not reach the log before it is reset.
         let mut saver = os::lock(&self.saver);
-        if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
+        if let Err(fault) =
+            self.save_outbox().and_then(|()| self.machine.install(&file, applied_state))
         {
             os::die_of_disk(&format!(
                 "the leader's copy of the database cannot take the place of this one: {fault}; \
@@ -86,11 +84,8 @@ impl Writer {
         }
     }
 
-    fn install_for_repair(
-        &mut self,
-        LeaderSnapshot { file, applied_state: mut standing }: LeaderSnapshot,
-    ) {
-        let last = standing.applied;
+    fn install_for_repair(&mut self, LeaderSnapshot { file, mut applied_state }: LeaderSnapshot) {
+        let last = applied_state.applied;
         let applied = self.machine.applied();
         let term = self.saver().log.term_at(last.index);
         if last.index < applied.index || term != Some(last.term) {
@@ -98,8 +93,9 @@ impl Writer {
             let outdated = RepairError::Outdated { copy: last.index, own: applied.index };
             return self.end_pause(Err(outdated));
         }
-        standing.begins_log = false;
-        if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
+        applied_state.begins_log = false;
+        if let Err(fault) =
+            self.save_outbox().and_then(|()| self.machine.install(&file, applied_state))
         {
             stats::add(Stat::NumRestoresFailed, 1);
             if fault.needs_restart {
@@ -125,7 +121,7 @@ impl Writer {
     pub(super) fn skip_to_load(&mut self) -> Result<bool, Fault> {
         let Some((entry, stamp, sha256)) = self.committed_load() else { return Ok(false) };
         let (id, applied) = (entry.id, self.machine.applied().index);
-        let mut after = self.machine.standing().clone();
+        let mut after = self.machine.applied_state().clone();
         for index in applied + 1..id.index {
             carry_over(&self.entry_at(index), &mut after);
         }
@@ -193,24 +189,24 @@ impl Writer {
 }
 
 /// Applies a skipped entry's effects other than on the data, such as membership and settings, to
-/// the applied state (`Standing`), because a load preserves them.
-fn carry_over(entry: &Entry, standing: &mut Standing) {
+/// the `AppliedState`, because a load preserves them.
+fn carry_over(entry: &Entry, applied_state: &mut AppliedState) {
     if entry.kind == EntryKind::Membership {
-        standing.set_membership(&String::from_utf8_lossy(&entry.body));
+        applied_state.set_membership(&String::from_utf8_lossy(&entry.body));
     } else if entry.kind == EntryKind::Noop {
-        standing.begin_leadership(entry.id, leadership_in(&entry.body));
+        applied_state.begin_leadership(entry.id, leadership_in(&entry.body));
     } else if let Some(change) = Command::state_change(&entry.body) {
-        standing.change_cluster_state(change);
+        applied_state.change_cluster_state(change);
     } else if let Ok(Command { work: Work::Pages(pages), stamp }) = Command::decode(&entry.body)
-        && standing.chain == Some(pages.from)
+        && applied_state.chain == Some(pages.from)
     {
-        standing.chain = Some(pages.to);
-        standing.settings.foreign_keys = pages.foreign_keys;
+        applied_state.chain = Some(pages.to);
+        applied_state.settings.foreign_keys = pages.foreign_keys;
         // The lineage (the record of which terms changed the data) must be the same as on the nodes
         // that apply the entry.
         if pages.has_changes {
-            standing.record_change(entry.id, stamp.seed);
+            applied_state.record_change(entry.id, stamp.seed);
         }
     }
-    standing.applied = entry.id;
+    applied_state.applied = entry.id;
 }

@@ -34,7 +34,7 @@ use crate::node::proposals::{
 };
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::sessions::request::SessionRequest;
-use crate::replication::command::Asked;
+use crate::replication::command::RecordedRequest;
 use crate::replication::raft::EntryId;
 
 /// Requests per entry. Trades the cost of an entry against the first request's latency.
@@ -90,7 +90,11 @@ impl Writer {
         if self.serve_transaction() || self.detaching.is_some() {
             return;
         }
-        if self.machine.standing().is_legacy() { self.begin_pages() } else { self.run_queued() }
+        if self.machine.applied_state().is_legacy() {
+            self.begin_pages();
+        } else {
+            self.run_queued();
+        }
     }
 
     fn run_queued(&mut self) {
@@ -174,7 +178,7 @@ impl Writer {
                     return false;
                 }
                 WriteJob::Batch(batch) => {
-                    Asked::bytes(request.payload.len(), batch.statements.len())
+                    RecordedRequest::bytes(request.payload.len(), batch.statements.len())
                 }
                 WriteJob::Call(session_request)
                     if *position == 0 || session_request.read_at.is_none() =>

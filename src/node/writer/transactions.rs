@@ -22,7 +22,7 @@ use crate::node::requests::ProposeError;
 use crate::node::sessions::request::{LOST, SessionRequest, TransactionToken, lost};
 use crate::node::sessions::write_lease::{NextStatement, WriteLease};
 use crate::node::shared::LeaseHolder;
-use crate::replication::command::Asked;
+use crate::replication::command::RecordedRequest;
 use crate::replication::raft::Term;
 
 /// Limit on the waiting writes that `/status` lists.
@@ -207,7 +207,7 @@ impl Writer {
     /// Fails the first write of a transaction whose snapshot is outdated, and returns `None`.
     /// Otherwise returns the request, which may run. No entry may be in flight.
     pub(super) fn refuse_if_stale(&mut self, request: WriterRequest) -> Option<WriterRequest> {
-        let changed = self.machine.standing().changed;
+        let changed = self.machine.applied_state().changed;
         let is_stale = |session: &&SessionRequest| {
             session.read_at.is_some_and(|read_at| {
                 let state = self.shared.writer.cluster_state.get();
@@ -224,7 +224,7 @@ impl Writer {
             context: call.context.after_failure(&call.rest()[0].statement.sql),
             results: call.results,
             end: CallEnd::Stale,
-            recorded: Asked::default(),
+            recorded: RecordedRequest::default(),
         });
         request.answer_without_entry();
         None

@@ -512,7 +512,7 @@ fn last_time(
         }
     }
     let base = index.bases.iter().rfind(|base| base.entry() <= archived);
-    Ok(base.map_or(0, |base| base.start.standing.clock))
+    Ok(base.map_or(0, |base| base.start.applied_state.clock))
 }
 
 /// How the end of a timeline relates to the log of its source.

@@ -21,7 +21,7 @@ use crate::engine::export::pipe::Pipe;
 use crate::engine::export::snapshot::Snapshot;
 use crate::engine::export::start::Start;
 use crate::engine::export::{compress, copy};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::temporary_vfs;
 use crate::node::Content;
 use crate::recovery::backends::BoxedReader;
@@ -48,7 +48,7 @@ pub(super) enum BackupSource {
 pub(super) struct CheckedCopy {
     pub(super) file: CheckedFile,
     pub(super) tag: String,
-    pub(super) standing: Standing,
+    pub(super) applied_state: AppliedState,
     pub(super) start: Start,
     pub(super) rows: BTreeMap<String, u64>,
 }
@@ -129,13 +129,13 @@ pub(super) fn stage(
     let Content { snapshot, tag } = match source {
         BackupSource::Snapshot(content) => content,
         BackupSource::File { copy, .. } => {
-            let CheckedCopy { file, tag, standing, start, rows } = copy()?;
-            let backup = new_record(tag, &standing, plan);
+            let CheckedCopy { file, tag, applied_state, start, rows } = copy()?;
+            let backup = new_record(tag, &applied_state, plan);
             return Ok(from_file(file, (backup, Some(start)), Some(rows), stop)?);
         }
     };
     let backup =
-        BackupRecord { bytes: snapshot.bytes(), ..new_record(tag, snapshot.standing(), plan) };
+        BackupRecord { bytes: snapshot.bytes(), ..new_record(tag, snapshot.applied_state(), plan) };
     let start = if plan.log.is_some() {
         Some(Start::of(&snapshot, &stop.should_continue())?)
     } else {
@@ -154,12 +154,12 @@ pub(super) fn stage(
     Ok(from_file(file, (backup, start), verified, stop)?)
 }
 
-fn new_record(tag: String, standing: &Standing, plan: &BackupPlan) -> BackupRecord {
+fn new_record(tag: String, applied_state: &AppliedState, plan: &BackupPlan) -> BackupRecord {
     BackupRecord {
         tag,
-        lineage: standing.lineage(),
-        index: standing.applied.index,
-        term: standing.applied.term,
+        lineage: applied_state.lineage(),
+        index: applied_state.applied.index,
+        term: applied_state.applied.term,
         taken_at: os::unix_milliseconds(),
         packed: plan.compression.name().to_owned(),
         encrypted_to: plan.keys.short_names(),
@@ -167,8 +167,8 @@ fn new_record(tag: String, standing: &Standing, plan: &BackupPlan) -> BackupReco
     }
 }
 
-/// Completes the record of a backup in an unlinked file. `verified` has the row count of each table,
-/// if the file has passed its check.
+/// Completes the record of a backup in an unlinked file. `verified` has the row count of each
+/// table, if the file has passed its check.
 fn from_file(
     file: CheckedFile,
     (mut backup, start): (BackupRecord, Option<Start>),

@@ -54,10 +54,10 @@ impl StartingBackups {
     /// starting.
     pub(crate) fn budget(&self, fit: impl FnOnce(BackupNeeds) -> bool) -> BackupNeeds {
         *self.budgeted.get_or_init(|| {
-            // The checkpoint record (`Mark`) holds the applied state (`Standing`), which includes
+            // The checkpoint record (`Mark`) holds the `AppliedState`, which includes
             // the cluster state.
-            let state =
-                Mark::read(&self.data_dir.join("db")).map(|record| record.standing.cluster_state());
+            let state = Mark::read(&self.data_dir.join("db"))
+                .map(|record| record.applied_state.cluster_state());
             let needs = BackupNeeds::for_plans(&self.plans_with(&state.unwrap_or_default()));
             if fit(needs) { needs } else { BackupNeeds::for_plans(&self.file.plans) }
         })

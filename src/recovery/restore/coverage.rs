@@ -29,7 +29,7 @@ impl Archive {
     pub(super) fn backups(&self) -> impl Iterator<Item = BackupRecord> {
         self.index.bases.iter().map(|base| {
             let (applied, EntryId { term, index }) =
-                (base.start.standing.applied, base.start.standing.changed);
+                (base.start.applied_state.applied, base.start.applied_state.changed);
             BackupRecord {
                 name: base.name.clone(),
                 is_taken: true,

@@ -178,8 +178,8 @@ impl FollowedLog {
         Ok((built.path, MirrorPosition { cluster, index: end.entry, chain: built.chain }))
     }
 
-    /// Passes the entries after `from`, a position on this timeline, to `apply`, with a lineage that
-    /// includes them. Large entries are downloaded into `temp_dir`.
+    /// Passes the entries after `from`, a position on this timeline, to `apply`, with a lineage
+    /// that includes them. Large entries are downloaded into `temp_dir`.
     pub(crate) fn follow<E: From<ArchiveError>>(
         &mut self,
         from: MirrorPosition,
@@ -227,7 +227,8 @@ impl FollowedLog {
         }
         self.end = Some(reached.index);
         let newest = archive.index.bases.last().filter(|base| base.entry() > reached.index);
-        let differs = newest.is_some_and(|base| base.start.standing.chain != Some(reached.chain));
+        let differs =
+            newest.is_some_and(|base| base.start.applied_state.chain != Some(reached.chain));
         Ok(if differs { LogOutcome::BehindBackup } else { LogOutcome::Current })
     }
 }

@@ -196,7 +196,8 @@ pub(crate) struct LogBreak {
 impl BaseBackup {
     pub(crate) fn new(name: String, taken_at: i64, sha256: Option<String>, start: Start) -> Self {
         // A database that has never received a request has no clock value yet.
-        let time = if start.standing.clock == 0 { taken_at } else { start.standing.clock };
+        let time =
+            if start.applied_state.clock == 0 { taken_at } else { start.applied_state.clock };
         Self {
             stored: StoredBase { name, time, sha256, start }.shared(),
             proof: ReplayCheck::Untried,
@@ -204,7 +205,7 @@ impl BaseBackup {
     }
 
     pub(crate) fn entry(&self) -> u64 {
-        self.start.standing.applied.index
+        self.start.applied_state.applied.index
     }
 }
 

@@ -174,7 +174,7 @@ impl IndexBuilder<'_> {
         if before.entry == 0 {
             self.index.expired = last;
             let base = self.index.bases.iter().rfind(|base| base.entry() <= last);
-            self.reached.time = base.map_or(0, |base| base.start.standing.clock);
+            self.reached.time = base.map_or(0, |base| base.start.applied_state.clock);
         } else if last > before.entry {
             let loss = ArchiveLoss { first: before.entry + 1, last, ..ArchiveLoss::default() };
             self.index.check.get_or_insert_default().losses.push(loss);

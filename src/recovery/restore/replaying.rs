@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use super::moment::Point;
 use crate::common::os::fs::{self, File};
 use crate::engine::export::start::Start;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::write::drafting::PagesTask;
 use crate::engine::write::patched_file::PatchedFile;
 use crate::node::{BodyOf, Replay, Unapplied};
@@ -102,8 +102,10 @@ impl ReplayedBackup {
         Ok(replay)
     }
 
-    fn applied_state(&mut self) -> &Standing {
-        self.replay.as_mut().map_or(&self.file.applied_state, |replay| replay.machine().standing())
+    fn applied_state(&mut self) -> &AppliedState {
+        self.replay
+            .as_mut()
+            .map_or(&self.file.applied_state, |replay| replay.machine().applied_state())
     }
 
     /// The state after the last entry that was applied.

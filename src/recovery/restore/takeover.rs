@@ -83,7 +83,7 @@ impl Archive {
         let EntryId { term, index: last } = last;
         let entries = self.after(last.min(end).saturating_sub(1))?.next()?;
         let logged = entries.and_then(|entries| Some(entries.ok()?.first()?.id));
-        let backed_up = self.index.bases.iter().map(|base| base.start.standing.applied);
+        let backed_up = self.index.bases.iter().map(|base| base.start.applied_state.applied);
         let shared = backed_up.chain(logged).filter(|id| id.term == term && id.index <= last);
         Ok(shared.map(|id| id.index).max().unwrap_or(0))
     }

@@ -11,7 +11,7 @@
 use serde_json::json;
 
 use super::body::{BadBody, parse_entry};
-use super::pages::{self, Asked, Changes, FLAG_RECORDS, FLAG_RETURNS_ROWS, Pages};
+use super::pages::{self, Changes, FLAG_RECORDS, FLAG_RETURNS_ROWS, Pages, RecordedRequest};
 use super::sender::WriteSender;
 use super::{BLOCKS_MAX, Batch, Command, Stamp, Work};
 use crate::common::settings::StateChange;
@@ -233,7 +233,7 @@ impl Command {
     }
 
     /// The requests recorded in a page entry; empty for other entries.
-    pub fn requests(bytes: &[u8]) -> Result<Vec<Asked>, BadEntry> {
+    pub fn requests(bytes: &[u8]) -> Result<Vec<RecordedRequest>, BadEntry> {
         let (head, payload) = split(bytes)?;
         if !matches!(head[1], KIND_PAGES | KIND_PAGES_IN_BODY) {
             return Ok(Vec::new());

@@ -43,7 +43,7 @@ pub(crate) mod sender;
 
 pub use body::{BadBody, parse_statements, parse_statements_up_to};
 pub use codec::{BadEntry, HEAD_LENGTH, Outline, restamp};
-pub use pages::{Asked, Changes, Pages, PagesEntry, split_user, with_user};
+pub use pages::{Changes, Pages, PagesEntry, RecordedRequest, split_user, with_user};
 pub(crate) use pages::{SUMMARY_SEPARATOR, split_json};
 pub(crate) use parameters::hex_literal;
 

@@ -90,14 +90,14 @@ impl Pages {
 
 /// A request as recorded in a page entry, with its results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct RecordedRequest {
     /// The request's JSON, possibly truncated, and its sender: see [`split_user`].
     pub payload: Vec<u8>,
     /// The number of rows that each statement changed; `None` for a statement that failed.
     pub outcomes: Vec<Option<u64>>,
 }
 
-impl Asked {
+impl RecordedRequest {
     /// Maximum number of bytes of a request's JSON that an entry records.
     pub(crate) const JSON_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
@@ -135,7 +135,7 @@ pub struct PagesEntry<'a> {
     /// `Ok` with the changes, or `Err` with the SHA-256 of the body that holds them.
     pub changes: Result<&'a [u8], &'a str>,
     /// The requests that produced the changes.
-    pub requests: &'a [Asked],
+    pub requests: &'a [RecordedRequest],
 }
 
 impl PagesEntry<'_> {
@@ -219,7 +219,7 @@ pub(super) fn decode(head: &[u8; HEAD_LENGTH], payload: &[u8]) -> Result<(Work, 
 }
 
 /// Decodes the requests that follow the changes.
-pub(super) fn requests(mut rest: &[u8]) -> Result<Vec<Asked>, BadEntry> {
+pub(super) fn requests(mut rest: &[u8]) -> Result<Vec<RecordedRequest>, BadEntry> {
     let mut requests = Vec::new();
     while !rest.is_empty() {
         let payload = take_bytes(&mut rest)?;
@@ -228,7 +228,7 @@ pub(super) fn requests(mut rest: &[u8]) -> Result<Vec<Asked>, BadEntry> {
             let rows = take_u64(&mut rest)?.cast_signed();
             outcomes.push(u64::try_from(rows).ok());
         }
-        requests.push(Asked { payload: payload.to_vec(), outcomes });
+        requests.push(RecordedRequest { payload: payload.to_vec(), outcomes });
     }
     Ok(requests)
 }
@@ -257,8 +257,8 @@ mod tests {
         let stamp = Stamp { unix_milliseconds: 5, seed: 6, database_blocks_max: 0 };
         let sha256 = "0123456789abcdef".repeat(4);
         let requests = [
-            Asked { payload: b"[\"a\"]".to_vec(), outcomes: vec![Some(3), None] },
-            Asked { payload: vec![b' '; 100_000], outcomes: vec![] },
+            RecordedRequest { payload: b"[\"a\"]".to_vec(), outcomes: vec![Some(3), None] },
+            RecordedRequest { payload: vec![b' '; 100_000], outcomes: vec![] },
         ];
         for changes in [Ok(&b"changed"[..]), Err(sha256.as_str())] {
             let entry = PagesEntry {

@@ -2,15 +2,15 @@
 //! committed different entries at the same index.
 //!
 //! The rules that use this state are in `forks`. They rely on *leadership ids*, random numbers that
-//! distinguish two leaders of the same term, and on the *tag* (`HistoryTag`) that accompanies each
-//! message and identifies its sender's last committed entry.
+//! distinguish two leaders of the same term, and on the *tag* (`ProvenanceTag`) that accompanies
+//! each message and identifies its sender's last committed entry.
 //!
 //! Raft alone rules out both forks and two leaders in one term, but only if no node forgets what it
 //! has stored. A disk that is restored from an image breaks that assumption.
 
 use std::collections::BTreeMap;
 
-use super::history::{History, LeadershipId, Point};
+use super::history::{LeadershipId, Leaderships, Point};
 use super::injected_bugs::{RaftBug, planted};
 use super::types::{Index, NodeId, Term};
 
@@ -40,7 +40,7 @@ pub(super) struct ForkDetector {
 
 impl ForkDetector {
     /// Whether the replies of `peer` would be dropped, so that sending it entries is useless.
-    pub(super) fn excludes(&self, peer: &NodeId, history: &History) -> bool {
+    pub(super) fn excludes(&self, peer: &NodeId, history: &Leaderships) -> bool {
         // `planted` injects a bug in unit tests, and is false otherwise.
         self.reported.get(peer).is_some_and(|committed| history.lacks(*committed))
             && !planted(RaftBug::CountsForkedMembers)

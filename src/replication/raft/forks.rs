@@ -5,7 +5,7 @@
 //! can prevent that, but it must never go unnoticed.
 //!
 //! Each leader has a random *leadership id*, which distinguishes its entries from those of another
-//! leader of the same term (see `history`). Every message carries a *tag* ([`HistoryTag`]) with
+//! leader of the same term (see `history`). Every message carries a *tag* ([`ProvenanceTag`]) with
 //! that id and the sender's last committed entry. [`Core::admit`] applies these rules before the
 //! core handles the message:
 //!
@@ -20,17 +20,17 @@
 
 use super::core::{Core, Role};
 use super::fork_state::Fork;
-use super::history::{History, LeadershipId, Point};
+use super::history::{LeadershipId, Leaderships, Point};
 use super::injected_bugs::{RaftBug, planted};
 use super::message::{Message, Payload};
-use super::provenance::{HistoryTag, Provenance};
+use super::provenance::{Provenance, ProvenanceTag};
 use super::types::{EntryId, Index, NodeId, Term};
 use super::validation::is_in_order;
 
 impl Core {
     /// Supplies a new core with the leadership ids of its log, which are otherwise unknown.
     /// `applied_before_start` is the last index that the node applied before its restart.
-    pub(crate) fn restore_history(&mut self, history: History, applied_before_start: Index) {
+    pub(crate) fn restore_history(&mut self, history: Leaderships, applied_before_start: Index) {
         assert_eq!(history.last(), self.log.last(), "the history belongs to this log");
         let last = history.point_at(history.last().index);
         self.forks.leadership =
@@ -45,7 +45,7 @@ impl Core {
         self.forks.next_leadership = id;
     }
 
-    pub(crate) fn history(&self) -> &History {
+    pub(crate) fn history(&self) -> &Leaderships {
         self.log.history()
     }
 
@@ -64,9 +64,9 @@ impl Core {
 
     /// Builds the tag for a message of `term`. For an append, `prev` is the entry that precedes the
     /// appended entries.
-    pub(crate) fn tag_for(&self, to: &NodeId, term: Term, prev: Option<EntryId>) -> HistoryTag {
+    pub(crate) fn tag_for(&self, to: &NodeId, term: Term, prev: Option<EntryId>) -> ProvenanceTag {
         let reported = self.forks.reported.get(to).copied();
-        HistoryTag {
+        ProvenanceTag {
             committed: self.committed_point(),
             leadership: if term == self.term() { self.forks.leadership } else { None },
             prev: prev.and_then(|prev| self.history().point_at(prev.index)?.leadership),
@@ -105,7 +105,7 @@ impl Core {
         }
     }
 
-    fn record_peer_commit(&mut self, from: &NodeId, tag: HistoryTag) {
+    fn record_peer_commit(&mut self, from: &NodeId, tag: ProvenanceTag) {
         let committed = tag.committed;
         if let Some(known) = self.forks.reported.get_mut(from) {
             *known = committed;
@@ -117,11 +117,11 @@ impl Core {
     }
 
     /// Whether this node's log may contain the sender's last committed entry.
-    fn shares_history(&self, tag: HistoryTag) -> bool {
+    fn shares_history(&self, tag: ProvenanceTag) -> bool {
         !self.history().lacks(tag.committed) || planted(RaftBug::CountsForkedMembers)
     }
 
-    fn has_other_leadership(&self, tag: HistoryTag) -> bool {
+    fn has_other_leadership(&self, tag: ProvenanceTag) -> bool {
         let ids = self.forks.leadership.zip(tag.leadership);
         ids.is_some_and(|(known, sent)| known != sent) && !planted(RaftBug::MatchesByTerm)
     }
@@ -216,7 +216,7 @@ mod tests {
             heartbeat_ticks: 1,
             seed: 0,
         });
-        core.restore_history(History::parse("0::0,1:0:1,3:aa:2", core.last()).unwrap(), 0);
+        core.restore_history(Leaderships::parse("0::0,1:0:1,3:aa:2", core.last()).unwrap(), 0);
         core
     }
 
@@ -224,7 +224,7 @@ mod tests {
     fn deliver(core: &mut Core, term: Term, payload: Payload, tag: &str) -> bool {
         let (from, message) = ("b".to_owned(), Message { term, payload });
         let provenance =
-            Provenance { tag: HistoryTag::parse(tag).unwrap(), ..Provenance::default() };
+            Provenance { tag: ProvenanceTag::parse(tag).unwrap(), ..Provenance::default() };
         let is_admitted = core.admit(&from, &message, &provenance);
         if is_admitted {
             core.step_admitted(&from, message, &provenance);
@@ -269,6 +269,6 @@ mod tests {
     #[test]
     fn unknown_words_in_a_tag_are_ignored() {
         let text = "c=3::7 l=aa p=0 x=2:bb:5";
-        assert_eq!(HistoryTag::parse(&format!("new {text} y=1")).unwrap().to_string(), text);
+        assert_eq!(ProvenanceTag::parse(&format!("new {text} y=1")).unwrap().to_string(), text);
     }
 }

@@ -5,8 +5,8 @@
 //! rejects. The core must never panic or lose a committed entry.
 
 use super::{
-    Configuration, Content, Core, EntryId, HardState, Head, HistoryTag, Message, NodeId, Payload,
-    Provenance, Start,
+    Configuration, Content, Core, EntryId, HardState, Head, Message, NodeId, Payload, Provenance,
+    ProvenanceTag, Start,
 };
 
 /// The node itself, two more voters, a learner, and an unknown node.
@@ -76,7 +76,7 @@ impl RaftInput<'_> {
         let (committed, lacks) = (point(), point());
         let tag = format!("c={committed} x={lacks} l={} p={}", self.byte() % 3, self.byte() % 3);
         let noops = [(self.number(), u64::from(self.byte() % 3))].into();
-        Provenance { tag: HistoryTag::parse(&tag).unwrap_or_default(), noops, snapshot: None }
+        Provenance { tag: ProvenanceTag::parse(&tag).unwrap_or_default(), noops, snapshot: None }
     }
 
     fn payload(&mut self) -> Payload {

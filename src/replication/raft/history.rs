@@ -5,7 +5,7 @@
 //! therefore writes a random *leadership id* into the no-op that begins its term, and an entry is
 //! identified by a [`Point`]: its term, its index and that id.
 //!
-//! A [`History`] stores the first point of each *run*, the consecutive entries of one term. For
+//! A [`Leaderships`] stores the first point of each *run*, the consecutive entries of one term. For
 //! example, `2:a:2,3:b:10` means that entries 2 to 9 are from term 2 with id `a`, and the later
 //! ones from term 3 with id `b`. The history outlives log compaction, so it can distinguish a
 //! member that is merely behind from one whose log has forked.
@@ -77,7 +77,7 @@ impl fmt::Display for Point {
 /// The terms and leadership ids of a log, up to its last entry. The text form lists the first point
 /// of each run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct History {
+pub(crate) struct Leaderships {
     /// The first known point of each run, in ascending order of term and index. The list is never
     /// empty and has no gaps. It is in an `Arc` because the history is cloned and published after
     /// every commit.
@@ -85,13 +85,13 @@ pub(crate) struct History {
     last: Index,
 }
 
-impl Default for History {
+impl Default for Leaderships {
     fn default() -> Self {
         Self::starting_at(EntryId::default())
     }
 }
 
-impl History {
+impl Leaderships {
     /// Creates a history that knows only its last entry, without a leadership id.
     pub(crate) fn starting_at(last: EntryId) -> Self {
         Self { runs: Arc::new(vec![Point { entry: last, leadership: None }]), last: last.index }
@@ -217,7 +217,7 @@ impl History {
     }
 }
 
-impl fmt::Display for History {
+impl fmt::Display for Leaderships {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let runs: Vec<String> = self.runs.iter().map(Point::to_string).collect();
         f.write_str(&runs.join(","))
@@ -230,13 +230,14 @@ mod tests {
 
     #[test]
     fn noops_are_distinguished_from_other_entries() {
-        let history = History::parse("1:a:1,2:b:4,3:c:5", EntryId { term: 3, index: 5 }).unwrap();
+        let history =
+            Leaderships::parse("1:a:1,2:b:4,3:c:5", EntryId { term: 3, index: 5 }).unwrap();
         let actual = [0, 2, 3, 4, 5].map(|index| history.has_only_noops_after(index));
         assert_eq!(actual, [false, false, true, true, true]);
     }
 
-    fn history(text: &str, term: Term, index: Index) -> History {
-        History::parse(text, EntryId { term, index }).unwrap()
+    fn history(text: &str, term: Term, index: Index) -> Leaderships {
+        Leaderships::parse(text, EntryId { term, index }).unwrap()
     }
 
     #[test]
@@ -265,7 +266,7 @@ mod tests {
         assert_eq!(history(text, 6, 20).to_string(), text);
         for (text, term, index) in [(text, 7, 30), (text, 6, 19), ("6:a:5,3:b:9", 3, 9), ("", 0, 0)]
         {
-            assert_eq!(History::parse(text, EntryId { term, index }), None, "{text}");
+            assert_eq!(Leaderships::parse(text, EntryId { term, index }), None, "{text}");
         }
     }
 
@@ -286,7 +287,7 @@ mod tests {
 
     #[test]
     fn only_compacted_runs_are_forgotten() {
-        let mut history = History::default();
+        let mut history = Leaderships::default();
         for term in 1..=1000 {
             history.push(term, term);
         }

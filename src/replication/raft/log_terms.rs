@@ -1,10 +1,10 @@
 //! The Raft core's view of the log: its bounds and the term at each index, without entry bodies.
 //!
-//! The terms are stored in a `History`, together with the leadership ids that distinguish two
-//! leaders of the same term. A `History` also remembers compacted entries, so `LogTerms` adds the
-//! position at which the uncompacted log starts.
+//! The terms are stored in a `Leaderships`, together with the leadership ids that distinguish two
+//! leaders of the same term. A `Leaderships` also remembers compacted entries, so `LogTerms` adds
+//! the position at which the uncompacted log starts.
 
-use super::history::{History, LeadershipId, NO_ID, Point};
+use super::history::{LeadershipId, Leaderships, NO_ID, Point};
 use super::types::{EntryId, Index, Term};
 
 /// A history, and the last entry of it that has been compacted. The history always includes
@@ -13,13 +13,13 @@ use super::types::{EntryId, Index, Term};
 pub(super) struct LogTerms {
     /// The last compacted entry; index 0 if there is none.
     start: EntryId,
-    history: History,
+    history: Leaderships,
 }
 
 impl LogTerms {
     /// A log that begins after `start` and holds one entry for each of `terms`.
     pub(super) fn new(start: EntryId, terms: impl IntoIterator<Item = Term>) -> Self {
-        let mut log = Self::after(History::starting_at(start));
+        let mut log = Self::after(Leaderships::starting_at(start));
         for term in terms {
             log.push(term, NO_ID);
         }
@@ -27,15 +27,15 @@ impl LogTerms {
     }
 
     /// An empty log that begins after the last entry of `history`.
-    pub(super) fn after(history: History) -> Self {
+    pub(super) fn after(history: Leaderships) -> Self {
         Self { start: history.last(), history }
     }
 
-    pub(super) fn history(&self) -> &History {
+    pub(super) fn history(&self) -> &Leaderships {
         &self.history
     }
 
-    pub(super) fn set_history(&mut self, history: History) {
+    pub(super) fn set_history(&mut self, history: Leaderships) {
         self.history = history;
     }
 
@@ -55,7 +55,7 @@ impl LogTerms {
     pub(super) fn compact_to(&mut self, start: EntryId) {
         debug_assert!(start.index >= self.start.index, "compaction only moves forward");
         if !self.holds(start) {
-            self.history = History::starting_at(start);
+            self.history = Leaderships::starting_at(start);
         }
         self.start = start;
         self.history.trim(start.index);

@@ -109,10 +109,10 @@ mod simulation;
 
 pub use configuration::Configuration;
 pub use core::{Core, Refusal, Role, Start};
-pub(crate) use history::{History, LeadershipId, NO_ID, Point, leadership_in, noop_body};
+pub(crate) use history::{LeadershipId, Leaderships, NO_ID, Point, leadership_in, noop_body};
 pub use message::{Content, Head, Message, Payload};
-pub use provenance::HistoryTag;
 pub(crate) use provenance::Provenance;
+pub use provenance::ProvenanceTag;
 pub use ready::{Append, Install, Ready};
 pub(crate) use stalemate::{Elector, LogSummary};
 pub use types::{EntryId, EntryKind, HardState, Index, NodeId, Term};

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::history::{History, LeadershipId, NO_ID, Point};
+use super::history::{LeadershipId, Leaderships, NO_ID, Point};
 use super::message::Head;
 use super::types::{EntryId, Index};
 
@@ -19,7 +19,7 @@ use super::types::{EntryId, Index};
 /// The text form consists of words such as `c=7:5f0c:120`. Unknown words are ignored, so that later
 /// releases can add more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HistoryTag {
+pub struct ProvenanceTag {
     /// The sender's last committed entry.
     pub(super) committed: Point,
     /// The leadership id of the message's term, if the sender knows it.
@@ -31,7 +31,7 @@ pub struct HistoryTag {
     pub(super) lacks: Option<Point>,
 }
 
-impl HistoryTag {
+impl ProvenanceTag {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (mut tag, mut committed) = (Self::default(), None);
         for (key, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
@@ -48,7 +48,7 @@ impl HistoryTag {
     }
 }
 
-impl fmt::Display for HistoryTag {
+impl fmt::Display for ProvenanceTag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "c={}", self.committed)?;
         for (key, id) in [("l", self.leadership), ("p", self.prev)] {
@@ -63,11 +63,11 @@ impl fmt::Display for HistoryTag {
 /// Everything that arrives with a message and identifies its entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Provenance {
-    pub(crate) tag: HistoryTag,
+    pub(crate) tag: ProvenanceTag,
     /// The leadership ids in the no-ops of an append, by index.
     pub(crate) noops: BTreeMap<Index, LeadershipId>,
     /// The history of a snapshot.
-    pub(crate) snapshot: Option<History>,
+    pub(crate) snapshot: Option<Leaderships>,
 }
 
 impl Provenance {
@@ -89,8 +89,8 @@ impl Provenance {
         entries.iter().map(next).collect()
     }
 
-    pub(super) fn snapshot_history(&self, last: EntryId) -> History {
-        self.snapshot.clone().unwrap_or_else(|| History::starting_at(last))
+    pub(super) fn snapshot_history(&self, last: EntryId) -> Leaderships {
+        self.snapshot.clone().unwrap_or_else(|| Leaderships::starting_at(last))
     }
 
     /// The leadership id of the sender, for a message from a leader. `NO_ID` if the sender did not

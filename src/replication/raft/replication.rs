@@ -14,7 +14,7 @@
 use super::configuration::{Configuration, Configurations};
 use super::core::{Core, Refusal, Role};
 use super::durable::PendingInstall;
-use super::history::{History, NO_ID, Point};
+use super::history::{Leaderships, NO_ID, Point};
 use super::injected_bugs::{RaftBug, planted};
 use super::log_terms::LogTerms;
 use super::message::{Content, Head, Payload};
@@ -258,7 +258,7 @@ impl Core {
     pub(super) fn handle_snapshot(
         &mut self,
         from: &NodeId,
-        history: History,
+        history: Leaderships,
         configuration: Configuration,
     ) {
         let (round, last) = (0, history.last());
@@ -277,7 +277,7 @@ impl Core {
     }
 
     /// Replaces the whole log and the configuration with the leader's snapshot.
-    fn install(&mut self, history: History, configuration: Configuration) {
+    fn install(&mut self, history: Leaderships, configuration: Configuration) {
         let last = history.last();
         debug_assert!(!self.is_leader(), "a leader never replaces its log");
         debug_assert!(last.index > self.commit, "a snapshot takes no committed entry away");

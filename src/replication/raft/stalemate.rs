@@ -9,13 +9,13 @@
 //! simulation checks that it does.
 
 use super::core::Core;
-use super::history::{History, Point};
+use super::history::{Leaderships, Point};
 use super::types::{EntryId, Index};
 
 /// The facts about a node's log that decide its votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSummary {
-    pub(crate) history: History,
+    pub(crate) history: Leaderships,
     /// The last entry that the node has committed.
     pub(crate) committed: Point,
     /// The highest commit index that a leader has announced to the node.
@@ -26,7 +26,7 @@ pub(crate) struct LogSummary {
 
 impl LogSummary {
     /// The summary of a node that has heard from no leader since it started.
-    pub(crate) fn new(history: History, committed: Index) -> Self {
+    pub(crate) fn new(history: Leaderships, committed: Index) -> Self {
         let committed = history.point_at(committed).unwrap_or_default();
         Self { history, committed, ..Self::default() }
     }

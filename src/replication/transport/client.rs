@@ -27,7 +27,7 @@ use super::quiescence::QUIESCE_HEADER;
 use crate::common::http;
 use crate::common::outbound::{self, CoalescingSocket};
 use crate::common::tls::{self, Caller, Layer};
-use crate::replication::raft::{HistoryTag, Term};
+use crate::replication::raft::{ProvenanceTag, Term};
 
 /// An HTTP response.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(super) struct PeerResponse {
     /// Whether the response has `QUIESCE_HEADER`, with which a follower agrees to fewer heartbeats.
     pub(super) agrees_to_quiesce: bool,
     /// The summary of the peer's log history, with which Raft detects forked logs.
-    pub(super) tag: Option<HistoryTag>,
+    pub(super) tag: Option<ProvenanceTag>,
 }
 
 /// Why a request got no response.
@@ -74,7 +74,7 @@ pub(super) struct PostOptions<'a> {
     pub(super) key: Option<&'a ClusterKey>,
     /// The value of `RECOVERY_HEADER`.
     pub(super) recovery: Option<Term>,
-    pub(super) tag: Option<HistoryTag>,
+    pub(super) tag: Option<ProvenanceTag>,
     /// The value of the `Authorization` header, which is never logged.
     pub(super) authorization: Option<&'a str>,
     /// Whether to send `QUIESCE_HEADER`, with which a leader offers fewer heartbeats.
@@ -160,7 +160,7 @@ impl PeerHttpClient {
         let is_from_raft = response.headers().contains_key(MARK);
         let agrees_to_quiesce = response.headers().contains_key(QUIESCE_HEADER);
         let tag = response.headers().get(HISTORY_HEADER);
-        let tag = tag.and_then(|value| HistoryTag::parse(value.to_str().ok()?));
+        let tag = tag.and_then(|value| ProvenanceTag::parse(value.to_str().ok()?));
         let body = response.body_mut().with_config().limit(options.response_max).read_to_vec();
         let body = body.map_err(|error| classify_error(&error))?;
         if !is_from_raft && http::is_refusal_of_clear(status, &body) {

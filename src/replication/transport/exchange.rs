@@ -14,12 +14,12 @@ use super::contents::FrameContents;
 use super::frame::{self, FrameEnvelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
 use super::limits::{APPEND_BYTES_MAX, BULK_MAX, END_MAX, RESPONSE_BYTES_MAX, URGENT_MAX};
-use super::local_node::Own;
+use super::local_node::LocalNode;
 use super::peer::{Lane, Peer};
 use crate::common::memory;
 use crate::common::stats::{self, Stat};
 use crate::common::util::hex;
-use crate::replication::raft::{HistoryTag, Index, Message, Term};
+use crate::replication::raft::{Index, Message, ProvenanceTag, Term};
 use crate::replication::storage::Reader;
 
 /// Maximum number of characters kept from an error response. All of Quorlite's own messages fit.
@@ -27,7 +27,7 @@ const REFUSAL_CHARS_MAX: usize = 400;
 
 /// The state shared by all peer threads.
 pub(super) struct OutboundState {
-    pub(super) local: Arc<Own>,
+    pub(super) local: Arc<LocalNode>,
     pub(super) log: Reader,
     pub(super) source: Arc<dyn SnapshotSource>,
     pub(super) bodies: Arc<dyn BodySource>,
@@ -48,7 +48,7 @@ impl OutboundState {
 pub(super) enum PeerReply {
     /// An empty response. A Raft reply may follow as a separate request.
     Nothing,
-    Message(Message, Option<HistoryTag>),
+    Message(Message, Option<ProvenanceTag>),
     /// The peer has received this many bytes of the transfer.
     Have(u64),
     /// The peer has stored the whole detached body (a file that an entry refers to by SHA-256).
@@ -99,7 +99,7 @@ impl PeerConnection {
         path: &str,
         envelope: &FrameEnvelope,
         contents: &FrameContents<'_>,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
     ) -> Result<PeerReply, PeerRequestError> {
         self.follow_address();
         let unchanged = contents.unchanged_reply(envelope.term);
@@ -183,7 +183,7 @@ impl PeerConnection {
         }
     }
 
-    fn read(&self, body: &[u8], tag: Option<HistoryTag>) -> Result<PeerReply, PeerRequestError> {
+    fn read(&self, body: &[u8], tag: Option<ProvenanceTag>) -> Result<PeerReply, PeerRequestError> {
         let (envelope, contents) =
             frame::decode(body).map_err(|error| self.refused(200, &error.to_string()))?;
         let local = &self.shared.local;

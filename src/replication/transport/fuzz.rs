@@ -1,15 +1,15 @@
-//! Fuzz target for node-to-node frames, with and without a valid checksum, and for the `HistoryTag`
-//! header that accompanies them.
+//! Fuzz target for node-to-node frames, with and without a valid checksum, and for the
+//! `ProvenanceTag` header that accompanies them.
 
 use super::frame::{self, VERSION};
-use crate::replication::raft::HistoryTag;
+use crate::replication::raft::ProvenanceTag;
 
 pub(crate) fn frame(data: &[u8]) {
     // First treat the data as raw, untrusted input.
     frame::peek(data).ok();
     frame::decode(data).ok();
-    if let Some(tag) = str::from_utf8(data).ok().and_then(HistoryTag::parse) {
-        assert_eq!(HistoryTag::parse(&tag.to_string()), Some(tag), "a tag is read as written");
+    if let Some(tag) = str::from_utf8(data).ok().and_then(ProvenanceTag::parse) {
+        assert_eq!(ProvenanceTag::parse(&tag.to_string()), Some(tag), "a tag is read as written");
     }
 
     // Then add a valid prefix and checksum, so that the fields are parsed too.

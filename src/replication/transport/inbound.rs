@@ -24,7 +24,7 @@ use super::limits::{
     URGENT_REPLY_MAX,
 };
 use super::links::MESSAGE_PATH;
-use super::local_node::{HISTORY_HEADER, Own, RECOVERY_HEADER, SECRET_HEADER};
+use super::local_node::{HISTORY_HEADER, LocalNode, RECOVERY_HEADER, SECRET_HEADER};
 use super::quiescence::QUIESCE_HEADER;
 use super::receiving::{
     BUSY, FilePiece, InboundError, IncomingTransfers, MALFORMED, NO_SPACE, SnapshotMeta,
@@ -35,7 +35,7 @@ use crate::common::stats::{self, Stat};
 use crate::common::util::hex;
 use crate::replication::command::Command;
 use crate::replication::raft::{
-    self, EntryId, EntryKind, Head, HistoryTag, Index, Message, NodeId, Payload,
+    self, EntryId, EntryKind, Head, Index, Message, NodeId, Payload, ProvenanceTag,
 };
 use crate::replication::storage::bodies::Bodies;
 use crate::replication::storage::{BODY_BYTES_MAX, Entry, Reader};
@@ -49,7 +49,7 @@ const RESERVED_BYTES: u64 = PIECE_BYTES as u64 + 4096;
 
 /// Handles the requests from other nodes whose path begins with `/raft/`.
 pub struct Inbound {
-    local: Arc<Own>,
+    local: Arc<LocalNode>,
     log: Reader,
     inbox: Arc<dyn Inbox>,
     receiving: IncomingTransfers,
@@ -61,12 +61,17 @@ pub struct Inbound {
 enum InboundReply {
     Nothing,
     Contents(FrameContents<'static>),
-    Message(Message, HistoryTag),
+    Message(Message, ProvenanceTag),
 }
 
 impl Inbound {
     /// Creates the handler. Transfers are written to `incoming`, which may be the bodies directory.
-    pub fn new(local: Arc<Own>, log: Reader, inbox: Arc<dyn Inbox>, incoming: Bodies) -> Self {
+    pub fn new(
+        local: Arc<LocalNode>,
+        log: Reader,
+        inbox: Arc<dyn Inbox>,
+        incoming: Bodies,
+    ) -> Self {
         let receiving = IncomingTransfers::new(incoming);
         Self { local, log, inbox, receiving, has_large: AtomicBool::new(false) }
     }
@@ -130,7 +135,7 @@ impl Inbound {
         if unchanged.is_some() {
             self.local.quiescence().watch(&request.client);
         }
-        let tag = request.header(HISTORY_HEADER).and_then(HistoryTag::parse);
+        let tag = request.header(HISTORY_HEADER).and_then(ProvenanceTag::parse);
         let response =
             self.dispatch(&request.path, &envelope, tag, contents).inspect_err(|refusal| {
                 if refusal.status == NO_SPACE {
@@ -194,7 +199,7 @@ impl Inbound {
         &self,
         path: &str,
         envelope: &FrameEnvelope,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         contents: FrameContents<'_>,
     ) -> Result<InboundReply, InboundError> {
         match (path, contents) {
@@ -252,7 +257,7 @@ impl Inbound {
     fn append(
         &self,
         envelope: &FrameEnvelope,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         prev: EntryId,
         entries: Vec<Entry>,
         (commit, round): (Index, u64),
@@ -281,7 +286,7 @@ impl Inbound {
     fn deliver(
         &self,
         envelope: &FrameEnvelope,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         payload: Payload,
         entries: Vec<Entry>,
     ) -> InboundReply {
@@ -412,7 +417,7 @@ fn wait_for(receiver: &ReplyReceiver, wait_max: Duration) -> InboundReply {
     reply.map_or(InboundReply::Nothing, |(message, tag)| InboundReply::Message(message, tag))
 }
 
-fn with_tag(header: Header, tag: Option<HistoryTag>) -> Vec<Header> {
+fn with_tag(header: Header, tag: Option<ProvenanceTag>) -> Vec<Header> {
     [header].into_iter().chain(tag.map(|tag| (HISTORY_HEADER, tag.to_string().into()))).collect()
 }
 

@@ -5,8 +5,8 @@
 //! *body* here is a detached body: a file that a log entry refers to by SHA-256 instead of
 //! containing it.
 //!
-//! Every Raft message travels with a [`HistoryTag`], which describes its sender's committed history.
-//! A message arrives without one only if its sender's release is no longer supported.
+//! Every Raft message travels with a [`ProvenanceTag`], which describes its sender's committed
+//! history. A message arrives without one only if its sender's release is no longer supported.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -17,14 +17,14 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::common::os::fs::UnwatchedFile as File;
 use crate::replication::raft::{
-    Append, Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term,
+    Append, Configuration, EntryId, Index, Message, NodeId, ProvenanceTag, Term,
 };
 use crate::replication::storage::Entry;
 
 /// Callbacks from the peer threads. They must not block.
 pub trait Events: Send + Sync {
     /// A Raft message arrived in a response.
-    fn received(&self, from: &NodeId, message: Message, tag: Option<HistoryTag>);
+    fn received(&self, from: &NodeId, message: Message, tag: Option<ProvenanceTag>);
 
     /// An append has ended, delivered or not, so the next may be queued. Called after `received`.
     fn append_ended(&self, to: &NodeId);
@@ -57,7 +57,7 @@ pub trait Outbound: Send {
     fn set_peers(&mut self, peers: &[(NodeId, String)]);
 
     /// Sends a small message.
-    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: HistoryTag);
+    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: ProvenanceTag);
 
     /// Queues an append. Returns false if one is still pending or the peer is unknown.
     fn append(
@@ -65,11 +65,11 @@ pub trait Outbound: Send {
         append: Append,
         recent: Vec<Entry>,
         membership_index: Index,
-        tag: HistoryTag,
+        tag: ProvenanceTag,
     ) -> bool;
 
     /// Queues a snapshot transfer.
-    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index, tag: HistoryTag);
+    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index, tag: ProvenanceTag);
 
     /// Queues a body ahead of its entry. Returns false if it cannot be queued.
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool;
@@ -150,7 +150,7 @@ pub trait Inbox: Send + Sync {
         from: NodeId,
         message: Message,
         entries: Vec<Entry>,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         reply: ReplySlot,
     );
 
@@ -182,16 +182,16 @@ pub trait Inbox: Send + Sync {
         from: NodeId,
         term: Term,
         snapshot: ReceivedSnapshot,
-        tag: Option<HistoryTag>,
+        tag: Option<ProvenanceTag>,
         reply: ReplySlot,
     );
 }
 
 /// The slot for the response to an open request.
-pub struct ReplySlot(Sender<(Message, HistoryTag)>);
+pub struct ReplySlot(Sender<(Message, ProvenanceTag)>);
 
 /// Receives what is put into a [`ReplySlot`].
-pub(crate) type ReplyReceiver = Receiver<(Message, HistoryTag)>;
+pub(crate) type ReplyReceiver = Receiver<(Message, ProvenanceTag)>;
 
 impl ReplySlot {
     pub(crate) fn open() -> (Self, ReplyReceiver) {
@@ -200,7 +200,7 @@ impl ReplySlot {
     }
 
     /// Sends the response. Returns the message to the caller if the request is no longer waiting.
-    pub fn fill(&self, message: Message, tag: HistoryTag) -> Option<Message> {
+    pub fn fill(&self, message: Message, tag: ProvenanceTag) -> Option<Message> {
         self.0.try_send((message, tag)).err().map(|unsent| unsent.into_inner().0)
     }
 }

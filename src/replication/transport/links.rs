@@ -21,11 +21,11 @@ use super::contents::FrameContents;
 use super::exchange::{OutboundState, PeerConnection, PeerReply};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
-use super::local_node::Own;
+use super::local_node::LocalNode;
 use super::peer::{Lane, Peer, QueuedAppend, QueuedMessage, QueuedSnapshot, Urgent};
 use crate::common::os::{self, SpinWait};
 use crate::common::stats::{self, Stat};
-use crate::replication::raft::{Append, HistoryTag, Index, Message, NodeId, Payload, Term};
+use crate::replication::raft::{Append, Index, Message, NodeId, Payload, ProvenanceTag, Term};
 use crate::replication::storage::{Entry, Reader};
 
 /// The request path for Raft messages.
@@ -42,7 +42,7 @@ pub struct Links {
 impl Links {
     /// Creates the outbound side with no peers.
     pub fn new(
-        local: Arc<Own>,
+        local: Arc<LocalNode>,
         log: Reader,
         source: Arc<dyn SnapshotSource>,
         bodies: Arc<dyn BodySource>,
@@ -109,7 +109,7 @@ impl Outbound for Links {
 
     /// Queues a message on the urgent connection. A heartbeat replaces a queued heartbeat. A full
     /// queue drops its oldest message. An append or a snapshot makes the peer's thread panic.
-    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: HistoryTag) {
+    fn send(&self, to: &NodeId, message: Message, membership_index: Index, tag: ProvenanceTag) {
         if let Some(peer) = self.peers.get(to)
             && !peer.push(QueuedMessage { message, membership_index, tag })
         {
@@ -124,7 +124,7 @@ impl Outbound for Links {
         append: Append,
         recent: Vec<Entry>,
         membership_index: Index,
-        tag: HistoryTag,
+        tag: ProvenanceTag,
     ) -> bool {
         let Some(peer) = self.peers.get(&append.to) else { return false };
         let epoch = self.shared.epoch();
@@ -132,7 +132,7 @@ impl Outbound for Links {
     }
 
     /// Queues a snapshot transfer. `Events::snapshot_ended` reports its outcome.
-    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index, tag: HistoryTag) {
+    fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index, tag: ProvenanceTag) {
         if let Some(peer) = self.peers.get(to) {
             let epoch = self.shared.epoch();
             peer.queue_snapshot(QueuedSnapshot { term, membership_index, tag, epoch });

@@ -1,10 +1,10 @@
-//! This node's identity and credentials towards its peers (`Own`), and the cluster secret
+//! This node's identity and credentials towards its peers (`LocalNode`), and the cluster secret
 //! (`Secret`).
 //!
 //! The outbound side of the transport reads them to address and authenticate its requests, and the
-//! inbound side to decide which requests to accept. `Own` also fences off leaders and candidates
-//! that predate a manual change of the membership, and logs rate-limited warnings about refused
-//! peers.
+//! inbound side to decide which requests to accept. `LocalNode` also fences off leaders and
+//! candidates that predate a manual change of the membership, and logs rate-limited warnings about
+//! refused peers.
 //!
 //! The secret is never printed and is compared in constant time.
 
@@ -30,8 +30,9 @@ pub const SECRET_HEADER: &str = "x-quorlite-secret";
 /// The header that carries the term of the last manual recovery (`peers.json`) known to the sender.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
-/// The header that carries a [`crate::replication::raft::HistoryTag`], in requests and responses.
-/// The tag is not part of the frame, because release 0.7.0 refuses a frame with additional fields.
+/// The header that carries a [`crate::replication::raft::ProvenanceTag`], in requests and
+/// responses. The tag is not part of the frame, because release 0.7.0 refuses a frame with
+/// additional fields.
 pub(super) const HISTORY_HEADER: &str = "x-quorlite-history";
 
 /// The minimum interval between two warnings of one kind, so that they cannot fill the disk.
@@ -39,7 +40,7 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// This node's identity and credentials towards its peers.
 #[derive(Debug)]
-pub struct Own {
+pub struct LocalNode {
     id: NodeId,
     secret: Option<Secret>,
     key: ClusterKey,
@@ -61,7 +62,7 @@ pub struct Own {
     quiescence: Quiescence,
 }
 
-impl Own {
+impl LocalNode {
     /// A node that belongs to no cluster yet.
     ///
     /// # Panics
@@ -265,18 +266,18 @@ mod tests {
     #[test]
     fn only_accepted_secrets_are_admitted() {
         let secret = Secret::new(b"correct horse battery");
-        let local = Own::new("a/1".to_owned(), Some(secret.clone()));
+        let local = LocalNode::new("a/1".to_owned(), Some(secret.clone()));
         assert!(local.admits(Some(Secret::new(b"correct horse battery").header())));
         assert!(!local.admits(Some(Secret::new(b"correct horse batterz").header())));
         assert!(!local.admits(Some(&secret.header()[..63])));
         assert!(!local.admits(Some(&format!("{}0", secret.header()))));
         assert!(!local.admits(Some("")) && !local.admits(None));
-        assert!(Own::new("a/1".to_owned(), None).admits(None));
+        assert!(LocalNode::new("a/1".to_owned(), None).admits(None));
         let old = Secret::new(b"the one before");
-        let either = Own::new("a/1".to_owned(), Some(secret.clone().or(&old)));
+        let either = LocalNode::new("a/1".to_owned(), Some(secret.clone().or(&old)));
         assert!(either.admits(Some(old.header())) && either.admits(Some(secret.header())));
         assert!(!either.admits(None) && !either.admits(Some(Secret::new(b"third").header())));
-        let open = Own::new("a/1".to_owned(), Some(secret.clone().or_none()));
+        let open = LocalNode::new("a/1".to_owned(), Some(secret.clone().or_none()));
         assert!(open.admits(None) && !open.admits(Some(old.header())));
         local.set_recovery(7);
         let shares = ["6", "7", "8", "x"].map(|known| local.shares_recovery(Some(known)));

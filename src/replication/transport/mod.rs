@@ -95,7 +95,7 @@ pub use interfaces::{
 pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
 pub use links::Links;
 pub(crate) use local_node::id_of;
-pub use local_node::{Own, SECRET_HEADER, Secret};
+pub use local_node::{LocalNode, SECRET_HEADER, Secret};
 
 #[cfg(test)]
 pub(crate) use inbound::{body_needed, heads};

@@ -16,7 +16,7 @@ use ureq::Agent;
 use super::interfaces::PeerStatus;
 use super::limits::{BODIES_WAITING_MAX, BULK_MAX, URGENT_WAITING_MAX};
 use crate::common::os;
-use crate::replication::raft::{Append, HistoryTag, Index, Message, NodeId, Payload, Term};
+use crate::replication::raft::{Append, Index, Message, NodeId, Payload, ProvenanceTag, Term};
 use crate::replication::storage::Entry;
 
 /// The number of distinct errors logged per outage, once each. Alternating errors, as from a proxy,
@@ -37,7 +37,7 @@ pub(super) enum Lane {
 pub(super) struct QueuedMessage {
     pub(super) message: Message,
     pub(super) membership_index: Index,
-    pub(super) tag: HistoryTag,
+    pub(super) tag: ProvenanceTag,
 }
 
 /// A queued append.
@@ -47,7 +47,7 @@ pub(super) struct QueuedAppend {
     /// Entries directly after `append.prev`, which then need not be read from the log.
     pub(super) recent: Vec<Entry>,
     pub(super) membership_index: Index,
-    pub(super) tag: HistoryTag,
+    pub(super) tag: ProvenanceTag,
     /// The value of `OutboundState::epoch` when the append was queued.
     pub(super) epoch: u64,
 }
@@ -57,7 +57,7 @@ pub(super) struct QueuedAppend {
 pub(super) struct QueuedSnapshot {
     pub(super) term: Term,
     pub(super) membership_index: Index,
-    pub(super) tag: HistoryTag,
+    pub(super) tag: ProvenanceTag,
     pub(super) epoch: u64,
 }
 

@@ -106,7 +106,7 @@ fn undo_finds_a_restore_that_an_earlier_release_has_not_recorded() {
         server.terminate(rustix::process::Signal::TERM);
         let dir = server.directory().join("db");
         let mut mark = Mark::read(&dir).unwrap();
-        assert_ne!(std::mem::take(&mut mark.standing.restores), Restores::default());
+        assert_ne!(std::mem::take(&mut mark.applied_state.restores), Restores::default());
         mark.write(&dir).unwrap();
         server.start();
     };

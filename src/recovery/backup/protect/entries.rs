@@ -22,7 +22,7 @@ use crate::engine::follow::sums::{PageSum, PageSums};
 use crate::engine::follow::tables::TableRoots;
 use crate::engine::follow::view::FileView;
 use crate::recovery::restore::log_file::ZSTD_LEVEL;
-use crate::replication::command::{Asked, Command, PagesEntry, Stamp, Work};
+use crate::replication::command::{Command, PagesEntry, RecordedRequest, Stamp, Work};
 use crate::replication::raft::EntryId;
 use crate::replication::storage::durable::{self, TemporaryPath};
 
@@ -54,14 +54,15 @@ impl EntryWriter {
         os::lock(&self.journal).state.clone()
     }
 
-    /// Returns the state after the next entry, apart from its chain checksum, and that entry's stamp.
+    /// Returns the state after the next entry, apart from its chain checksum, and that entry's
+    /// stamp.
     fn next_state(&self, view: &FileView) -> (SavedState, Stamp) {
         let before = self.state();
-        let id = EntryId { term: self.term, index: before.standing.applied.index + 1 };
+        let id = EntryId { term: self.term, index: before.applied_state.applied.index + 1 };
         let stamp =
             Stamp { unix_milliseconds: view.time, seed: os::random_u64(), ..Stamp::default() };
         let state = SavedState {
-            standing: before.standing.after_change(id, stamp),
+            applied_state: before.applied_state.after_change(id, stamp),
             page_bytes: view.page_bytes,
             pages: view.pages,
             file: view.identity(),
@@ -78,18 +79,20 @@ impl EntryWriter {
         view: &FileView,
     ) -> io::Result<Vec<(u32, PageSum)>> {
         let (mut state, stamp) = self.next_state(view);
-        let (from, mut inline) = (state.standing.chain.unwrap_or_default(), Vec::new());
+        let (from, mut inline) = (state.applied_state.chain.unwrap_or_default(), Vec::new());
         let (to, sha256) = if delta.bytes_max() <= INLINE_BYTES_MAX {
             (delta.encode(&mut inline, from, stamp.seed)?, None)
         } else {
             self.write_body(&mut delta, from, stamp.seed).map(|(to, sha256)| (to, Some(sha256)))?
         };
-        state.standing.chain = Some(to);
+        state.applied_state.chain = Some(to);
         let tables = self.tables.changed_by(&delta, view);
         let names = if tables.is_empty() { "(other pages)".to_owned() } else { tables.join(", ") };
         let comment = format!("-- changed: {}", names.replace(char::is_control, " "));
-        let request =
-            Asked { payload: json!([comment]).to_string().into(), outcomes: vec![Some(0)] };
+        let request = RecordedRequest {
+            payload: json!([comment]).to_string().into(),
+            outcomes: vec![Some(0)],
+        };
         let entry = PagesEntry {
             stamp,
             checksums: (from, to),
@@ -137,7 +140,7 @@ impl EntryWriter {
             pages.chunks(view.page_bytes as usize).try_for_each(|page| sums.push(PageSum::of(page)))
         })?;
         let (mut state, stamp) = self.next_state(view);
-        state.standing.chain = Some(stamp.seed);
+        state.applied_state.chain = Some(stamp.seed);
         // The archive never stores the body of a load, so its name only has to be unique.
         let sha256 = hex::encode(&Sha256::digest(stamp.seed.to_le_bytes()));
         let body = Command { stamp, work: Work::Load { sha256, only_if_empty: false } }.encode(&[]);

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::common::os::fs::{self, File};
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::follow::sums::{PageSum, PageSums, SUM_BYTES};
 use crate::engine::follow::view::FileIdentity;
 use crate::recovery::restore::log_file::{ZSTD_LEVEL, is_load};
@@ -45,7 +45,7 @@ const RECENT_SUMS_MAX: usize = 32 << 10;
 pub(super) struct SavedState {
     /// The random name under which the file appears at the target, like a cluster.
     pub(super) cluster: String,
-    pub(super) standing: Standing,
+    pub(super) applied_state: AppliedState,
     pub(super) page_bytes: u32,
     pub(super) pages: u32,
     pub(super) file: FileIdentity,
@@ -101,7 +101,7 @@ impl Journal {
         while let Some(Record { state, entry, sums: changed, end }) =
             journal.read(journal.length)?
         {
-            let (index, known) = (state.standing.applied.index, journal.applied());
+            let (index, known) = (state.applied_state.applied.index, journal.applied());
             if index > known {
                 sums.take_if(|_| index > known + 1 || entry.as_ref().is_none_or(is_load));
                 sums.iter_mut().for_each(|sums| sums.apply(state.pages, changed.iter().copied()));
@@ -117,7 +117,7 @@ impl Journal {
     }
 
     pub(super) fn applied(&self) -> u64 {
-        self.state.standing.applied.index
+        self.state.applied_state.applied.index
     }
 
     /// Forgets everything, and continues from `state`.
@@ -127,7 +127,8 @@ impl Journal {
         self.truncate(0)
     }
 
-    /// Durably records `state`. `body` is the entry that has led to it, and is empty if there is none.
+    /// Durably records `state`. `body` is the entry that has led to it, and is empty if there is
+    /// none.
     pub(super) fn append(
         &mut self,
         state: SavedState,
@@ -151,7 +152,7 @@ impl Journal {
         });
         written.map_err(|error| durable::at(&self.dir.join(JOURNAL), &error))?;
         self.entries
-            .extend((!body.is_empty()).then_some((state.standing.applied.index, self.length)));
+            .extend((!body.is_empty()).then_some((state.applied_state.applied.index, self.length)));
         (self.state, self.length) = (state, self.length + FRAME_BYTES + packed.len() as u64);
         Ok(())
     }
@@ -216,7 +217,7 @@ fn parse_record(mut rest: &[u8], end: u64) -> Option<Record> {
         rest.split_off(..length as usize)
     };
     let (state, body): (SavedState, _) = (serde_json::from_slice(part()?).ok()?, part()?);
-    let (id, kind) = (state.standing.applied, EntryKind::Command);
+    let (id, kind) = (state.applied_state.applied, EntryKind::Command);
     let entry = (!body.is_empty()).then(|| Entry { id, kind, body: body.into() });
     let parse_sum = |[a, b, c, d, sum @ ..]: [u8; 4 + SUM_BYTES]| {
         (u32::from_le_bytes([a, b, c, d]), PageSum(u64::from_le_bytes(sum)))

@@ -204,8 +204,8 @@ impl Recorder {
         Ok(Some(busy))
     }
 
-    /// Copies the file and records its state. The copy is checked first if `must_check` is set or the
-    /// change is doubtful. Also returns whether the change has become a load.
+    /// Copies the file and records its state. The copy is checked first if `must_check` is set or
+    /// the change is doubtful. Also returns whether the change has become a load.
     pub(super) fn record_copy(
         &mut self,
         must_check: bool,
@@ -260,7 +260,7 @@ impl Recorder {
         judge.is_first = false;
         let state = entries.state();
         if let Some(rows) = &rows {
-            entries.write_check(state.standing.applied.index, rows.values().sum())?;
+            entries.write_check(state.applied_state.applied.index, rows.values().sum())?;
         }
         Ok((RecordedCopy { copy, state, rows }, is_load))
     }

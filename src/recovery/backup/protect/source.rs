@@ -39,7 +39,7 @@ pub(super) struct ProtectedFile {
 
 impl SavedState {
     fn tag(&self) -> String {
-        DataVersion::tag(&self.cluster, self.standing.changed, self.standing.changed_seed)
+        DataVersion::tag(&self.cluster, self.applied_state.changed, self.applied_state.changed_seed)
     }
 
     fn bytes(&self) -> u64 {
@@ -51,7 +51,7 @@ impl ProtectedFile {
     /// Reads the local state in `dir`.
     pub(super) fn open(dir: &Path, judge: ChangeJudge) -> std::io::Result<Self> {
         let (journal, sums) = Journal::open(dir)?;
-        let (term, stop) = (journal.state.standing.applied.term + 1, judge.stop.clone());
+        let (term, stop) = (journal.state.applied_state.applied.term + 1, judge.stop.clone());
         let journal = Arc::new(Mutex::new(journal));
         let (dir, tables) = (dir.to_owned(), TableRoots::default());
         let entries = EntryWriter { journal: Arc::clone(&journal), dir, term, tables };
@@ -98,8 +98,8 @@ impl ProtectedFile {
     }
 
     pub(super) fn is_check_due(&self) -> bool {
-        let SavedState { checked, standing, .. } = self.state();
-        standing.applied.index > checked.entry
+        let SavedState { checked, applied_state, .. } = self.state();
+        applied_state.applied.index > checked.entry
             && os::unix_milliseconds().abs_diff(checked.unix_ms) >= CHECK_EVERY_MS
     }
 
@@ -117,7 +117,7 @@ impl ProtectedFile {
             let checked = recorded.copy.check(&self.stop);
             let mut recorder = os::lock(&self.recorder);
             let rows = recorded.rows.insert(recorder.judge.accept(checked)?).values().sum();
-            recorder.entries.write_check(recorded.state.standing.applied.index, rows)?;
+            recorder.entries.write_check(recorded.state.applied_state.applied.index, rows)?;
         }
         Ok(recorded)
     }
@@ -125,9 +125,9 @@ impl ProtectedFile {
     fn copy_for_backup(&self) -> Result<CheckedCopy, BackupError> {
         let recorded = self.checked_copy().map_err(|error| BackupError::Node(error.to_string()));
         let RecordedCopy { copy, state, rows } = recorded?;
-        let (file, start) = copy.finish(&state.standing, &self.stop)?;
+        let (file, start) = copy.finish(&state.applied_state, &self.stop)?;
         let (tag, rows) = (state.tag(), rows.unwrap_or_default());
-        Ok(CheckedCopy { file, tag, standing: state.standing, start, rows })
+        Ok(CheckedCopy { file, tag, applied_state: state.applied_state, start, rows })
     }
 }
 
@@ -145,12 +145,12 @@ impl LogSource for ProtectedFile {
     }
 
     fn applied_time(&self) -> i64 {
-        os::lock(&self.journal).state.standing.clock
+        os::lock(&self.journal).state.applied_state.clock
     }
 
     fn lineage(&self) -> (u64, Lineage) {
         let journal = os::lock(&self.journal);
-        (journal.applied(), journal.state.standing.lineage())
+        (journal.applied(), journal.state.applied_state.lineage())
     }
 
     fn is_current(&self) -> bool {
@@ -191,7 +191,7 @@ impl BackupHost for Arc<ProtectedFile> {
     }
 
     fn lineage(&self) -> Lineage {
-        os::lock(&self.journal).state.standing.lineage()
+        os::lock(&self.journal).state.applied_state.lineage()
     }
 
     /// The start has already decided whether this file may follow the backups at the target.

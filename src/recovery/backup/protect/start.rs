@@ -18,7 +18,7 @@ use super::error::ProtectError;
 use super::journal::SavedState;
 use crate::common::os;
 use crate::engine::files::lineage::Lineage;
-use crate::engine::files::mark::Standing;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::archive::{self, LogSource as _};
 use crate::recovery::backends::check_disk;
@@ -27,7 +27,8 @@ use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
 
 impl Protection {
-    /// Whether the target has a backup. A target that is unavailable is never taken for an empty one.
+    /// Whether the target has a backup. A target that is unavailable is never taken for an empty
+    /// one.
     pub(crate) fn has_backups(&self) -> Result<bool, ProtectError> {
         let find =
             || self.probe().and_then(|()| self.divergence(&new_state(&Lineage::default()), None));
@@ -88,8 +89,8 @@ impl Protection {
         state: &SavedState,
         timeline: Option<String>,
     ) -> Result<Option<TimelineDivergence>, ProtectError> {
-        let Standing { changed, .. } = state.standing;
-        let version = DataVersion::at(&state.cluster, changed, &state.standing.lineage());
+        let AppliedState { changed, .. } = state.applied_state;
+        let version = DataVersion::at(&state.cluster, changed, &state.applied_state.lineage());
         let live = move || LiveState {
             version: version.clone(),
             timeline: timeline.clone(),
@@ -103,10 +104,11 @@ impl Protection {
 /// that the application may have written since the file was restored.
 fn new_state(origin: &Lineage) -> SavedState {
     let cluster = format!("{:016x}", os::random_u64());
-    let mut standing = Standing::default();
-    standing.set_membership(&json!({ "cluster": cluster }).to_string());
+    let mut applied_state = AppliedState::default();
+    applied_state.set_membership(&json!({ "cluster": cluster }).to_string());
     let (id, seed) = (EntryId { term: 1, index: 1 }, os::random_u64());
     let stamp = Stamp { seed, ..Stamp::default() };
-    let standing = standing.after_change(id, stamp).after_load(id, stamp, &origin.to_string());
-    SavedState { cluster, standing, ..SavedState::default() }
+    let applied_state =
+        applied_state.after_change(id, stamp).after_load(id, stamp, &origin.to_string());
+    SavedState { cluster, applied_state, ..SavedState::default() }
 }

@@ -142,7 +142,7 @@ impl StoredState {
     /// The time of the state's last entry if that is known, or else the time at which it was taken.
     fn entry_time(&self) -> i64 {
         match &self.backup.log {
-            Some(log) if log.start.standing.clock > 0 => log.start.standing.clock,
+            Some(log) if log.start.applied_state.clock > 0 => log.start.applied_state.clock,
             Some(_) | None => self.backup.taken_at,
         }
     }
