@@ -67,7 +67,7 @@
 //!
 //! # The path of a write
 //!
-//! On the leader, [`Handle::execute`] sends the parsed request to the writer. The writer runs all
+//! On the leader, `Handle::execute` sends the parsed request to the writer. The writer runs all
 //! queued requests in the draft. It then locks the consensus state and proposes the changed pages
 //! as one entry, which goes both to the writer's own queue and to the links. The writer appends all
 //! queued entries and syncs. Each follower does the same before it acknowledges the append. The

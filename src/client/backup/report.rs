@@ -69,6 +69,7 @@ impl BackupRequest<'_> {
             etag: head.etag.clone(),
             lineage: head.version.lineage.clone(),
             origin: Lineage::default(),
+            inode: None,
             form: BackupForm {
                 format: Some(name_of(&self.spec.format)),
                 vacuum: Some(self.spec.vacuum),

@@ -76,6 +76,7 @@ pub(crate) fn write_restored(file: &Path, origin: Lineage, time: Option<i64>) ->
         is_verified: true,
         taken_at: time.and_then(|time| Timestamp::from_millisecond(time).ok()).map(format_time),
         origin,
+        inode: Some(metadata.ino()),
         ..BackupFacts::default()
     });
     let mut written = File::options().write(true).create_new(true).mode(0o600).open(&path)?;

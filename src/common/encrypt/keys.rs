@@ -94,7 +94,8 @@ pub(crate) struct EncryptionKeys {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the newest files at this target are encrypted, so nothing is uploaded unencrypted. Add \
-     \"encrypt\" to the -auto-backup file on this node, or set \"encrypt\": false"
+     \"encrypt\" to the -auto-backup file on this node, or set \"encrypt\": false. In a URL, add \
+     recipient=KEY"
 )]
 pub(crate) struct WasEncrypted;
 

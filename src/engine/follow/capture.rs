@@ -166,11 +166,15 @@ impl FileWatcher {
     ) -> Result<FileView, FollowError> {
         let (began, mut attempts) = (os::now(), 0);
         loop {
-            let Err(error) = self.poll() else {
-                return Ok(self.view.clone().expect("a poll stores its view"));
-            };
+            let error =
+                match self.poll().map(|_| self.view.as_ref().expect("a poll stores its view")) {
+                    // Our own lock would look like that of such a program.
+                    Ok(view) if lock.is_none() && view.has_hidden_wal() => FollowError::HiddenWal,
+                    Ok(view) => return Ok(view.clone()),
+                    Err(error) => error,
+                };
             let wait_max = match error {
-                FollowError::Locked | FollowError::Changing => WAIT_MAX,
+                FollowError::Locked | FollowError::Changing | FollowError::HiddenWal => WAIT_MAX,
                 _ => BROKEN_WAIT_MAX,
             };
             // The lock must not keep the application from rolling back a hot journal.

@@ -99,8 +99,9 @@ impl<'s> Delta<'s> {
     /// Whether a changed page does not look like one that SQLite has written. Only an integrity
     /// check can decide, because a free page may hold anything.
     pub(crate) fn is_suspicious(&self, view: &FileView) -> io::Result<bool> {
-        let has = |shape| self.changed.values().any(|page| page.shape == shape);
-        Ok(has(PageShape::Malformed) || has(PageShape::Zeroed) && !view.has_free_pages()?)
+        let count = |shape| self.changed.values().filter(|page| page.shape == shape).count();
+        Ok(count(PageShape::Malformed) > 0
+            || count(PageShape::Zeroed) > view.free_pages()? as usize)
     }
 
     /// Writes the changes of the entry that follows the chain checksum `chain`. Returns the next

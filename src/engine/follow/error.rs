@@ -28,6 +28,17 @@ pub(crate) enum FollowError {
          open. Stop the application, and remove the -wal and -shm files"
     )]
     ForeignWal,
+    #[error(
+        "is open in a program whose WAL is not next to it, so its commits cannot be seen. In a \
+         container, mount the directory instead of the file. If the -wal or -shm file was deleted, \
+         restart the application"
+    )]
+    HiddenWal,
+    #[error(
+        "has several hard links, and its journal may be next to any of them. Remove the other \
+         names, or replace them with symbolic links"
+    )]
+    HardLinks,
     /// This is normally over within microseconds.
     #[error("has a WAL that does not match its index. Restart the application")]
     Changing,

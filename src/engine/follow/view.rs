@@ -40,6 +40,7 @@ pub(super) const SHARED_LOCK: Range<i32> = PENDING_LOCK + 2..PENDING_LOCK + 512;
 /// Header offsets (SQLite: fileformat2.html, section 1.3).
 const CHANGE_COUNTER_AT: usize = 24;
 const FREE_PAGES_AT: usize = 36;
+const SCHEMA_COOKIE_AT: usize = 40;
 const LAST_ROOT_AT: usize = 52;
 
 /// A timestamp that is a multiple of this is assumed to be from a file system such as FAT, whose
@@ -121,7 +122,11 @@ impl FileView {
         let file = durable::optional(&path, opened)?.ok_or(FollowError::Missing)?;
         // The order matters. A write that began before the stamp had settled is either complete, or
         // its transaction still holds the lock or has left a hot journal.
-        let stamp = FileStamp::new(&file.metadata()?);
+        let metadata = file.metadata()?;
+        if metadata.is_file() && metadata.nlink() > 1 {
+            return Err(FollowError::HardLinks);
+        }
+        let stamp = FileStamp::new(&metadata);
         let is_settled = stamp.is_settled();
         check_committed(&file, &path)?;
         let mut header = [0; HEADER_BYTES];
@@ -176,6 +181,14 @@ impl FileView {
         u64::from(self.pages) * u64::from(self.page_bytes)
     }
 
+    /// Whether a program has the database open in WAL mode, but not the index that is next to it.
+    /// That is also true for a moment while a connection opens or closes.
+    pub(super) fn has_hidden_wal(&self) -> bool {
+        self.header[JOURNAL_BYTES_AT..].starts_with(&WAL_BYTES)
+            && self.index.is_none()
+            && os::is_locked(&self.file, SHARED_LOCK.start)
+    }
+
     /// The number that each commit increases, if the database has a rollback journal.
     pub(crate) fn change_counter(&self) -> Option<u32> {
         let is_wal = self.header[JOURNAL_BYTES_AT..].starts_with(&WAL_BYTES);
@@ -183,7 +196,12 @@ impl FileView {
             .then(|| word(&self.header, CHANGE_COUNTER_AT))
     }
 
-    pub(super) fn has_pointer_maps(&self) -> bool {
+    /// The number that each change of the schema and each VACUUM increases. A failed read gives 0.
+    pub(crate) fn schema_cookie(&self) -> u32 {
+        self.header_word(SCHEMA_COOKIE_AT).unwrap_or(0)
+    }
+
+    pub(crate) fn has_pointer_maps(&self) -> bool {
         word(&self.header, LAST_ROOT_AT) != 0
     }
 
@@ -193,8 +211,8 @@ impl FileView {
         self.read(1, &mut page).map(|()| word(&page, at))
     }
 
-    pub(super) fn has_free_pages(&self) -> io::Result<bool> {
-        self.header_word(FREE_PAGES_AT).map(|count| count > 0)
+    pub(super) fn free_pages(&self) -> io::Result<u32> {
+        self.header_word(FREE_PAGES_AT)
     }
 
     /// Fills `into` with the pages from `first` on. Those that come from the database file are

@@ -66,6 +66,9 @@ pub(crate) struct BackupFacts {
     /// The states from which a file from `restore -o` descends.
     #[serde(skip_serializing_if = "Lineage::is_empty")]
     pub(crate) origin: Lineage,
+    /// The inode of that file, which tells it from another one that has taken its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) inode: Option<u64>,
     /// All format options, of which the file format is one.
     #[serde(flatten)]
     pub(crate) form: BackupForm,

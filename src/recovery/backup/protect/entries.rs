@@ -67,6 +67,7 @@ impl EntryWriter {
             pages: view.pages,
             file: view.identity(),
             counter: view.change_counter(),
+            schema_cookie: view.schema_cookie(),
             ..before
         };
         (state, stamp)
@@ -150,8 +151,9 @@ impl EntryWriter {
 
     /// Records that the state after `entry` has passed the integrity check with this many rows.
     pub(super) fn write_check(&self, entry: u64, rows: u64) -> io::Result<()> {
-        let checked = PassedCheck { unix_ms: os::unix_milliseconds(), entry, rows };
-        let state = SavedState { checked, ..self.state() };
+        let mut state = self.state();
+        state.checked =
+            PassedCheck { unix_ms: os::unix_milliseconds(), entry, rows, pages: state.pages };
         os::lock(&self.journal).append(state, &[], &[])
     }
 }

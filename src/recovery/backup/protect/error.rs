@@ -17,7 +17,7 @@ pub(crate) enum ProtectError {
     #[error(
         "{file} is corrupt: {damage}. Nothing is uploaded until the file is repaired, so the \
          backups stay as they are. To go back to them, stop the application and protect, \
-         and run `{restore}`"
+         and run `{restore}`. If the newest state is damaged too, add --at with an earlier time"
     )]
     Corrupt { file: String, damage: String, restore: Advice },
     #[error(

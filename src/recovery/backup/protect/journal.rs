@@ -51,7 +51,17 @@ pub(super) struct SavedState {
     pub(super) file: FileIdentity,
     /// SQLite's change counter, if the file has a rollback journal.
     pub(super) counter: Option<u32>,
+    pub(super) schema_cookie: u32,
     pub(super) checked: PassedCheck,
+    pub(super) rejection: Option<Rejection>,
+}
+
+/// Why the file is not backed up, although it can be read.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) enum Rejection {
+    Corrupt(String),
+    /// This file stays rejected however much it grows.
+    Emptied(FileIdentity),
 }
 
 /// The last integrity check.
@@ -61,6 +71,7 @@ pub(super) struct PassedCheck {
     /// The last entry before the check.
     pub(super) entry: u64,
     pub(super) rows: u64,
+    pub(super) pages: u32,
 }
 
 /// Changed pages with their new checksums.

@@ -25,7 +25,7 @@ mod source;
 mod start;
 
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -142,14 +142,18 @@ impl ProtectOptions {
     }
 
     /// Returns the origin of the file if a restore has written it. A sidecar that is older than the
-    /// file belongs to an earlier file of that name.
+    /// file belongs to an earlier file with that inode.
     fn restored_from(&self) -> Option<Lineage> {
-        let path = sidecar::path_for(&self.file);
+        let file = fs::canonicalize(&self.file).ok()?;
+        let (path, metadata) = (sidecar::path_for(&file), fs::metadata(&file).ok()?);
         let written = fs::metadata(&path).ok()?.modified().ok()?;
-        let is_stale =
-            fs::metadata(&self.file).ok()?.created().is_ok_and(|created| created > written);
-        let origin = Sidecar::read_at(&path)?.facts.origin;
-        (!is_stale && !origin.is_empty()).then_some(origin)
+        let is_stale = metadata.created().is_ok_and(|created| created > written);
+        let facts = Sidecar::read_at(&path)?.facts;
+        // A file that has shrunk may have been emptied and created again.
+        let is_own = !is_stale
+            && facts.inode == Some(metadata.ino())
+            && facts.bytes.is_some_and(|bytes| bytes <= metadata.len());
+        (is_own && !facts.origin.is_empty()).then_some(facts.origin)
     }
 
     /// Creates the state directory for the target with this id.
@@ -184,6 +188,12 @@ impl Protection {
         }
         if fs::is_dir(&options.file) {
             return Err(ProtectError::Usage(format!("{} is a directory", options.name())));
+        }
+        if !fs::is_dir(options.dir()) {
+            return Err(ProtectError::Usage(format!(
+                "the directory of {} does not exist: create it for the application's user",
+                options.name()
+            )));
         }
         let dir = options.create_state_dir(&spec.id())?;
         let lock = DirectoryLock::take(&dir).map_err(io::Error::other)?;

@@ -5,6 +5,7 @@
 //!
 //! * The file was replaced, or the change is too large for one log entry.
 //! * A page does not look as SQLite writes it, or pages have changed without a commit.
+//! * The file has doubled since the last check, whose count of rows is thus outdated.
 //! * It is the first change after a start, and the database is small.
 //!
 //! Each full backup is checked too, and so is a changed database once a day. After a failed check,
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 use super::ProtectOptions;
 use super::entries::EntryWriter;
 use super::error::ProtectError;
-use super::journal::SavedState;
+use super::journal::{Rejection, SavedState};
 use crate::common::util::stop::Stop;
 use crate::common::{duration, os};
 use crate::engine::check::load::LoadError;
@@ -54,13 +55,6 @@ pub(super) struct RecordedCopy {
     pub(super) state: SavedState,
     /// The rows of each table, if the copy has been checked.
     pub(super) rows: Option<BTreeMap<String, u64>>,
-}
-
-/// Why the file is not backed up, although it can be read.
-#[derive(Clone)]
-pub(super) enum Rejection {
-    Corrupt(String),
-    Emptied,
 }
 
 pub(super) struct ChangeJudge {
@@ -107,8 +101,10 @@ impl ChangeJudge {
 
     fn doubts(&self, delta: &Delta<'_>, view: &FileView, before: &SavedState) -> bool {
         let is_cheap = self.is_first && view.bytes() <= SMALL_BYTES;
+        let has_doubled = view.pages / 2 > before.checked.pages;
+        let is_replaced = view.identity() != before.file || is_overwritten(view, before);
         !delta.is_empty()
-            && (is_cheap || view.identity() != before.file || self.suspects(delta, view, before))
+            && (is_cheap || has_doubled || is_replaced || self.suspects(delta, view, before))
     }
 
     /// Passes on the rows of an integrity check, or rejects the file if the check has failed.
@@ -136,12 +132,15 @@ impl ChangeJudge {
         let rows: u64 = tables.values().sum();
         let is_emptied = rows.saturating_mul(EMPTIED_RATIO) < before.checked.rows
             || rows == 0 && view.pages < before.pages;
-        if is_emptied
-            && view.identity() != before.file
-            && !self.options.supersedes
-            && self.options.restored_from().is_none()
-        {
-            return Err(self.reject(Rejection::Emptied));
+        let is_replaced = if view.identity() == before.file {
+            is_overwritten(view, before)
+        } else {
+            self.options.restored_from().is_none()
+        };
+        let emptied = Rejection::Emptied(view.identity());
+        let was_emptied = self.rejection.as_ref() == Some(&emptied);
+        if (was_emptied || is_emptied && is_replaced) && !self.options.supersedes {
+            return Err(self.reject(emptied));
         }
         self.rejection = None;
         Ok(tables)
@@ -156,7 +155,7 @@ impl ChangeJudge {
         let (file, restore) = (self.options.name(), self.options.restore_advice());
         match rejection {
             Rejection::Corrupt(damage) => ProtectError::Corrupt { file, damage, restore },
-            Rejection::Emptied => ProtectError::Emptied { file, restore },
+            Rejection::Emptied(_) => ProtectError::Emptied { file, restore },
         }
     }
 
@@ -164,6 +163,14 @@ impl ChangeJudge {
     pub(super) fn check_accepted(&self) -> Result<(), ProtectError> {
         self.rejection.clone().map_or(Ok(()), |rejection| Err(self.explain(rejection)))
     }
+}
+
+/// Whether a smaller database was written over the file, as by `cp`. SQLite itself shrinks a file
+/// only in a VACUUM, which increases the schema cookie, or with `auto_vacuum`.
+fn is_overwritten(view: &FileView, before: &SavedState) -> bool {
+    view.pages < before.pages
+        && !view.has_pointer_maps()
+        && view.schema_cookie() <= before.schema_cookie
 }
 
 impl Recorder {
@@ -219,7 +226,17 @@ impl Recorder {
         ) {
             self.watcher.rescan();
         }
+        self.save_rejection()?;
         recorded
+    }
+
+    /// Stores the judge's verdict, so that the next start does not accept a rejected file.
+    pub(super) fn save_rejection(&self) -> std::io::Result<()> {
+        let (state, rejection) = (self.entries.state(), self.judge.rejection.clone());
+        if state.rejection == rejection {
+            return Ok(());
+        }
+        os::lock(&self.entries.journal).append(SavedState { rejection, ..state }, &[], &[])
     }
 
     fn try_copy(&mut self, must_check: bool) -> Result<(RecordedCopy, bool), ProtectError> {

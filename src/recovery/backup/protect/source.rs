@@ -49,8 +49,9 @@ impl SavedState {
 
 impl ProtectedFile {
     /// Reads the local state in `dir`.
-    pub(super) fn open(dir: &Path, judge: ChangeJudge) -> std::io::Result<Self> {
+    pub(super) fn open(dir: &Path, mut judge: ChangeJudge) -> std::io::Result<Self> {
         let (journal, sums) = Journal::open(dir)?;
+        judge.rejection.clone_from(&journal.state.rejection);
         let (term, stop) = (journal.state.applied_state.applied.term + 1, judge.stop.clone());
         let journal = Arc::new(Mutex::new(journal));
         let (dir, tables) = (dir.to_owned(), TableRoots::default());
@@ -116,7 +117,9 @@ impl ProtectedFile {
         if recorded.rows.is_none() {
             let checked = recorded.copy.check(&self.stop);
             let mut recorder = os::lock(&self.recorder);
-            let rows = recorded.rows.insert(recorder.judge.accept(checked)?).values().sum();
+            let accepted = recorder.judge.accept(checked);
+            recorder.save_rejection()?;
+            let rows = recorded.rows.insert(accepted?).values().sum();
             recorder.entries.write_check(recorded.state.applied_state.applied.index, rows)?;
         }
         Ok(recorded)
