@@ -1,6 +1,6 @@
 //! Streams a snapshot as a database file, without a temporary file or an extra thread.
 //!
-//! The stream must yield exactly [`Pages::length`] bytes or fail. A silently truncated stream could
+//! The stream must yield exactly its announced length or fail. A silently truncated stream could
 //! be mistaken for a valid backup.
 
 use std::io::{self, BufRead as _, Cursor, Read};
