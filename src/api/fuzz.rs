@@ -11,7 +11,9 @@ use super::queue::array_contents;
 use crate::common::duration::Span;
 use crate::common::text::is_utf16;
 use crate::engine::session::SessionStep;
-use crate::replication::command::{Batch, Command, Stamp, Statement, Work, parse_statements};
+use crate::replication::command::{
+    Batch, Command, Parameters, Stamp, Statement, Work, parse_statements,
+};
 
 pub(crate) fn query(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
@@ -62,7 +64,9 @@ pub(crate) fn statements(data: &[u8]) {
 /// Checks that the log entry decodes to the same statements as the request.
 fn check_log_round_trip(submission: &Submission) {
     let statements = submission.statements.clone();
-    if statements.is_empty() {
+    // Only release 0.1.0 logged SQL, and its entries are read as it read them: without this form.
+    let is_mixed = |parameters: &Parameters| matches!(parameters, Parameters::Mixed { .. });
+    if statements.is_empty() || statements.iter().any(|statement| is_mixed(&statement.parameters)) {
         return;
     }
     let work = Work::Batch(Batch { statements, ..Batch::default() });
