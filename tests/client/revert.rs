@@ -204,11 +204,11 @@ fn only_what_was_shown_is_applied() {
 }
 
 #[test]
-fn an_old_leader_and_a_lost_answer_are_no_success() {
+fn a_refusal_and_a_lost_answer_are_no_success() {
     let home = tempfile::tempdir().unwrap();
-    let old = reply("400 Bad Request", &[("X-RQLITE-VERSION", "v9")], b"name the entry");
+    let refusal = reply("400 Bad Request", &[("X-RQLITE-VERSION", "v9")], b"name the entry");
     for (answer, status, reverted, words) in [
-        (old, 1, json!(false), "Upgrade it"),
+        (refusal, 1, json!(false), "name the entry"),
         (Vec::new(), 6, Value::Null, "quorlite revert 7 --dry-run"),
         (reply("200 OK", &[], b"{}"), 6, Value::Null, "the outcome is unknown, so check"),
     ] {
