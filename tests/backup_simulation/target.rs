@@ -180,8 +180,14 @@ impl Target {
 
     /// The versions of the catalogue on a disk, the oldest first.
     fn versions(&self, disk: usize) -> Vec<PathBuf> {
+        self.numbered_files(disk).0
+    }
+
+    /// The versions of the catalogue, and those of the sign of life.
+    fn numbered_files(&self, disk: usize) -> (Vec<PathBuf>, Vec<PathBuf>) {
         let dir = self.disks.content_dir(disk).join(format!("{NAME}.lists"));
-        self.files.keys().filter(|path| path.starts_with(&dir)).cloned().collect()
+        let files = self.files.keys().filter(|path| path.starts_with(&dir)).cloned();
+        files.partition(|path| path.file_stem().is_none_or(|stem| stem != "alive"))
     }
 
     fn entries(&self, disk: usize) -> Vec<Value> {
@@ -376,8 +382,10 @@ impl Target {
                 return false;
             }
         };
-        let mut doomed = self.versions(disk);
+        let (mut doomed, mut signs) = self.numbered_files(disk);
         doomed.pop();
+        signs.pop();
+        doomed.extend(signs);
         doomed.retain(|path| !path.to_string_lossy().ends_with(".0000000001"));
         doomed.extend(backups.iter().map(|name| self.disks.content_dir(disk).join(name)));
         for path in doomed.into_iter().take(steps.unwrap_or(usize::MAX)) {
@@ -467,12 +475,16 @@ fn walk(dir: &Path, stamps: &mut BTreeMap<PathBuf, FileStamp>) {
     }
 }
 
-/// Asserts that a file is encrypted, or is a catalogue that reveals no table name of an encrypted
-/// backup.
+/// Asserts that a file is encrypted, is a sign of life with nothing but a time, or is a catalogue
+/// that reveals no table name of an encrypted backup.
 fn assert_reveals_no_data(path: &Path) {
     let bytes = fs::read(path).expect("it is there");
     if is_encrypted(&bytes) {
         return;
+    }
+    if path.file_stem().is_some_and(|stem| stem == "alive") {
+        let time = String::from_utf8_lossy(&bytes).trim().parse::<jiff::Timestamp>();
+        return assert!(time.is_ok(), "{} holds more than a time", path.display());
     }
     let list: Value = serde_json::from_slice(&bytes)
         .unwrap_or_else(|_| panic!("{} is stored in clear", path.display()));
