@@ -2,7 +2,7 @@
 // unknown, and cancels running writes by killing them on the node.
 
 import { Parser } from "./answer.js";
-import { fill, notice, waiting } from "./dom.js";
+import { clearOutcomes, fill, notice, waiting } from "./dom.js";
 import { sentence, shorten } from "./format.js";
 
 /** @typedef {RequestInit & { writes?: boolean }} Options */
@@ -44,6 +44,32 @@ export const may = (...needed) => needed.every((one) => session.permissions.incl
  * @param {string} path
  */
 export const address = (path) => new URL(`../${path}`, location.origin + location.pathname).href;
+
+/**
+ * Adds the options that reach a node to each `quorlite` command in a text. Without them, a command
+ * would act on whichever node listens on the default address.
+ * @param {string} text
+ * @param {string} [node] The node's URL. By default, it is the node that serves this page.
+ */
+export function aimed(text, node = address("")) {
+  const { protocol, hostname, port, pathname } = new URL(node);
+  const host =
+    protocol === "https:" ? `https://${hostname}:${port || 443}` : `${hostname}:${port || 80}`;
+  const options = [
+    ["-H", host],
+    ["-P", pathname.slice(0, -1)],
+    ["-u", session.user],
+  ];
+  const words = options.flatMap(([name, value]) => (value ? [name, shellWord(value)] : []));
+  return text.replace(
+    /(?<![\w/-])quorlite (?!help\b)(?=[a-z])/g,
+    () => `quorlite ${words.join(" ")} `,
+  );
+}
+
+/** @param {string} word */
+const shellWord = (word) =>
+  /^[\w./:=@,+-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 
 export class Failure extends Error {
   /** @param {string} message */
@@ -233,7 +259,11 @@ export function explain(title, error) {
  */
 export async function attempt(place, { doing, failed }, work) {
   const sign = typeof doing === "string" ? waiting(doing) : doing;
+  place.classList.add("running");
+  if (place.matches(".outcome")) clearOutcomes();
   fill(place, sign);
   const content = await work().catch((error) => [explain(failed, error)]);
-  if (sign.parentNode === place) fill(place, ...content);
+  if (sign.parentNode !== place) return;
+  place.classList.remove("running");
+  fill(place, ...content);
 }

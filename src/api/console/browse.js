@@ -2,7 +2,18 @@
 
 import { attempt, run, succeeded } from "./api.js";
 import { readTexts } from "./catalog.js";
-import { badge, button, el, fill, row, stack, table, waiting } from "./dom.js";
+import {
+  badge,
+  button,
+  clearOutcomes,
+  el,
+  fill,
+  outcomePlace,
+  row,
+  stack,
+  table,
+  waiting,
+} from "./dom.js";
 import { download } from "./download.js";
 import { number } from "./format.js";
 import { pageRows, rowsTable } from "./results.js";
@@ -136,7 +147,7 @@ export async function columnsView(item, level) {
 export async function rowsView(item, level) {
   const shape = await readShape(item, level);
   const size = pageRows(shape.columns.length);
-  const [page, saving] = [stack(), stack()];
+  const [page, saving] = [stack(), outcomePlace()];
   const place = el("span", { className: "quiet grow", role: "status" });
   /** @type {{ filter?: Filter, order?: Order }} */
   const chosen = {};
@@ -163,6 +174,7 @@ export async function rowsView(item, level) {
     // The page keeps its height meanwhile, so the window does not jump.
     page.style.minHeight = `${page.offsetHeight}px`;
     fill(place);
+    clearOutcomes();
     // If a new order or filter fails, the user must not keep paging through the old one.
     if (first === 0) [back.disabled, forth.disabled] = [true, true];
     const read = async () => {
@@ -189,8 +201,8 @@ export async function rowsView(item, level) {
       if (stopper.signal === signal) page.style.minHeight = "";
     });
   };
-  const back = button("Previous", () => turn(starts.slice(0, -1)));
-  const forth = button("Next", () => turn([...starts, next]));
+  const back = button("Previous", () => turn(starts.slice(0, -1)), "repeats");
+  const forth = button("Next", () => turn([...starts, next]), "repeats");
   const saveAll = () => {
     const statement = select(item.name, shape, chosen.filter, chosen.order);
     return download(saving, { statement, parameters: `level=${level}` }, item.name);

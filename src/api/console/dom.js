@@ -7,6 +7,9 @@
 const TOAST_MS = 4000;
 let toastTimer = 0;
 
+/** The usual limit for a double click. Not every browser counts the taps on a touch screen. */
+const DOUBLE_TAP_MS = 500;
+
 /**
  * @template {keyof HTMLElementTagNameMap} Tag
  * @param {Tag} tag
@@ -39,6 +42,18 @@ export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(
 
 /** @param {Child[]} children */
 export const stack = (...children) => el("div", "stack", ...children);
+
+/**
+ * A place for the outcome of an action. Its content is removed when the next action begins, and
+ * when the user leaves the view, so that it cannot be mistaken for the present state.
+ * @param {Child[]} children
+ */
+export const outcomePlace = (...children) => el("div", "stack outcome", ...children);
+
+/** Removes the outcomes of the current view, except those of actions that still run. */
+export function clearOutcomes() {
+  for (const place of document.querySelectorAll(".outcome:not(.running)")) fill(place);
+}
 
 /** @param {Child[]} children */
 export const row = (...children) => el("div", "row", ...children);
@@ -80,6 +95,34 @@ export function button(label, action, className = "") {
     }
   };
   return element;
+}
+
+/**
+ * Makes a double click, a double tap or a held Enter key press a button once. A write may finish
+ * between two clicks, and the second may also hit the dialog that the first has opened. A button
+ * with the class "repeats", such as one that turns a page, accepts every click.
+ */
+export function ignoreRepeatedPresses() {
+  /** @param {Event} event */
+  const ignore = (event) => {
+    if (!(event.target instanceof Element && event.target.closest("button:not(.repeats)"))) return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
+  let [lastTap, isDoubleTap] = [-Infinity, false];
+  /** @param {PointerEvent} event */
+  const onPointerDown = ({ pointerType, timeStamp }) => {
+    isDoubleTap = pointerType !== "mouse" && timeStamp - lastTap < DOUBLE_TAP_MS;
+    lastTap = timeStamp;
+  };
+  addEventListener("pointerdown", onPointerDown, true);
+  // `detail` counts the clicks in a row. It is 0 for the keyboard.
+  addEventListener("click", (event) => event.detail > (isDoubleTap ? 0 : 1) && ignore(event), true);
+  addEventListener(
+    "keydown",
+    (event) => event.repeat && event.key === "Enter" && ignore(event),
+    true,
+  );
 }
 
 /** @type {(text: string, hint?: string) => { input: HTMLInputElement, label: HTMLElement }} */

@@ -5,12 +5,14 @@ import {
   breakable,
   button,
   byId,
+  clearOutcomes,
   el,
   empty,
   fill,
   focus,
   heading,
   icon,
+  ignoreRepeatedPresses,
   row,
   stack,
   toast,
@@ -80,6 +82,7 @@ function show() {
   for (const { link } of VIEWS) link.ariaCurrent = link === chosen.link ? "page" : null;
   document.title = `${chosen.name} \u00b7 Quorlite ${location.host}`;
   byId("main").ariaLabel = chosen.name;
+  clearOutcomes();
   fill(byId("main"), view.element);
   view.onShow?.();
 }
@@ -99,7 +102,7 @@ function themeButton() {
     remember("theme", page.theme);
     label();
   };
-  const toggle = button(icon("M20 14A8 8 0 1 1 10 4a7.2 7.2 0 0 0 10 10"), change, "plain");
+  const toggle = button(icon("M20 14A8 8 0 1 1 10 4a7.2 7.2 0 0 0 10 10"), change, "plain repeats");
   page.theme = recall("theme", "");
   system.onchange = label;
   label();
@@ -149,6 +152,7 @@ async function start() {
   }
 }
 
+ignoreRepeatedPresses();
 const theme = themeButton();
 fill(byId("host"), breakable(location.host));
 byId("skip").onclick = () => focus(byId("main"));

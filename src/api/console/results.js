@@ -1,6 +1,18 @@
 // Shows the result of one statement. Each value is either exact or marked as truncated.
 
-import { ask, badge, button, copy, el, fill, notice, row, stack, table } from "./dom.js";
+import {
+  ask,
+  badge,
+  button,
+  copy,
+  el,
+  fill,
+  notice,
+  outcomePlace,
+  row,
+  stack,
+  table,
+} from "./dom.js";
 import { download, save } from "./download.js";
 import { count, duration, number, shorten } from "./format.js";
 import { changesRows, verb } from "./sql.js";
@@ -105,7 +117,7 @@ export function rowsTable({ columns = [], types = [], values = [] }, rows, sort)
   );
   const heads = columns.map((name, at) => {
     const title = shorten(name, SHOWN_MAX);
-    const label = sort ? button(title, () => sort(at), "plain") : title;
+    const label = sort ? button(title, () => sort(at), "plain repeats") : title;
     return el("th", aligned[at], label, el("small", {}, types[at]));
   });
   const lines = rows.map((cells) =>
@@ -135,8 +147,8 @@ function grid(result) {
   const pager = row(
     place,
     row(
-      button("Previous", () => turn(-step)),
-      button("Next", () => turn(step)),
+      button("Previous", () => turn(-step), "repeats"),
+      button("Next", () => turn(step), "repeats"),
     ),
   );
   return [frame, values.length > step && pager];
@@ -166,7 +178,7 @@ export function resultView(result, sql) {
   if (!columns) return row(title);
   const cut = values.some((cells) => cells.some(isCut)) ? " Very long values are cut." : "";
   const copied = `Copied ${said.toLowerCase()}.${cut}`;
-  const saving = stack();
+  const saving = outcomePlace();
   // Only a read is run again, and only if the displayed result is incomplete.
   const saveAll =
     !hasMore && !cut

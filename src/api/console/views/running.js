@@ -1,8 +1,21 @@
 // Lists the running work of all members, with a button to kill each item.
 
 import { attempt, explain, json, may } from "../api.js";
-import { ask, badge, button, card, el, empty, fill, heading, notice, row, stack } from "../dom.js";
-import { duration, sentence } from "../format.js";
+import {
+  ask,
+  badge,
+  button,
+  card,
+  el,
+  empty,
+  fill,
+  heading,
+  notice,
+  outcomePlace,
+  row,
+  stack,
+} from "../dom.js";
+import { clock, duration, sentence } from "../format.js";
 import { coloured } from "../sql.js";
 
 /**
@@ -44,14 +57,14 @@ function workCard(work, end) {
 
 /** @returns {import("../main.js").View} */
 export function runningView() {
-  const [outcome, warnings, list] = [stack(), stack(), stack()];
+  const [outcome, warnings, list] = [outcomePlace(), stack(), stack()];
   /** @param {Work} work */
   const end = async (work) => {
     const text = el("p", {}, "Its changes are rolled back, and its client gets an error.");
     if (!(await ask(`Kill this ${work.kind}?`, stack(subject(work), text), "Kill it"))) return;
     await attempt(outcome, { doing: "Killing it", failed: "The request failed" }, async () => {
       await json(`kill?id=${work.id}`, { method: "POST" });
-      return [notice("good", `The ${work.kind} ${work.id} was killed`)];
+      return [notice("good", `The ${work.kind} ${work.id} was killed at ${clock(Date.now())}`)];
     });
     refresh.click();
   };

@@ -86,7 +86,7 @@ function memberTable() {
       order = { name, sign: order.name === name ? -order.sign : 1 };
       draw();
     };
-    return el("th", {}, button(name, sort, "plain"));
+    return el("th", {}, button(name, sort, "plain repeats"));
   });
   const draw = (fresh = members) => {
     members = fresh;
