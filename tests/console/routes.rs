@@ -36,6 +36,10 @@ fn files_are_guarded_counted_and_revalidated() {
         assert_refused(&server.get(path), 404, "404 page not found");
     }
     assert_eq!(server.get("/debug/vars").json()["http"]["ui"], 6);
+    let packed = server.request("GET", "/console/", &[("Accept-Encoding", "br, gzip")], b"");
+    assert_eq!(packed.header("Content-Encoding"), "gzip");
+    let unpacked = std::io::read_to_string(flate2::read::GzDecoder::new(&packed.body[..]));
+    assert_eq!(unpacked.unwrap(), page.text());
     super::disable_undo_log(&server);
     assert_refused(&server.get("/db/archive"), 409, "keeps no archive");
 }

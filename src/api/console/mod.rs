@@ -1,8 +1,9 @@
 //! `/console/`: serves the web console.
 //!
-//! The console's files are in this module's directory. They are embedded in the binary and served
-//! unchanged. The page uses only the public API, so it can do nothing that its user is not
-//! permitted to do. `main.js` starts the page, and each file in `views` is one view.
+//! The console's files are in this module's directory. They are embedded in the binary with gzip,
+//! and a browser receives them in that form. The page uses only the public API, so it can do
+//! nothing that its user is not permitted to do. `main.js` starts the page, and each file in
+//! `views` is one view.
 //! `scripts/testing/check-console` checks their format and types.
 
 use serde_json::json;
@@ -91,17 +92,21 @@ pub(super) fn console(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
-    let text = FILES.iter().find(|(file_name, _)| *file_name == name)?.1.unpack();
+    let (_, packed) = FILES.iter().find(|(file_name, _)| *file_name == name)?;
     let content_type = match name.rsplit_once('.')?.1 {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
         "svg" => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    let tag = format!("\"{:x}-{:x}\"", text.len(), crc32c::crc32c(text.as_bytes()));
+    let mut codings = request.headers_named("Accept-Encoding").flat_map(|list| list.split(','));
+    let accepts_gzip = codings.any(|coding| coding.trim() == "gzip");
+    let body = if accepts_gzip { packed.0.to_vec() } else { packed.unpack().into_bytes() };
+    let tag = format!("\"{:x}-{:x}\"", body.len(), crc32c::crc32c(&body));
     let is_cached = conditions::is_cached_by_client(request, &tag);
-    let reply = if is_cached { reply::empty(304) } else { reply::bytes(text.into_bytes()) };
-    Some(reply.with("Content-Type", content_type).with("ETag", tag))
+    let reply = if is_cached { reply::empty(304) } else { reply::bytes(body) };
+    let reply = if accepts_gzip { reply.with("Content-Encoding", "gzip") } else { reply };
+    Some(reply.with("Content-Type", content_type).with("ETag", tag).with("Vary", "Accept-Encoding"))
 }
 
 /// Returns the caller's name and permissions. The page cannot discover them by trial, because a 401
@@ -139,12 +144,13 @@ fn sign_in(call: &RouteCall<'_, '_>) -> Reply {
 mod tests {
     use super::*;
 
-    /// The page must load quickly over a slow link.
-    const BYTES_MAX: usize = 150_000;
+    /// The page must load quickly over a slow link. This limits the bytes that a browser receives.
+    const BYTES_MAX: usize = 90_000;
 
     #[test]
     fn the_files_are_small() {
-        let bytes: usize = FILES.iter().map(|(_, text)| text.unpack().len()).sum();
+        let bytes: usize = FILES.iter().map(|(_, text)| text.0.len()).sum();
         assert!(bytes < BYTES_MAX, "the console has grown to {bytes} bytes");
+        assert!(FILES.iter().all(|(_, text)| !text.unpack().is_empty()));
     }
 }
