@@ -73,7 +73,7 @@ pub(crate) struct ListedFinding {
     /// The name of the check that the finding belongs to.
     pub(crate) check: String,
     #[serde(skip_deserializing)]
-    tone: Tone,
+    pub(crate) tone: Tone,
     #[serde(skip_deserializing)]
     state: &'static str,
     pub(crate) text: String,

@@ -15,6 +15,7 @@ pub(super) mod reports;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -94,9 +95,11 @@ pub(super) fn diagnose(
         }
         members.insert(node.id.clone(), check);
     }
-    let [problems, notes] = [FindingLevel::Problem, FindingLevel::Note].map(|level| {
+    let [mut problems, notes] = [FindingLevel::Problem, FindingLevel::Note].map(|level| {
         findings.iter().filter(|finding| finding.level == level).cloned().collect::<Vec<_>>()
     });
+    // The most urgent problem comes first, even if it concerns only one member.
+    problems.sort_by_key(|problem| Reverse(problem.tone));
     let accepted = accepted.iter().map(|(id, acceptance)| {
         let current = findings.iter().find(|finding| finding.id == *id);
         ListedAcceptance {
