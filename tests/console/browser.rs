@@ -1,4 +1,4 @@
-//! Drives Chromium through chromedriver (W3C WebDriver), with the keyboard only.
+//! Drives Chromium through chromedriver (W3C WebDriver). Most steps use the keyboard.
 
 use std::cell::RefCell;
 use std::io::Write as _;
@@ -169,6 +169,37 @@ impl Browser {
         self.type_into("main button, dialog button, summary", label, ENTER);
     }
 
+    /// Clicks a button with the mouse. `count` is 2 for the second click of a double click. It is
+    /// stated instead of being derived from the time between the clicks, which depends on the load.
+    pub(crate) fn click(&self, label: &str, count: u32) {
+        let place = "document.activeElement.scrollIntoView({block: 'center'});
+            const { x, y, width, height } = document.activeElement.getBoundingClientRect();
+            return [x + width / 2, y + height / 2]";
+        self.focus_button(label);
+        let place = self.script(place, &[]);
+        for kind in ["mousePressed", "mouseReleased"] {
+            let (x, y) = (&place[0], &place[1]);
+            let event =
+                json!({"type": kind, "x": x, "y": y, "button": "left", "clickCount": count});
+            self.dispatch("Input.dispatchMouseEvent", &event);
+        }
+    }
+
+    /// Sends a button the repetition of an Enter key that is held down.
+    pub(crate) fn repeat_enter(&self, label: &str) {
+        self.focus_button(label);
+        let event = json!({"type": "keyDown", "key": "Enter", "text": "\r", "autoRepeat": true});
+        self.dispatch("Input.dispatchKeyEvent", &event);
+    }
+
+    fn focus_button(&self, label: &str) {
+        self.type_into("main button, dialog button", label, "");
+    }
+
+    fn dispatch(&self, command: &str, event: &Value) {
+        self.post("/goog/cdp/execute", &json!({"cmd": command, "params": event}));
+    }
+
     pub(crate) fn view(&self, name: &str) {
         self.type_into("nav a", name, ENTER);
         self.until(name, || self.script(FIND, &["main", name]).is_object().then_some(()));
@@ -184,10 +215,13 @@ impl Browser {
         self.type_into("textarea", "SQL", &format!("{CONTROL}{ENTER}"));
     }
 
+    pub(crate) fn has_text(&self, text: &str) -> bool {
+        self.script("return document.body.innerText.includes(arguments[0])", &[text]) == true
+    }
+
     /// Waits for a text, and checks that the page is no wider than the window.
     pub(crate) fn await_text(&self, text: &str) {
-        let has = "return document.body.innerText.includes(arguments[0])";
-        self.until(text, || (self.script(has, &[text]) == true).then_some(()));
+        self.until(text, || self.has_text(text).then_some(()));
         let fits = self.script("return document.documentElement.scrollWidth <= 360", &[]);
         assert_eq!(fits, true, "the page with {text} is too wide");
     }

@@ -109,6 +109,14 @@ fn a_replica_reports_the_leaders_duties_and_never_guesses() {
 }
 
 #[test]
+fn a_stopped_node_is_listed_before_less_urgent_problems() {
+    let leader = Server::fresh();
+    replica(&leader).kill9();
+    let problems = leader.get("/doctor").json()["problems"].take();
+    assert_eq!([&problems[0]["kind"], &problems[1]["kind"]], ["replica-away", "no-backups"]);
+}
+
+#[test]
 fn the_last_hour_includes_writes_from_before_the_first_request() {
     let leader = Server::fresh();
     leader.execute(&["CREATE TABLE t AS SELECT zeroblob(100000) AS a"]);
@@ -135,9 +143,9 @@ fn the_page_of_a_replica_reports_each_problem() {
         browser.await_text("The cluster is up");
         browser.await_text("This is a single node");
         let id = leader.get("/doctor").json()["notes"][0]["id"].as_str().unwrap().to_owned();
-        browser.await_text(&format!("quorlite doctor --accept {id}"));
+        browser.await_text(&format!("quorlite -H {} doctor --accept {id}", leader.http()));
         assert_eq!(leader.post("/accepted", &json!({ "id": id })).status(), 200);
-        browser.await_text(&format!("quorlite doctor --unaccept {id}"));
+        browser.await_text(&format!("quorlite -H {} doctor --unaccept {id}", leader.http()));
         let replica = replica(&leader);
         browser.visit(&format!("http://{}/console/#backup", replica.http()));
         browser.await_text("Target nas");
@@ -156,7 +164,7 @@ fn the_page_of_a_replica_reports_each_problem() {
         for text in [ATTENTION, "Backups (nas): ", "Archive (usb): ", "CDC: events wait"] {
             browser.await_text(text);
         }
-        browser.await_text("quorlite backups now");
+        browser.await_text(&format!("quorlite -H {} backups now", replica.http()));
         leader.kill9();
         browser.await_text("their state is unknown");
         an_address_breaks_before_its_port(&browser);

@@ -5,6 +5,8 @@ mod health;
 mod page;
 mod routes;
 mod rows;
+mod safety;
+mod timeline;
 
 use std::time::Duration;
 

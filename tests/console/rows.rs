@@ -171,3 +171,45 @@ fn a_download_is_complete_or_absent_and_repeats_no_write() {
         assert_eq!(std::fs::read_dir(browser.downloads()).unwrap().count(), 0);
     });
 }
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn a_filter_ignores_case_in_any_alphabet() {
+    scenario(|| {
+        let server = Server::fresh();
+        let names = ["\u{c9}mile", "\u{418}\u{432}\u{430}\u{43d}", "\u{3bf}\u{3c2}", "\u{e9}[*]"];
+        server.execute(&["CREATE TABLE t (name)"]);
+        for name in names {
+            server.execute(&[&format!("INSERT INTO t VALUES ('{name}')")]);
+        }
+        let Some(browser) = Browser::open("about:blank") else { return };
+        browse(&browser, &server, "t");
+        for name in names {
+            for value in [name.to_lowercase(), name.to_uppercase()] {
+                assert_eq!(filter(&browser, "Any column", "contains", &value), [name], "{value}");
+            }
+        }
+        assert!(filter(&browser, "name", "contains", "\u{e9}?").is_empty());
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn the_schema_shows_foreign_keys_and_whether_they_are_enforced() {
+    scenario(|| {
+        let server = Server::fresh();
+        server.execute(&[
+            "CREATE TABLE parent (id INTEGER PRIMARY KEY)",
+            "CREATE TABLE child (a REFERENCES parent (id) ON DELETE CASCADE)",
+        ]);
+        let url = format!("http://{}/console/#schema", server.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        browser.await_text("Foreign keys are not enforced");
+        browser.press("child");
+        browser.await_text("references parent (id)");
+        browser.await_text("on delete cascade");
+        assert_eq!(server.post("/settings", &json!({"name": "fk", "value": "true"})).status(), 200);
+        browser.press("Refresh");
+        browser.await_text("Foreign keys are enforced");
+    });
+}

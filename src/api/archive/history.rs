@@ -5,6 +5,7 @@
 //! target). It starts with the leader's local logs, because the newest writes may not have been
 //! archived yet, and then continues in the archive.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
@@ -24,6 +25,7 @@ use crate::recovery::backup::BackupHandle;
 use crate::recovery::restore::{
     Archive, ArchiveAnswer, ArchiveError, ClusterOrigin, HistoryAnswer, LockedEntries, Point,
 };
+use crate::recovery::revert::describe_script;
 
 /// A page ends after the entry that brings it to this many statements. Entries are never split.
 const LISTED_MAX: usize = 100;
@@ -94,6 +96,7 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let timelines = backups.map(BackupHandle::timelines).unwrap_or_default();
     let response = ArchiveAnswer {
         changes: page.changes,
+        summaries: page.summaries,
         next: page.next,
         gaps,
         oldest,
@@ -112,6 +115,7 @@ struct ChangesPage {
     /// The search words, in lower case. A statement must contain all of them.
     search_words: String,
     changes: Vec<LoggedStatement>,
+    summaries: BTreeMap<u64, String>,
     /// The number of statements examined so far, whether or not they matched.
     searched: usize,
     /// Drops the repeats of a statement that changed nothing.
@@ -138,11 +142,26 @@ impl ChangesPage {
         }
         let user = change.user.as_deref().unwrap_or_default().to_lowercase();
         let mut words = self.search_words.split_whitespace();
-        if words.all(|word| change.contains(word) || user.contains(word)) || change.is_partial() {
+        let summary = summarize(&change);
+        // The omitted part of a truncated request may contain any word.
+        let contains = |word: &str| match &summary {
+            Some(summary) => summary.to_lowercase().contains(word),
+            None => change.is_partial() || change.contains(word),
+        };
+        if words.all(|word| contains(word) || user.contains(word)) {
+            self.summaries.extend(entry.zip(summary));
             self.changes.push(change);
         }
         true
     }
+}
+
+/// Describes a write whose SQL no user has written: a revert, or a restore of tables or of a file.
+fn summarize(change: &LoggedStatement) -> Option<String> {
+    if !change.is_load() {
+        return describe_script(change);
+    }
+    Some("restore of the whole database".to_owned())
 }
 
 /// `/db/history`: returns one page of writes, going backwards from the entry `index`, or from the

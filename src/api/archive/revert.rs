@@ -420,7 +420,7 @@ fn describe(difference: &Difference) -> Value {
 
 /// Returns the message for a refusal, followed by the options that would let the revert proceed.
 fn explain(refusal: &RevertRefusal, report: &RevertReport) -> String {
-    let mut message = refusal.to_string();
+    let mut message = without_commands(refusal);
     for remedy in &report.remedies {
         let parameters: Vec<_> = remedy.iter().map(|option| option.parameter()).collect();
         message += &format!(
@@ -433,6 +433,26 @@ fn explain(refusal: &RevertRefusal, report: &RevertReport) -> String {
         message += &format!("\n{CONFLICTS_HINT}");
     }
     message
+}
+
+/// Returns the message for a refusal, without the commands and options that only the client has.
+fn without_commands(refusal: &RevertRefusal) -> String {
+    let earlier = "The state before it can still be queried or restored";
+    match refusal {
+        RevertRefusal::IsLoad(_) => format!("it replaced the whole database. {earlier}"),
+        RevertRefusal::Loaded { load, .. } => {
+            format!("entry {load} has replaced the whole database since. {earlier}")
+        }
+        RevertRefusal::Takeover(_) => format!("it is from before a takeover. {earlier}"),
+        RevertRefusal::Script(RevertError::Opaque(table)) => {
+            format!("it changed the table {table}, whose rows SQL cannot copy. {earlier}")
+        }
+        RevertRefusal::Script(RevertError::Inseparable(reason)) => format!(
+            "the request cannot be separated from the others, because {reason}. Revert the whole \
+             entry, and then repeat the requests that were right"
+        ),
+        _ => refusal.to_string(),
+    }
 }
 
 fn to_api_error(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiError {

@@ -32,6 +32,10 @@ const COLUMNS = `SELECT c.name, c.type, c.pk, c."notnull", c.dflt_value IS NOT N
   c.hidden, t.wr FROM pragma_table_list t, pragma_table_xinfo(t.name, 'main') c
   WHERE t.schema = 'main' AND t.name = substr(?, 2) AND c.hidden <> 1 ORDER BY c.cid`;
 
+/** The foreign keys of a table, with one row for each column. */
+const REFERENCES = `SELECT "from", "table", coalesce(' (' || "to" || ')', ''), on_delete, on_update
+  FROM pragma_foreign_key_list(substr(?, 2), 'main')`;
+
 const TESTS = ["contains", "=", "!=", "<", "<=", ">", ">=", "is NULL", "is not NULL"];
 
 /** The node would parse a parameter like x'00' as a blob, so each has a prefix that SQL strips. */
@@ -63,14 +67,36 @@ async function readShape({ name, kind }, level) {
 const cell = (name = "") => `t.${quote(name)}`;
 
 /**
+ * Returns a GLOB pattern that finds a text in either case.
+ * @param {string} text
+ */
+function anyCase(text) {
+  const classes = [...text].map((letter) => {
+    const upper = letter.toUpperCase();
+    // After another letter, the Greek sigma gets its second lower-case form.
+    const lower = [letter.toLowerCase(), upper.toLowerCase(), `A${upper}`.toLowerCase().slice(1)];
+    const all = new Set([letter, upper, ...lower].filter((form) => [...form].length === 1));
+    return all.size > 1 || "*?[".includes(letter) ? `[${[...all].join("")}]` : letter;
+  });
+  return `*${classes.join("")}*`;
+}
+
+/**
  * Returns the condition, followed by its parameters.
  * @type {(filter: Filter, columns: Column[]) => string[]}
  */
 function condition({ column, test, value }, columns) {
   if (!column || test === "contains") {
     const searched = column ? [column] : columns;
-    const finds = searched.map((it) => `instr(lower(${cell(it.name)}), lower(${TEXT})) > 0`);
-    return [`1 IN (${finds.join(", ")})`, ...searched.map(() => bound(value))];
+    // lower() knows only ASCII, whereas GLOB reads a value only up to its first zero byte.
+    const isAscii = /^\p{ASCII}*$/u.test(value);
+    const finds = searched.map(({ name }) =>
+      isAscii
+        ? `instr(lower(${cell(name)}), lower(${TEXT})) > 0`
+        : `lower(${cell(name)}) GLOB ${TEXT}`,
+    );
+    const wanted = bound(isAscii ? value : anyCase(value));
+    return [`1 IN (${finds.join(", ")})`, ...searched.map(() => wanted)];
   }
   const own = cell(column.name);
   if (test.startsWith("is")) return [`${own} ${test}`];
@@ -132,11 +158,21 @@ function filterForm(columns, apply) {
   return el("form", properties, column, test, value, el("button", {}, "Filter"));
 }
 
+/** @param {string[]} reference A row of `REFERENCES`. */
+const referenceRules = ([, parent, column, onDelete, onUpdate]) => [
+  `references ${parent}${column}`,
+  ...[`on delete ${onDelete}`, `on update ${onUpdate}`]
+    .map((rule) => rule.toLowerCase())
+    .filter((rule) => !rule.endsWith("no action")),
+];
+
 /** @type {(item: Item, level: string) => Promise<HTMLElement[]>} */
 export async function columnsView(item, level) {
   const { columns } = await readShape(item, level);
+  const references = await readTexts([REFERENCES, bound(item.name)], level);
   const lines = columns.map(({ name, type, rules }) => {
-    const cells = [name, type, row(...rules.map((it) => badge("", it)))];
+    const own = references.filter(([from]) => from === name).flatMap(referenceRules);
+    const cells = [name, type, row(...[...rules, ...own].map((it) => badge("", it)))];
     return el("tr", {}, ...cells.map((it) => el("td", {}, it)));
   });
   const heads = ["Column", "Type", "Rules"].map((it) => el("th", {}, it));

@@ -35,6 +35,12 @@ const REFERENCES = `SELECT DISTINCT t.name, k."table", k.on_delete
   FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
   WHERE t.type = 'table' AND k.on_delete NOT IN ('NO ACTION', 'RESTRICT')`;
 
+/** @param {string} level */
+export async function enforcesKeys(level) {
+  const [[setting]] = await readTexts("PRAGMA foreign_keys", level);
+  return setting === "1";
+}
+
 /**
  * Describes which other tables change if these tables lose their rows. Returns "" if none does.
  * @param {string[]} names

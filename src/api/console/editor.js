@@ -1,10 +1,21 @@
 // The SQL editor and its results, for the live database and for historical states.
 
 import { attempt } from "./api.js";
-import { button, card, el, fill, folded, notice, row, stack, waiting } from "./dom.js";
-import { count, shorten } from "./format.js";
+import {
+  button,
+  card,
+  clearOutcomes,
+  el,
+  fill,
+  folded,
+  notice,
+  row,
+  stack,
+  waiting,
+} from "./dom.js";
+import { clock, count, shorten, statementsWere } from "./format.js";
 import { resultView, summary } from "./results.js";
-import { coloured, split } from "./sql.js";
+import { coloured, onlyReads, split } from "./sql.js";
 
 /** @import { Result } from "./answer.js" */
 
@@ -30,15 +41,23 @@ function cards(results, statements, from = 0) {
   ];
 }
 
-/** @param {Result[]} results */
-function failures(results) {
-  const failed = results.filter((result) => result.error).length;
-  if (failed === 0 || results.length === 1) return null;
-  const first = results.findIndex((result) => result.error) + 1;
+/**
+ * Reports the first failure, and what became of the other statements. The results end there, unless
+ * the text only reads.
+ * @type {(results: Result[], statements: string[]) => HTMLElement | null}
+ */
+function failure(results, statements) {
+  const at = results.findIndex((result) => result.error);
+  if (at < 0 || statements.length === 1) return null;
+  const hasWritten = !statements.slice(0, at).every(onlyReads);
   return notice(
-    "warn",
-    `${failed} of ${count(results.length, "statement")} failed`,
-    `The first failure is in statement ${first}.`,
+    "bad",
+    `Statement ${at + 1} of ${statements.length} failed`,
+    coloured(shorten(statements[at], TITLE_MAX)),
+    results[at].error,
+    hasWritten && `${statementsWere(1, at)} applied, and not rolled back.`,
+    results.length < statements.length &&
+      `${statementsWere(results.length + 1, statements.length)} not run.`,
   );
 }
 
@@ -75,13 +94,15 @@ export function editor(send, ...tools) {
       ),
     );
     fill(spoken);
+    clearOutcomes();
     await attempt(output, { doing, failed: "The request failed" }, async () => {
       const results = await send(statements, stopper.signal, text);
       fill(
         spoken,
         results.length === 1 ? summary(results[0], statements[0]) : count(results.length, "result"),
       );
-      return [part, failures(results), ...cards(results, statements)];
+      const time = el("small", {}, `Run at ${clock(Date.now())}`);
+      return [part, failure(results, statements), ...cards(results, statements), time];
     });
     // The editor and the start of its results should be in view together.
     if (output.getBoundingClientRect().top > innerHeight * 0.75)

@@ -6,6 +6,10 @@ export const number = (value) => value.toLocaleString("en");
 /** @type {(value: number, noun: string) => string} */
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 
+/** @type {(first: number, last: number) => string} */
+export const statementsWere = (first, last) =>
+  first === last ? `Statement ${first} was` : `Statements ${first} to ${last} were`;
+
 /** @param {number} value */
 export function bytes(value) {
   const power = Math.min(4, Math.floor(Math.log10(value) / 3));
@@ -35,6 +39,16 @@ export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 
 /** @param {number | string} time */
 export const moment = (time) => `${day(time)}, ${clock(time)}`;
+
+/**
+ * Adapts a server's message about the history, which is worded for the command-line client.
+ * @param {string} text
+ */
+export const forTimeline = (text) =>
+  text
+    .replace(/\d{4}-\d\d-\d\d [\d:.]+[+-]\d\d:\d\d/g, (time) => moment(time.replace(" ", "T")))
+    .replaceAll("quorlite history", "the timeline")
+    .replace(/with (?:--before |before=)(\d+)/g, "before entry $1");
 
 /** @type {(text: string, max: number) => string} */
 export const shorten = (text, max) => (text.length > max ? `${text.slice(0, max)}\u2026` : text);

@@ -1,10 +1,11 @@
 // Shows the server's health findings, from the `doctor` field of /overview.
 
+import { aimed } from "./api.js";
 import { el, notice } from "./dom.js";
 import { sentence } from "./format.js";
 
 /**
- * @typedef {{ check: string, text: string, fix: string, id: string, can_accept: boolean }} Problem
+ * @typedef {{ check: string, text: string, fix: string, id: string, can_accept: boolean, node?: string }} Problem
  * @typedef {{ check: string, text: string, id: string, is_present: boolean }} Accepted
  *
  * @typedef {object} Check
@@ -27,17 +28,31 @@ export function ofLeader({ leader, members }) {
 /** @type {(words: string, command: string | undefined) => HTMLElement[]} */
 const adviceLine = (words, command) => [el("br"), el("small", {}, words, el("code", {}, command))];
 
+/**
+ * Aims the commands of a fix at the node that serves this page, except those that the fix wants
+ * run on a certain machine. They must reach that machine's own node.
+ * @type {(fix: string, node?: string) => string} `node` is the URL of the member concerned.
+ */
+function aimedFix(fix, node) {
+  const clauses = fix.split(";").map((clause) => {
+    if (node && clause.includes("on that machine")) return aimed(clause, node);
+    return /\bon (that|the|those|a|one) /.test(clause) ? clause : aimed(clause);
+  });
+  return clauses.join(";");
+}
+
 /** @param {Problem} problem */
-export function problemLine({ check, text, fix, id, can_accept }) {
-  const [, words = "", command] = fix.match(/^(.*: )?(.*)$/s) ?? [];
+export function problemLine({ check, text, fix, id, can_accept, node }) {
+  const [, words = "", command] = aimedFix(fix, node).match(/^(.*: )?(.*)$/s) ?? [];
   const lines = adviceLine(`Fix: ${words}`, command);
-  if (can_accept) lines.push(...adviceLine("Or accept it: ", `quorlite doctor --accept ${id}`));
+  if (can_accept)
+    lines.push(...adviceLine("Or accept it: ", aimed(`quorlite doctor --accept ${id}`)));
   return el("span", {}, sentence(`${check}: ${text}`), ...lines);
 }
 
 /** @param {Accepted} accepted */
 function acceptedLine({ check, text, id }) {
-  const undo = adviceLine("To undo that: ", `quorlite doctor --unaccept ${id}`);
+  const undo = adviceLine("To undo that: ", aimed(`quorlite doctor --unaccept ${id}`));
   return el("span", {}, sentence(`${check}: ${text}`), ...undo);
 }
 

@@ -1,9 +1,21 @@
 // Reverts one entry of the timeline, and keeps all later writes.
 
-import { attempt, call, json } from "./api.js";
-import { ask, badge, button, card, el, fill, notice, row, stack, table } from "./dom.js";
+import { attempt, call, explain, json } from "./api.js";
+import {
+  ask,
+  badge,
+  button,
+  card,
+  el,
+  fill,
+  notice,
+  outcomePlace,
+  row,
+  stack,
+  table,
+} from "./dom.js";
 import { save } from "./download.js";
-import { number, sentence } from "./format.js";
+import { forTimeline, number, sentence } from "./format.js";
 
 /**
  * @typedef {{ added: number, removed: number, changed: number }} Rows
@@ -47,7 +59,7 @@ function listed(title, all) {
  * parameters, for which the page has its own list and buttons.
  * @param {string} refusal
  */
-const reasons = (refusal) => sentence(refusal.replace(/\n\S.*/s, "")).split("\n");
+const reasons = (refusal) => sentence(forTimeline(refusal.replace(/\n\S.*/s, ""))).split("\n");
 
 /** @param {Resolution[]} resolutions */
 const effects = (resolutions) => resolutions.map((it) => RESOLUTIONS[it].effect);
@@ -63,10 +75,13 @@ function line({ type, name, change, rows }) {
   return el("tr", {}, el("td", {}, kind, name, " ", mark), el("td", "number", ...counts));
 }
 
-/** @type {(preview: Preview, chosen: Resolution[], onChange: () => void) => HTMLElement} */
-function control({ entry, tag, shown, shared, request, doubts }, chosen, onChange) {
+/**
+ * `onDone` gets the outcome of a revert that has changed the data.
+ * @type {(preview: Preview, chosen: Resolution[], onDone: (outcome: HTMLElement) => void, again: () => unknown) => HTMLElement}
+ */
+function control({ entry, tag, shown, shared, request, doubts }, chosen, onDone, again) {
   const part = request ? `request ${request} of ` : "";
-  const [element, outcome] = [stack(), stack()];
+  const outcome = outcomePlace();
   const later =
     [...effects(chosen), ...(doubts ? [STAY] : [])].join(" ") || "All later writes are kept.";
   const send = async () => {
@@ -75,33 +90,34 @@ function control({ entry, tag, shown, shared, request, doubts }, chosen, onChang
     const path = [`db/archive/revert?index=${entry}${which}`, ...chosen].join("&");
     if (doubts) {
       const file = await (await call(`${path}&conflicts`, options)).blob();
-      const keep = () => fill(outcome, save(file, `conflicts-${entry}.db`));
-      fill(
-        element,
-        notice("good", "Each conflict-free row is reverted", later),
+      onDone(outcome);
+      const keep = () => save(file, `conflicts-${entry}.db`);
+      return [
+        notice("warn", "Each conflict-free row is reverted, and conflicts remain", later),
+        keep(),
         row(button("Save the file again", keep)),
-        outcome,
-      );
-      keep();
-      onChange();
-      return [];
+      ];
     }
     const done = await json(`${path}&shown=${shown}`, options);
+    onDone(outcome);
     const what = request ? `Request ${request} of entry ${entry}` : `Entry ${entry}`;
-    fill(element, notice("good", `${what} is reverted`, later, ...(done.new_ids ?? []).map(pair)));
-    onChange();
-    return [];
+    return [notice("good", `${what} is reverted`, later, ...(done.new_ids ?? []).map(pair))];
+  };
+  const failed = "Cannot revert";
+  /** @param {Error} error The same request would fail again if the preview is outdated. */
+  const onError = (error) => {
+    error.message = forTimeline(error.message.split("\n")[0]);
+    return [explain(failed, error), row(button("Preview again", again))];
   };
   const revert = async () => {
     const question = `This reverts ${shared ? "all requests of " : part}entry ${entry} on every
       node. ${later} The revert becomes an entry of its own, which you can revert too.`;
     if (!(await ask(`Revert ${part}entry ${entry}?`, question, "Revert now"))) return;
-    await attempt(outcome, { doing: "Reverting the entry", failed: "Cannot revert" }, send);
+    await attempt(outcome, { doing: "Reverting the entry", failed }, () => send().catch(onError));
   };
   const label = shared ? "Revert the whole entry" : `Revert this ${request ? "request" : "entry"}`;
   const caption = doubts ? "Revert conflict-free rows" : label;
-  fill(element, row(button(caption, revert, "danger")), outcome);
-  return element;
+  return stack(row(button(caption, revert, "danger")), outcome);
 }
 
 /**
@@ -126,7 +142,12 @@ export function revertView(preview, query, onChange, choose) {
   const { shared, numbers, requests, changes, pragmas, refusal, remedies } = preview;
   const hasButton = !refusal || preview.can_revert_part;
   const heads = [el("th", {}, "What the revert changes"), el("th", "number", "Rows")];
-  return card(
+  /** @param {HTMLElement} outcome The preview and its buttons describe a state that is gone. */
+  const onDone = (outcome) => {
+    fill(element, outcome);
+    onChange();
+  };
+  const element = card(
     shared && notice("warn", "Several requests share this entry", "Revert one, or all."),
     ...requests.flatMap((text, at) => [el("pre", {}, text), only(numbers[at])]),
     changes.length > 0 &&
@@ -139,6 +160,7 @@ export function revertView(preview, query, onChange, choose) {
         : notice("bad", "This entry cannot be reverted", ...reasons(refusal))),
     listed("These later statements may depend on the entry", preview.doubtful_statements ?? []),
     ...remedies.map(offer),
-    hasButton && control(preview, chosen, onChange),
+    hasButton && control(preview, chosen, onDone, () => choose("")),
   );
+  return element;
 }

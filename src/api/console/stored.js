@@ -26,6 +26,7 @@ export function remember(key, value, place = "localStorage") {
  */
 export function forget(user) {
   remember(`history.${user}`, []);
+  remember(`drafts.${user}`, [], "sessionStorage");
   addEventListener("pagehide", () => remember(`draft.${user}`, "", "sessionStorage"));
 }
 

@@ -4,6 +4,8 @@
 //! Keys that every release sends have no default, so that unrelated JSON is never mistaken for an
 //! empty history.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
@@ -55,6 +57,9 @@ pub(crate) struct ArchiveAnswer {
     /// The statements, newest first.
     #[serde(serialize_with = "with_parameters_as_text")]
     pub(crate) changes: Vec<LoggedStatement>,
+    /// By entry, what a revert or a restore in `changes` did. Their SQL means nothing to a user.
+    #[serde(default)]
+    pub(crate) summaries: BTreeMap<u64, String>,
     /// The entry at which the next page begins.
     pub(crate) next: Option<u64>,
     /// A description of each part of the archive that cannot be read.

@@ -41,6 +41,6 @@ pub(crate) use reused_keys::tables_with_same_rows;
 pub(crate) use source::{HostResult, RevertHost, RevertSource};
 pub(crate) use sql::{
     ConflictCounts, DryRun, NewId, Rehearsed, Resolution, RevertError, RevertOptions, RevertPlan,
-    RevertTarget, list_statements,
+    RevertTarget, describe_script, list_statements,
 };
 pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};

@@ -3,7 +3,7 @@
 import { Failure, may, run, session } from "../api.js";
 import { badge, button, checkbox, el, empty, fill, heading, row, stack } from "../dom.js";
 import { editor } from "../editor.js";
-import { sentence, shorten } from "../format.js";
+import { sentence, shorten, statementsWere } from "../format.js";
 import { coloured, onlyReads } from "../sql.js";
 import { keepDraft, recall, remember } from "../stored.js";
 import { plan, setsKeys } from "../transaction.js";
@@ -38,27 +38,44 @@ function requestOptions() {
   return { parameters, element: row(reading, ofNone, may("execute") && whole.label) };
 }
 
-/** @param {(text: string) => void} choose */
-function historyList(choose) {
-  const key = `history.${session.user ?? ""}`;
+/**
+ * Lists the texts that were run. A click puts one into the editor, and moves a text that would be
+ * lost by that to the top of the list, where it stays until the tab is closed.
+ * @param {HTMLTextAreaElement} input
+ */
+function historyList(input) {
+  const [key, draftsKey] = ["history", "drafts"].map((name) => `${name}.${session.user ?? ""}`);
   const element = el("div", "card list");
   /** @returns {string[]} */
   const texts = () => recall(key, []);
+  /** @type {string[]} */
+  let drafts = recall(draftsKey, [], "sessionStorage");
+  /** @param {string} text */
+  const choose = (text) => {
+    const draft = input.value.trim();
+    if (draft && !texts().includes(draft)) drafts = [...new Set([draft, ...drafts])];
+    drafts = drafts.filter((other) => other !== text);
+    input.value = text;
+    keep(texts());
+    input.focus();
+  };
+  const clear = () => {
+    drafts = [];
+    keep([]);
+  };
+  /** @param {string} text */
+  const line = (text) => {
+    const mark = drafts.includes(text) ? [badge("warn", "draft"), " "] : [];
+    const sql = coloured(shorten(text.replace(/\s+/g, " "), LINE_MAX));
+    return button(el("span", {}, ...mark, sql), () => choose(text));
+  };
   /** @param {string[]} all */
   const keep = (all) => {
     remember(key, all);
-    const lines = all.map((text) =>
-      button(coloured(shorten(text.replace(/\s+/g, " "), LINE_MAX)), () => choose(text)),
-    );
-    fill(
-      element,
-      row(
-        el("h2", "grow", "History"),
-        button("Clear", () => keep([]), "plain"),
-      ),
-      ...lines,
-    );
-    element.hidden = all.length === 0;
+    remember(draftsKey, drafts, "sessionStorage");
+    const lines = [...new Set([...drafts, ...all])].map(line);
+    fill(element, row(el("h2", "grow", "History"), button("Clear", clear, "plain")), ...lines);
+    element.hidden = lines.length === 0;
   };
   /** @param {string} text */
   const add = (text) => {
@@ -80,12 +97,11 @@ function routeFor(statements) {
 /** @type {(statements: string[], at: number, error: string) => Failure} */
 function rolledBack(statements, at, error) {
   const sql = shorten(statements[at], LINE_MAX);
-  const undone = at === 1 ? "Statement 1 was" : `Statements 1 to ${at} were`;
   return new Failure(
     [
       `Nothing was changed. The whole text was rolled back at statement ${at + 1} (${sql}).`,
       sentence(error),
-      at > 0 ? `${undone} rolled back.` : "",
+      at > 0 ? `${statementsWere(1, at)} rolled back.` : "",
       at + 1 < statements.length ? "The rest was not run." : "",
     ].join(" "),
   );
@@ -99,6 +115,8 @@ function rolledBack(statements, at, error) {
 async function send(statements, parameters, signal) {
   const { sent, undone, isWhole } = plan(statements);
   if (isWhole) parameters.set("transaction", "");
+  // A later statement may rely on an earlier one, as a DROP TABLE relies on the copy before it.
+  if (!parameters.has("transaction")) parameters.set("stop_on_error", "");
   const route = routeFor(statements);
   const writes = route !== "db/query";
   const results = await run(`${route}?${parameters}`, sent, { signal, writes }).catch((error) => {
@@ -126,20 +144,17 @@ async function send(statements, parameters, signal) {
 /** @returns {import("../main.js").View} */
 export function queryView() {
   const options = requestOptions();
-  const past = historyList((text) => {
-    input.value = text;
-    input.focus();
-  });
   const { input, output, element } = editor((statements, signal, text) => {
     past.add(text.trim());
     return send(statements, options.parameters(), signal);
   }, options.element);
+  const past = historyList(input);
   keepDraft(`draft.${session.user ?? ""}`, input);
   fill(
     output,
     empty(
       "Results appear here",
-      "Separate statements with semicolons. Each one gets its own result.",
+      "Separate statements with semicolons. Nothing is written after one has failed.",
     ),
   );
   const limit = !may("query", "execute") && badge("", may("query") ? "read only" : "write only");

@@ -1,8 +1,8 @@
 // The tables, views, indexes and triggers.
 
-import { attempt, may, run, succeeded } from "../api.js";
+import { aimed, attempt, may, run, succeeded } from "../api.js";
 import { columnsView, rowsView } from "../browse.js";
-import { cascades, countSql, isTable, readNumbers, readSchema } from "../catalog.js";
+import { cascades, countSql, enforcesKeys, isTable, readNumbers, readSchema } from "../catalog.js";
 import {
   ask,
   button,
@@ -13,12 +13,13 @@ import {
   folded,
   heading,
   notice,
+  outcomePlace,
   row,
   stack,
   toast,
 } from "../dom.js";
 import { count } from "../format.js";
-import { coloured, quote } from "../sql.js";
+import { coloured, quote, wordsOf } from "../sql.js";
 
 /**
  * @import { Item } from "../catalog.js"
@@ -30,7 +31,7 @@ const KINDS = { table: "Tables", view: "Views", index: "Indexes", trigger: "Trig
 /** @type {(item: Item, level: string, reload: () => void) => HTMLElement[]} */
 function details(item, level, reload) {
   const { kind, name, sql } = item;
-  const output = stack();
+  const [output, outcome] = [stack(), outcomePlace()];
   const hasRows = isTable(item) || kind === "view";
   const columns = stack();
   if (hasRows)
@@ -43,7 +44,7 @@ function details(item, level, reload) {
     );
   const drop = async () => {
     await attempt(
-      output,
+      outcome,
       { doing: "Waiting for the leader", failed: `Cannot drop the ${kind}` },
       async () => {
         const loss = isTable(item)
@@ -66,7 +67,7 @@ function details(item, level, reload) {
     button("Copy SQL", () => copy(sql)),
     may("execute") && button(`Drop ${kind}`, drop, "danger"),
   );
-  return [columns, el("pre", {}, coloured(sql)), tools, output];
+  return [columns, el("pre", {}, coloured(sql)), tools, outcome, output];
 }
 
 /**
@@ -98,6 +99,20 @@ function groups(entries, wanted) {
   });
 }
 
+/** @param {Entry} entry */
+const hasForeignKey = ({ item }) => isTable(item) && wordsOf(item.sql).includes("REFERENCES");
+
+/** @param {boolean} isEnforced */
+function keysNotice(isEnforced) {
+  if (isEnforced) return el("p", "quiet", "Foreign keys are enforced.");
+  return notice(
+    "neutral",
+    "Foreign keys are not enforced",
+    "A row may refer to a missing row, and ON DELETE has no effect. To enforce them from now on:",
+    el("code", {}, aimed("quorlite settings set fk true")),
+  );
+}
+
 /** @returns {import("../main.js").View} */
 export function schemaView() {
   /** @type {Entry[]} */
@@ -117,17 +132,17 @@ export function schemaView() {
   const read = async () => {
     // Read from the leader, because a follower may not have a newly created table yet.
     const current = await readSchema("linearizable&timeout=2s").catch(() => null);
+    const level = current ? "linearizable" : "none";
     const open = new Set(entries.filter((it) => it.element.open).map((it) => it.item.name));
     entries = (current ?? (await readSchema("none"))).map((item) => {
       const note = el("small", {}, item.on !== item.name && `on ${item.on}`);
-      const element = folded([item.name, note], () =>
-        details(item, current ? "linearizable" : "none", reload),
-      );
+      const element = folded([item.name, note], () => details(item, level, reload));
       element.open = open.has(item.name);
       return { item, note, element };
     });
     return [
       !current && notice("warn", "No leader answers", "This node's own copy may be out of date."),
+      entries.some(hasForeignKey) && keysNotice(await enforcesKeys(level)),
       list,
     ];
   };

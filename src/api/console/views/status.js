@@ -58,9 +58,12 @@ const COLUMNS = {
   "Raft address": (it) => it.addr,
 };
 
+/** @param {Listed} [member] */
+const urlOf = (member) => member?.api_addr?.match(/^https?:\/\/.+/)?.[0];
+
 /** @param {Member} it */
 function memberLine(it) {
-  const href = /^https?:\/\//.test(it.api_addr ?? "") && `${it.api_addr}/console/`;
+  const href = urlOf(it) && `${it.api_addr}/console/`;
   const cells = [
     el("b", {}, it.id),
     role(it),
@@ -187,6 +190,10 @@ export function statusView() {
     details.classList.remove("stale");
     const who = nodes.length > 1 ? `All ${nodes.length} nodes answer` : "This is a single node";
     const well = verdict.ok && `${who}, and ${overview.leader} leads.`;
+    for (const finding of [...verdict.problems, ...verdict.notes])
+      finding.node = urlOf(
+        nodes.find((/** @type {Listed} */ { id }) => finding.check === `Node ${id}`),
+      );
     const problems = verdict.problems.map(problemLine);
     return stack(notice(verdict.tone, verdict.title, well, ...problems), ...otherFindings(verdict));
   };

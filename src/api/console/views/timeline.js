@@ -1,7 +1,7 @@
 // The timeline view: lists the changes in the undo log and the archive, shows the data at any point
 // in time, and restores the database to that point.
 
-import { attempt, explain, json, may, run, succeeded } from "../api.js";
+import { aimed, attempt, explain, json, may, run, succeeded } from "../api.js";
 import { isTable } from "../catalog.js";
 import { comparison, totals } from "../comparison.js";
 import {
@@ -15,12 +15,13 @@ import {
   folded,
   heading,
   notice,
+  outcomePlace,
   row,
   stack,
   waiting,
 } from "../dom.js";
 import { editor } from "../editor.js";
-import { clock, count, day, moment, sentence, shorten } from "../format.js";
+import { clock, count, day, forTimeline, moment, sentence, shorten } from "../format.js";
 import { revertView } from "../revert.js";
 import { coloured, quote, unquote, verb, wordsOf } from "../sql.js";
 import { undoControl } from "../undo.js";
@@ -28,11 +29,13 @@ import { undoControl } from "../undo.js";
 /**
  * @typedef {{ entry: number, unix_ms: number }} Point
  * @typedef {{ sql: string, parameters: string, user?: string, rows: number | null }} Statement
- * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean }} Change
+ * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean, cut?: boolean, origin?: string }} Change
  * @typedef {{ why: string } | null} Locked
- * @typedef {{ changes: Change[], next: number | null, gaps: string[], oldest: Point | null, locked?: Locked }} Page
+ * @typedef {{ changes: Change[], summaries: Record<number, string> }} Listing
+ * @typedef {Listing & { next: number | null, gaps: string[], oldest: Point | null, locked?: Locked }} Page
  * @typedef {Point & import("../comparison.js").Description & { tag: string }} State
  * @typedef {(query: string, title: string, sql?: string) => Promise<void>} Open
+ * @typedef {{ elements: HTMLElement[], refresh: () => unknown }} Detail
  */
 
 /** Statements of an entry, and characters of a statement, that are shown before a click. */
@@ -42,15 +45,14 @@ const SQL_MAX = 300;
 /** How often the page polls for a state that is not in the archive yet. */
 const ASK_EVERY_MS = 2000;
 
-/** Patterns for a timestamp, and for a suggested available state, in the leader's errors. */
-const TIME = /\d{4}-\d\d-\d\d [\d:.]+[+-]\d\d:\d\d/g;
+/** Matches a state that the leader's error suggests instead of an unavailable one. */
 const OFFER = /: get it with before=(\d+)/g;
 
 /** @param {string} text */
-const inLocalTime = (text) => text.replace(TIME, (time) => moment(time.replace(" ", "T")));
+const inOwnWords = (text) => aimed(forTimeline(text));
 
 /** @param {Change} change */
-function statement({ sql, parameters, rows, failed, rolled_back, unchanged }) {
+function statement({ sql, parameters, rows, failed, rolled_back, unchanged, cut }) {
   const text = parameters === "[]" ? sql : `${sql}  ${parameters}`;
   const showAll = () => ask("Statement", el("pre", {}, coloured(text)));
   let outcome = rows !== null && badge("", count(rows, "row"));
@@ -58,17 +60,19 @@ function statement({ sql, parameters, rows, failed, rolled_back, unchanged }) {
   if (rolled_back) outcome = badge("warn", "rolled back");
   if (failed) outcome = badge("bad", "failed");
   const more = text.length > SQL_MAX && button("Show all", showAll, "plain");
-  return el("pre", {}, coloured(shorten(text, SQL_MAX)), more, " ", outcome);
+  const rest = cut && el("small", {}, "Only its start is recorded, so every search lists it.");
+  return el("pre", {}, coloured(shorten(text, SQL_MAX)), more, " ", outcome, rest);
 }
 
-/** @type {(changes: Change[], oldest: Point | null, open: Open) => HTMLElement} */
-function entryLine(changes, oldest, open) {
-  const { entry, unix_ms } = changes[0];
+/** @type {(changes: Change[], page: Page, open: Open) => HTMLElement} */
+function entryLine(changes, { oldest, summaries }, open) {
+  const { entry, unix_ms, origin } = changes[0];
+  const summary = summaries[entry];
   const users = [...new Set(changes.flatMap((it) => it.user ?? []))].join(", ");
   const about = el("span", "quiet", ` entry ${entry}`, users && ` by ${users}`);
   const kept = changes.filter((it) => !it.failed && !it.rolled_back && !it.unchanged);
   const removes = kept.find((it) => ["DELETE", "DROP"].includes(verb(it.sql)));
-  const sql = removes?.sql ?? kept.map((it) => it.sql).join("\n");
+  const sql = summary ?? removes?.sql ?? kept.map((it) => it.sql).join("\n");
   const look = button(
     "Data before",
     () => open(`before=${entry}`, `Before entry ${entry}`, sql),
@@ -77,22 +81,30 @@ function entryLine(changes, oldest, open) {
   look.ariaLabel = `Data before entry ${entry}`;
   const revert = button("Revert", () => open(`index=${entry}`, `Revert entry ${entry}`), "plain");
   revert.ariaLabel = `Revert entry ${entry}`;
-  const tools =
-    oldest && entry > oldest.entry ? [look, may("load") && kept.length > 0 && revert] : [];
+  const canRevert = may("load") && kept.length > 0 && origin !== "file";
+  const tools = oldest && entry > oldest.entry ? [look, canRevert && revert] : [];
   const rest = changes.slice(STATEMENTS_MAX);
   const content = stack(
     row(el("p", "grow", el("b", {}, clock(unix_ms)), about), ...tools),
-    ...changes.slice(0, STATEMENTS_MAX).map(statement),
+    ...(summary
+      ? [el("p", {}, sentence(summary))]
+      : changes.slice(0, STATEMENTS_MAX).map(statement)),
+    origin === "file" &&
+      el(
+        "small",
+        {},
+        'To reverse it, use "Data before". Until then, earlier entries cannot be reverted.',
+      ),
     rest.length > 0 && folded([count(rest.length, "more statement")], () => rest.map(statement)),
   );
   return el("li", removes ? "removes" : {}, content);
 }
 
 /** @type {(page: Page, open: Open) => HTMLElement[]} */
-function days({ changes, oldest }, open) {
-  return [...Map.groupBy(changes, (it) => day(it.unix_ms))].map(([title, ofDay]) => {
+function days(page, open) {
+  return [...Map.groupBy(page.changes, (it) => day(it.unix_ms))].map(([title, ofDay]) => {
     const entries = [...Map.groupBy(ofDay, (it) => it.entry).values()];
-    const lines = entries.map((ofEntry) => entryLine(ofEntry.reverse(), oldest, open));
+    const lines = entries.map((ofEntry) => entryLine(ofEntry.reverse(), page, open));
     return card(el("h2", {}, title), el("ol", "timeline", ...lines));
   });
 }
@@ -119,7 +131,7 @@ function list(place, grep, index, open) {
         : empty("No changes yet", "Every write will appear here.");
       return [
         gaps.length > 0 &&
-          notice("warn", "The list is not complete", ...gaps.map(inLocalTime).map(sentence)),
+          notice("warn", "The list is not complete", ...gaps.map(inOwnWords).map(sentence)),
         changes.length === 0 && nothing,
         ...days(page, open),
         older,
@@ -131,11 +143,11 @@ function list(place, grep, index, open) {
 /** @type {(state: State, preview: HTMLElement, onChange: () => void) => HTMLElement} */
 function wayBack(state, preview, onChange) {
   if (!may("load")) return el("small", {}, "Going back needs the permission load.");
-  const outcome = stack();
+  const outcome = outcomePlace();
   const load = async () => {
     const options = { method: "POST", headers: { "If-Match": `"${state.tag}"` }, writes: true };
     succeeded((await json(`db/archive/restore?before=${state.entry + 1}`, options)).results);
-    const done = notice("good", `The database is back at entry ${state.entry}`);
+    const done = outcomePlace(notice("good", `The database is back at entry ${state.entry}`));
     fill(
       preview,
       done,
@@ -157,16 +169,21 @@ function wayBack(state, preview, onChange) {
   return stack(row(button("Go back to this point", goBack, "danger")), outcome);
 }
 
-/** @type {(state: State, sql: string, onChange: () => void) => Promise<HTMLElement[]>} */
+/** @type {(state: State, sql: string, onChange: () => void) => Promise<Detail>} */
 async function stateView(state, sql, onChange) {
   const about = el("p", "quiet", `After entry ${state.entry}: ${totals(state)}`);
-  const preview = stack(...(await comparison(state, "Rows then")));
-  preview.append(wayBack(state, preview, onChange));
+  const preview = stack();
+  const refresh = () =>
+    attempt(preview, { doing: "Comparing", failed: "Cannot compare" }, async () => [
+      ...(await comparison(state, "Rows then")),
+      wayBack(state, preview, onChange),
+    ]);
+  await refresh();
   const summary = card(
     el("div", {}, el("h2", {}, `The data of ${moment(state.unix_ms)}`), about),
     preview,
   );
-  if (!may("query")) return [summary];
+  if (!may("query")) return { elements: [summary], refresh };
   const path = `db/archive/query?before=${state.entry + 1}`;
   const headers = { "If-Match": `"${state.tag}"` };
   const past = editor(
@@ -177,7 +194,7 @@ async function stateView(state, sql, onChange) {
   const changed = wordsOf(sql).map((word) => tables.get(unquote(word)));
   const first = changed.find(Boolean) ?? state.elements.find(isTable);
   if (first) past.input.value = `SELECT * FROM ${quote(first.name)} LIMIT 100`;
-  return [summary, el("h2", {}, "Query this point"), past.element];
+  return { elements: [summary, el("h2", {}, "Query this point"), past.element], refresh };
 }
 
 /**
@@ -202,17 +219,27 @@ function unavailable({ message }, failed, again, open) {
     return button(title, () => open(`before=${next}`, title));
   });
   return [
-    explain(failed, inLocalTime(message.replace(OFFER, ""))),
+    explain(failed, inOwnWords(message.replace(OFFER, ""))),
     row(...offers, button("Try again", again)),
   ];
 }
 
 /**
  * Replaces the list with a historical state or a revert preview. "Back" returns to the list.
- * @type {(overview: HTMLElement, onChange: () => void) => { element: HTMLElement, open: Open }}
+ * @type {(overview: HTMLElement, reload: () => void) => { element: HTMLElement, open: Open, onShow: () => void }}
  */
-function detailView(overview, onChange) {
+function detailView(overview, reload) {
   const element = stack();
+  /** Replaces what may have become outdated while another view was shown. */
+  let refresh = () => {};
+  const onChange = () => {
+    refresh = () => history.back();
+    reload();
+  };
+  const onShow = () => {
+    // The user has not yet seen the outcome of an action that went on in the background.
+    if (overview.hidden && !element.querySelector(".outcome:not(:empty)")) refresh();
+  };
   let stopper = new AbortController();
   let opener = document.activeElement;
   /** Identifies the browser history entry that shows the state. */
@@ -246,14 +273,19 @@ function detailView(overview, onChange) {
     const failed = reverts ? "Cannot revert this entry" : "Cannot show this point";
     /** @param {string} parameters */
     const choose = (parameters) => open(`${query}&${parameters}`, title, sql);
+    const again = () => open(query, title, sql);
+    refresh = again;
     const shown = await readPast(path, stopper.signal, sign)
       .then((past) =>
-        reverts ? [revertView(past, query, onChange, choose)] : stateView(past, sql, onChange),
+        reverts
+          ? { elements: [revertView(past, query, onChange, choose)], refresh: again }
+          : stateView(past, sql, onChange),
       )
-      .catch((error) => unavailable(error, failed, () => open(query, title, sql), open));
-    fill(content, ...shown);
+      .catch((error) => ({ elements: unavailable(error, failed, again, open), refresh: again }));
+    if (refresh === again) refresh = shown.refresh;
+    fill(content, ...shown.elements);
   };
-  return { element, open };
+  return { element, open, onShow };
 }
 
 /** @type {(action: () => unknown, label: string, field: HTMLElement) => HTMLElement} */
@@ -270,7 +302,8 @@ function form(action, label, field) {
 export function timelineView() {
   const changes = stack();
   const overview = stack();
-  const { element: detail, open } = detailView(overview, () => reload());
+  const detail = detailView(overview, () => reload());
+  const { open } = detail;
   const search = el("input", {
     type: "search",
     ariaLabel: "Search",
@@ -287,5 +320,9 @@ export function timelineView() {
   const jump = () => open(`at=${new Date(time.value).toISOString()}`, `At ${moment(time.value)}`);
   const tools = row(form(reload, "Search", search), form(jump, "Data then", time));
   fill(overview, heading("Timeline", button("Refresh", reload)), tools, changes);
-  return { element: stack(overview, detail), onShow: reload };
+  const onShow = () => {
+    reload();
+    detail.onShow();
+  };
+  return { element: stack(overview, detail.element), onShow };
 }

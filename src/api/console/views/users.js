@@ -1,6 +1,6 @@
 // Lists the users that are in effect on this node.
 
-import { attempt, json } from "../api.js";
+import { aimed, attempt, json } from "../api.js";
 import { button, card, el, heading, stack, textTable } from "../dom.js";
 
 /** @type {Record<string, string>} */
@@ -26,7 +26,7 @@ async function list() {
     card(
       textTable("Users", ["User", "Permissions", "Tokens", "From"], users.map(cells)),
       removed.length > 0 && el("p", {}, `Removed, whatever a file says: ${removed.join(", ")}`),
-      el("small", {}, "To add one: ", el("code", {}, `quorlite users add ${example}`)),
+      el("small", {}, "To add one: ", el("code", {}, aimed(`quorlite users add ${example}`))),
     ),
   ];
 }

@@ -70,4 +70,4 @@ pub(crate) use new_ids::NewId;
 pub(crate) use options::{Resolution, RevertOptions};
 pub(crate) use plan::{DryRun, Rehearsed, RevertPlan};
 pub(crate) use shared_entry::SharedEntry;
-pub(crate) use target::RevertTarget;
+pub(crate) use target::{RevertTarget, describe_script};

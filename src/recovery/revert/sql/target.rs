@@ -99,6 +99,16 @@ pub(super) fn listed_tables(script: &LoggedStatement) -> Option<Vec<String>> {
     Some(list.split_terminator(' ').map(decode).collect())
 }
 
+/// Describes the script of a revert or of a restore of tables, as in `revert of entry 7 (a, b)`.
+/// Returns `None` for other SQL.
+pub(crate) fn describe_script(script: &LoggedStatement) -> Option<String> {
+    let action = script.script_comment()?.trim_matches(['/', '*', ' ']);
+    Some(match listed_tables(script).filter(|tables| !tables.is_empty()) {
+        Some(tables) => format!("{action} ({})", tables.join(", ")),
+        None => action.to_owned(),
+    })
+}
+
 /// Shows the entries, without the request number.
 impl fmt::Display for RevertTarget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
