@@ -29,7 +29,7 @@ import { undoControl } from "../undo.js";
 /**
  * @typedef {{ entry: number, unix_ms: number }} Point
  * @typedef {{ sql: string, parameters: string, user?: string, rows: number | null }} Statement
- * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean, cut?: boolean, origin?: string }} Change
+ * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean, cut?: boolean, origin?: string, restored?: string }} Change
  * @typedef {{ why: string } | null} Locked
  * @typedef {{ changes: Change[], summaries: Record<number, string> }} Listing
  * @typedef {Listing & { next: number | null, gaps: string[], oldest: Point | null, locked?: Locked }} Page
@@ -66,8 +66,8 @@ function statement({ sql, parameters, rows, failed, rolled_back, unchanged, cut 
 
 /** @type {(changes: Change[], page: Page, open: Open) => HTMLElement} */
 function entryLine(changes, { oldest, summaries }, open) {
-  const { entry, unix_ms, origin } = changes[0];
-  const summary = summaries[entry];
+  const { entry, unix_ms, origin, restored } = changes[0];
+  const summary = restored ? `${summaries[entry] ?? "restore"} from ${restored}` : summaries[entry];
   const users = [...new Set(changes.flatMap((it) => it.user ?? []))].join(", ");
   const about = el("span", "quiet", ` entry ${entry}`, users && ` by ${users}`);
   const kept = changes.filter((it) => !it.failed && !it.rolled_back && !it.unchanged);
