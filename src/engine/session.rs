@@ -55,6 +55,9 @@ pub(crate) enum StepAction {
     Run(StatementClass),
     /// The text holds several INSERTs. They run one by one until one fails, and return no rows.
     RunInserts,
+    /// An INSERT, UPDATE or DELETE runs this many times, or until it fails, and returns no rows.
+    /// Each run takes an equal share of the positional values. The number is not 0.
+    RunMany(StatementClass, usize),
     /// The statement is only compiled.
     Describe,
     /// The step fails without reaching SQLite.
@@ -110,7 +113,7 @@ impl SessionStep {
     /// The class of the statement that the step runs; `Blank` if it runs none.
     pub(crate) fn class(&self) -> StatementClass {
         match self.kind {
-            StepAction::Run(class) => class,
+            StepAction::Run(class) | StepAction::RunMany(class, _) => class,
             StepAction::RunInserts => StatementClass::Insert,
             StepAction::Describe | StepAction::Invalid(_) => StatementClass::Blank,
         }
@@ -201,13 +204,53 @@ pub(crate) struct StepError {
     /// SQLite's extended code, if it is more specific.
     pub(crate) extended_code: Option<&'static str>,
     pub(crate) message: String,
-    /// How many statements of [`StepAction::RunInserts`] succeeded before the error.
-    pub(crate) inserts_done: usize,
+    /// What the step did before the error.
+    pub(crate) progress: StepProgress,
+}
+
+/// The statements that have succeeded in a step which runs several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StepProgress {
+    pub(crate) statements: usize,
+    pub(crate) rows_changed: u64,
+    /// Set if the statements are INSERTs.
+    pub(crate) last_insert_id: Option<i64>,
+}
+
+impl StepProgress {
+    /// Adds statements, each with the number of rows that it has changed.
+    pub(in crate::engine) fn add(&mut self, counts: &[u64]) {
+        self.statements += counts.len();
+        self.rows_changed += counts.iter().sum::<u64>();
+    }
+
+    pub(in crate::engine) fn into_result(
+        self,
+        failure: Option<StepError>,
+        time: Duration,
+    ) -> SessionStepResult {
+        let Self { statements, rows_changed, last_insert_id } = self;
+        match failure {
+            Some(failure) if statements == 0 => SessionStepResult::Failed(failure),
+            Some(failure) => SessionStepResult::Failed(StepError { progress: self, ..failure }),
+            None => SessionStepResult::Ran(StepOutput {
+                rows_changed,
+                last_insert_id,
+                time,
+                ..StepOutput::default()
+            }),
+        }
+    }
 }
 
 impl StepError {
     pub(crate) fn new(code: &'static str, message: &str) -> Self {
-        Self { code, extended_code: None, message: message.to_owned(), inserts_done: 0 }
+        Self {
+            code,
+            extended_code: None,
+            message: message.to_owned(),
+            progress: StepProgress::default(),
+        }
     }
 
     pub(in crate::engine) fn from_sqlite(code: i32, message: String) -> Self {
@@ -216,7 +259,7 @@ impl StepError {
             code: primary,
             extended_code: (extended != primary).then_some(extended),
             message,
-            inserts_done: 0,
+            progress: StepProgress::default(),
         }
     }
 

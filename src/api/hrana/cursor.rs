@@ -4,6 +4,9 @@
 //! A single query outside a transaction runs while its rows are being sent. In every other case,
 //! all steps have already run. The protocol's optional last line is omitted, because clients
 //! disagree about it.
+//!
+//! With `plain_rows`, Quorlite's extension, a row is a JSON array such as `[1,2.0,"a",null]`. That
+//! is a quarter of the size, and a JSON parser with 64-bit integers builds the final values itself.
 
 use std::io::{self, ErrorKind, Write as _};
 
@@ -16,19 +19,19 @@ use crate::api::encode::reply;
 use crate::api::encode::results::{ResponseSink, RowWithTexts};
 use crate::api::encode::rows::BUFFER_BYTES_MAX;
 use crate::common::http::Reply;
-use crate::engine::run::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
+use crate::engine::run::outcome::{Columns, Outcome, Receiver, Row, Rows};
 use crate::engine::session::{SessionStepResult, StepError, StepOutput};
 
 /// Builds the streamed response, which also runs the query in `caller.streamed`, if there is one.
 pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineResponse) -> Reply {
-    let HranaCaller { api, mut request_state, held, streamed, .. } = caller;
+    let HranaCaller { api, mut request_state, held, streamed, wants_plain_rows, .. } = caller;
     let (node, wait_max) = (api.node.clone(), api.settings.apply_timeout);
     let Some(HranaResponse::Batch(mut all)) = responses.pop() else {
         unreachable!("a cursor is one batch")
     };
     let reply = reply::pushed(Box::new(move |outlet| {
         let (_until_the_last_row, mut encoder) =
-            (held, CursorEncoder::new(outlet, baton.as_deref()));
+            (held, CursorEncoder::new(outlet, baton.as_deref(), wants_plain_rows));
         if let Some((mut session, steps)) = streamed {
             let result = session.finish_steps(
                 &node,
@@ -72,16 +75,17 @@ struct CursorEncoder<'o> {
     step: usize,
     /// The number of columns of the current step, once its `step_begin` line has been written.
     columns: Option<usize>,
+    wants_plain_rows: bool,
     /// The client is gone, or sending was abandoned.
     is_lost: bool,
 }
 
 impl<'o> CursorEncoder<'o> {
-    fn new(outlet: &'o mut dyn ResponseSink, baton: Option<&str>) -> Self {
+    fn new(outlet: &'o mut dyn ResponseSink, baton: Option<&str>, wants_plain_rows: bool) -> Self {
         let mut buffer = Vec::with_capacity(1024);
         encode::push_head(&mut buffer, baton);
         buffer.extend(b"}\n");
-        Self { outlet, buffer, step: 0, columns: None, is_lost: false }
+        Self { outlet, buffer, step: 0, columns: None, wants_plain_rows, is_lost: false }
     }
 
     fn begin_step(&mut self, rows: &Rows) {
@@ -99,7 +103,7 @@ impl<'o> CursorEncoder<'o> {
                 self.begin_step(&output.rows);
                 self.send_rows(output)?;
                 self.buffer.extend(br#"{"type":"step_end","#);
-                encode::push_counts(&mut self.buffer, output);
+                encode::push_counts(&mut self.buffer, output.rows_changed, output.last_insert_id);
                 self.buffer.extend(b"}\n");
             }
             SessionStepResult::Failed(failure) => {
@@ -150,13 +154,13 @@ impl Receiver for CursorEncoder<'_> {
     }
 
     fn row(&mut self, row: &dyn Row) -> bool {
-        push_row(&mut self.buffer, row, self.columns, &mut |_| ());
+        push_row(&mut self.buffer, row, self.columns, self.wants_plain_rows, &mut |_| ());
         self.is_full()
     }
 
     fn large_row(&mut self, row: &dyn Row, is_wanted: &dyn Fn() -> bool) -> bool {
         let mut buffer = std::mem::take(&mut self.buffer);
-        push_row(&mut buffer, row, self.columns, &mut |buffer| {
+        push_row(&mut buffer, row, self.columns, self.wants_plain_rows, &mut |buffer| {
             if buffer.len() >= BUFFER_BYTES_MAX {
                 self.send_part(buffer, is_wanted);
             }
@@ -179,16 +183,25 @@ impl Receiver for CursorEncoder<'_> {
     }
 }
 
-fn push_row(out: &mut Vec<u8>, row: &dyn Row, columns: Option<usize>, spill: Spill<'_>) {
-    let mut stored_texts = Vec::new();
+fn push_row(
+    out: &mut Vec<u8>,
+    row: &dyn Row,
+    columns: Option<usize>,
+    wants_plain: bool,
+    spill: Spill<'_>,
+) {
+    let columns = 0..columns.expect("columns come before rows");
+    let stored_texts: Vec<_> =
+        columns.clone().filter_map(|column| Some((column, stored_text(row, column)?))).collect();
+    if wants_plain && stored_texts.is_empty() {
+        push_array(out, columns, |out, column| {
+            encode::push_plain_value(out, &row.cell(column), spill);
+        });
+        out.push(b'\n');
+        return spill(out);
+    }
     out.extend(br#"{"type":"row","row":"#);
-    push_array(out, 0..columns.expect("columns come before rows"), |out, column| {
-        let cell = row.cell(column);
-        if matches!(&cell, Cell::Text(text) if text.contains(char::REPLACEMENT_CHARACTER)) {
-            stored_texts.extend(row.text_bytes(column).map(|bytes| (column, bytes)));
-        }
-        encode::push_value(out, &cell, spill);
-    });
+    push_array(out, columns, |out, column| encode::push_value(out, &row.cell(column), spill));
     if !stored_texts.is_empty() {
         out.extend(br#","stored_texts":"#);
         push_array(out, stored_texts, |out, (column, bytes)| {
@@ -199,6 +212,13 @@ fn push_row(out: &mut Vec<u8>, row: &dyn Row, columns: Option<usize>, spill: Spi
     }
     out.extend(b"}\n");
     spill(out);
+}
+
+/// Returns the bytes of a text that contains U+FFFD, and so may be invalid UTF-8.
+fn stored_text(row: &dyn Row, column: usize) -> Option<&[u8]> {
+    let has_replacement = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
+    let bytes = row.text_bytes(column)?;
+    (!bytes.is_ascii() && str::from_utf8(bytes).map_or(true, has_replacement)).then_some(bytes)
 }
 
 /// Escapes the Unicode line separators, because Turso's Python driver also splits lines at them.

@@ -135,7 +135,7 @@ fn push_output(out: &mut Vec<u8>, output: &StepOutput, spill: Spill<'_>) {
         });
     }
     out.push(b',');
-    push_counts(out, output);
+    push_counts(out, output.rows_changed, output.last_insert_id);
     // SQLite does not count the rows that it examines, so report the rows that it returned.
     out.extend(br#","rows_read":"#);
     push_unsigned(out, iter_rows(&output.rows).len() as u64);
@@ -146,11 +146,11 @@ fn push_output(out: &mut Vec<u8>, output: &StepOutput, spill: Spill<'_>) {
         .expect(VEC_WRITE_INFALLIBLE);
 }
 
-pub(super) fn push_counts(out: &mut Vec<u8>, output: &StepOutput) {
+pub(super) fn push_counts(out: &mut Vec<u8>, rows_changed: u64, last_insert_id: Option<i64>) {
     out.extend(br#""affected_row_count":"#);
-    push_unsigned(out, output.rows_changed);
+    push_unsigned(out, rows_changed);
     out.extend(br#","last_insert_rowid":"#);
-    match output.last_insert_id {
+    match last_insert_id {
         Some(id) => push_decimal(out, id),
         None => out.extend(b"null"),
     }
@@ -203,12 +203,7 @@ pub(super) fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, spill: Spill<'_>) 
         }
         Cell::Real(real) => {
             out.extend(br#"{"type":"float","value":"#);
-            // JSON has no infinity. JavaScript and Python read this number as one.
-            match *real {
-                f64::INFINITY => out.extend(b"9e999"),
-                f64::NEG_INFINITY => out.extend(b"-9e999"),
-                finite => write!(out, "{finite:?}").expect(VEC_WRITE_INFALLIBLE),
-            }
+            push_real(out, *real);
         }
         Cell::Text(text) => {
             out.extend(br#"{"type":"text","value":"#);
@@ -227,13 +222,35 @@ pub(super) fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, spill: Spill<'_>) 
     out.push(b'}');
 }
 
+/// Writes a value without its type, except for a blob, which would look like a text.
+pub(super) fn push_plain_value(out: &mut Vec<u8>, value: &Cell<'_>, spill: Spill<'_>) {
+    match value {
+        Cell::Null => out.extend(b"null"),
+        Cell::Integer(integer) => push_integer(out, *integer),
+        Cell::Real(real) => push_real(out, *real),
+        Cell::Text(text) => chunked::push_text(out, text.as_bytes(), spill),
+        Cell::Blob(_) => push_value(out, value, spill),
+    }
+}
+
+/// Writes a number that has a point or an exponent.
+fn push_real(out: &mut Vec<u8>, real: f64) {
+    // JSON has no infinity. JavaScript and Python read this number as one.
+    match real {
+        f64::INFINITY => out.extend(b"9e999"),
+        f64::NEG_INFINITY => out.extend(b"-9e999"),
+        finite => write!(out, "{finite:?}").expect(VEC_WRITE_INFALLIBLE),
+    }
+}
+
 pub(super) fn push_failure(out: &mut Vec<u8>, failure: &StepError) {
-    let StepError { code, extended_code, message, inserts_done } = failure;
+    let StepError { code, extended_code, message, progress } = failure;
     out.extend(br#"{"message":"#);
     push_string(out, message);
     write!(out, r#","code":"{code}""#).expect(VEC_WRITE_INFALLIBLE);
-    if *inserts_done > 0 {
-        write!(out, r#","inserts_done":{inserts_done}"#).expect(VEC_WRITE_INFALLIBLE);
+    if progress.statements > 0 {
+        write!(out, r#","inserts_done":{},"#, progress.statements).expect(VEC_WRITE_INFALLIBLE);
+        push_counts(out, progress.rows_changed, progress.last_insert_id);
     }
     if let Some(extended_code) = extended_code {
         write!(out, r#","extended_code":"{extended_code}""#).expect(VEC_WRITE_INFALLIBLE);

@@ -9,6 +9,7 @@
 //! depth of step conditions.
 
 use std::borrow::Cow;
+use std::num::NonZeroUsize;
 
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -60,6 +61,8 @@ pub(in crate::api) struct Pipeline {
     pub(super) last_row_id: i64,
     /// Whether a new session stands for only one request, although its header says that it lasts.
     pub(super) is_short_lived: bool,
+    /// Whether a cursor may send its rows as plain JSON arrays.
+    pub(super) wants_plain_rows: bool,
 }
 
 /// How a body uses a ticket (a token with which the client can later ask what a batch committed;
@@ -101,6 +104,9 @@ pub(in crate::api) struct HranaStatement {
     /// `Mixed` if both positional and named parameters were sent, which makes the statement fail.
     pub(super) parameters: Parameters,
     pub(super) wants_rows: bool,
+    /// The number of runs that share the parameters in a step with `many`, which is Quorlite's
+    /// extension to the protocol.
+    pub(super) runs: Option<NonZeroUsize>,
 }
 
 /// The reason why a body is refused. None of its requests has run.
@@ -114,6 +120,8 @@ pub(in crate::api) enum BadHranaBody {
     NotOneSql,
     #[error("the condition of step {0} must name an earlier step")]
     LaterStep(usize),
+    #[error("the number of args must be a multiple of count")]
+    UnevenArguments,
     #[error("close must be the last request")]
     AfterClose,
     #[error("only one of requests, ticket and outcome_of may be given")]
@@ -144,6 +152,7 @@ pub(in crate::api) fn parse(
         outcome_of,
         last_row_id,
         short_lived,
+        plain_rows,
     } = serde_json::from_slice(body)?;
     let ticket = match (ticket, outcome_of) {
         _ if endpoint != HranaEndpoint::Pipeline => TicketUse::None,
@@ -171,13 +180,15 @@ pub(in crate::api) fn parse(
         return Err(BadHranaBody::AfterClose);
     }
     let (last_row_id, is_short_lived) = (last_row_id.unwrap_or(0), short_lived == Some(true));
-    Ok(Pipeline { baton, requests, ticket, last_row_id, is_short_lived })
+    let wants_plain_rows = plain_rows == Some(true);
+    Ok(Pipeline { baton, requests, ticket, last_row_id, is_short_lived, wants_plain_rows })
 }
 
 #[derive(Deserialize)]
 struct WireBody {
     last_row_id: Option<i64>,
     short_lived: Option<bool>,
+    plain_rows: Option<bool>,
     baton: Option<String>,
     requests: Option<Vec<WireRequest>>,
     stmt: Option<WireStatement>,
@@ -245,14 +256,16 @@ fn check_statement(statement: Option<WireStatement>) -> Result<HranaRequest, Bad
 fn check_batch(batch: Option<WireBatch>) -> Result<HranaRequest, BadHranaBody> {
     let steps = batch.ok_or(BadHranaBody::Missing("batch"))?.steps.into_iter().enumerate();
     let check = |(position, step): (usize, WireStep)| {
-        let statement = match (step.stmt, step.inserts) {
-            (Some(statement), _) => statement.check()?,
-            (None, Some(text)) => HranaStatement {
+        let statement = match (step.stmt, step.many, step.inserts) {
+            (Some(statement), ..) => statement.check()?,
+            (None, Some(many), _) => many.check()?,
+            (None, None, Some(text)) => HranaStatement {
                 sql: SqlSource::Inserts(text),
                 parameters: Parameters::Positional(Vec::new()),
                 wants_rows: false,
+                runs: None,
             },
-            (None, None) => return Err(BadHranaBody::Missing("stmt")),
+            (None, None, None) => return Err(BadHranaBody::Missing("stmt")),
         };
         Ok((step.condition.map(|condition| condition.check(position)).transpose()?, statement))
     };
@@ -268,7 +281,31 @@ struct WireBatch {
 struct WireStep {
     condition: Option<WireCondition>,
     stmt: Option<WireStatement>,
+    many: Option<WireMany>,
     inserts: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct WireMany {
+    sql: String,
+    count: NonZeroUsize,
+    /// The values of all runs, one run after the other.
+    args: Vec<Argument>,
+}
+
+impl WireMany {
+    fn check(self) -> Result<HranaStatement, BadHranaBody> {
+        let Self { sql, count, args } = self;
+        if args.len() % count != 0 {
+            return Err(BadHranaBody::UnevenArguments);
+        }
+        Ok(HranaStatement {
+            sql: SqlSource::Text(sql),
+            parameters: Parameters::Positional(args.into_iter().map(|value| value.0).collect()),
+            wants_rows: false,
+            runs: Some(count),
+        })
+    }
 }
 
 #[derive(Deserialize)]
@@ -345,7 +382,7 @@ impl WireStatement {
         };
         let (sql, wants_rows) =
             (SqlSource::new(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
-        Ok(HranaStatement { sql, parameters, wants_rows })
+        Ok(HranaStatement { sql, parameters, wants_rows, runs: None })
     }
 }
 

@@ -281,6 +281,7 @@ fn build_caller<'a>(
         keeps_sessions: header.is_some() && !has_keys_off_url,
         is_knex: agent.starts_with(KNEX_AGENT),
         forwarder: forwarded::read_forwarder_id(request),
+        wants_plain_rows: false,
         held: api.requests.hold(),
         streamed: None,
     })

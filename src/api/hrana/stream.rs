@@ -64,6 +64,8 @@ pub(super) struct HranaCaller<'a> {
     pub(super) is_knex: bool,
     /// The random id of the node that has forwarded the request, if any.
     pub(super) forwarder: Option<u64>,
+    /// Whether a cursor may send its rows as plain JSON arrays.
+    pub(super) wants_plain_rows: bool,
     /// The memory reserved for the body and its steps.
     pub(super) held: Reservation,
     /// A cursor's query that will run while the response is sent, with its session.
@@ -122,7 +124,9 @@ impl HranaCaller<'_> {
         &mut self,
         pipeline: Pipeline,
     ) -> Result<PipelineResponse, PipelineError> {
-        let Pipeline { baton, requests, last_row_id, is_short_lived, .. } = pipeline;
+        let Pipeline { baton, requests, last_row_id, is_short_lived, wants_plain_rows, .. } =
+            pipeline;
+        self.wants_plain_rows = wants_plain_rows;
         let (Api { settings, used_batons, .. }, node) = (self.api, self.node);
         // Check this before the baton is used, so that the session survives and the client can send
         // smaller batches.
@@ -363,11 +367,14 @@ impl HranaCaller<'_> {
 /// Whether the batches hold more than `count_max` statements.
 fn batches_exceed(requests: &[HranaRequest], count_max: usize) -> bool {
     let exceeds = |count_in: fn(&str) -> usize| {
-        let mut count = 0;
+        let mut count = 0_usize;
         for request in requests {
             let HranaRequest::Batch(steps) = request else { continue };
-            for (_, HranaStatement { sql, .. }) in steps {
-                count += if let SqlSource::Inserts(text) = sql { count_in(text) } else { 1 };
+            for (_, HranaStatement { sql, runs, .. }) in steps {
+                count = count.saturating_add(match sql {
+                    SqlSource::Inserts(text) => count_in(text),
+                    SqlSource::Text(_) | SqlSource::Stored(_) => runs.map_or(1, usize::from),
+                });
             }
         }
         count > count_max
@@ -462,7 +469,7 @@ impl StepBuilder<'_, '_> {
             let (sql, parameters) =
                 (SqlSource::Text(statement.to_owned()), Parameters::Positional(Vec::new()));
             let condition = position.checked_sub(1).map(StepCondition::Succeeded);
-            self.step(condition, HranaStatement { sql, parameters, wants_rows: false })
+            self.step(condition, HranaStatement { sql, parameters, wants_rows: false, runs: None })
         };
         Splitter::pieces(&text).into_iter().enumerate().map(step).collect()
     }
@@ -474,7 +481,7 @@ impl StepBuilder<'_, '_> {
     ) -> Result<SessionStep, PipelineError> {
         let left = self.statements_left.checked_sub(1);
         self.statements_left = left.ok_or(PipelineError::TooManyStatements)?;
-        let HranaStatement { sql, parameters, wants_rows } = statement;
+        let HranaStatement { sql, parameters, wants_rows, runs } = statement;
         if let SqlSource::Inserts(sql) = sql {
             let statement = command::Statement { sql, parameters };
             return Ok(SessionStep {
@@ -494,6 +501,14 @@ impl StepBuilder<'_, '_> {
         if step.class().may_read() && !may_read {
             let message = format!("{NOT_PERMITTED} query");
             step.kind = StepAction::invalid("SQLITE_AUTH", &message);
+        }
+        if let (Some(count), StepAction::Run(class)) = (runs, &step.kind) {
+            step.kind = if class.changes_rows() {
+                StepAction::RunMany(*class, count.get())
+            } else {
+                let message = "the field many takes only an INSERT, UPDATE or DELETE";
+                StepAction::invalid("SQL_NOT_WRITE", message)
+            };
         }
         Ok(SessionStep { condition, wants_rows, ..step })
     }

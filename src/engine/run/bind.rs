@@ -92,9 +92,7 @@ impl<'a> Bindings<'a> {
                 }
                 let values = &values[self.consumed..self.consumed + wanted];
                 self.consumed += wanted;
-                for (position, value) in values.iter().enumerate() {
-                    bind_one(compiled, position + 1, value)?;
-                }
+                bind_in_order(compiled, values)?;
             }
             Parameters::Named(names) => self.bind_by_name(compiled, names, &[])?,
             Parameters::Mixed { names, values } => self.bind_by_name(compiled, names, values)?,
@@ -141,7 +139,7 @@ impl<'a> Bindings<'a> {
 
 impl Parameters {
     /// Returns the named values and the positional values.
-    pub(super) fn parts(&self) -> (&[(String, Value)], &[Value]) {
+    pub(in crate::engine) fn parts(&self) -> (&[(String, Value)], &[Value]) {
         match self {
             Self::Positional(values) => (&[], values),
             Self::Named(names) => (names, &[]),
@@ -172,6 +170,13 @@ pub(super) fn check_names(parameters: &Parameters) -> Result<(), BindError> {
         }
     }
     Ok(())
+}
+
+pub(super) fn bind_in_order(
+    compiled: &mut Statement<'_>,
+    values: &[Value],
+) -> Result<(), BindError> {
+    (1..).zip(values).try_for_each(|(position, value)| bind_one(compiled, position, value))
 }
 
 fn bind_one(compiled: &mut Statement<'_>, position: usize, value: &Value) -> Result<(), BindError> {

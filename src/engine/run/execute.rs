@@ -476,7 +476,7 @@ impl Executor<'_> {
         }
     }
 
-    fn bind_error(&self, unbound: BindError) -> ExecError {
+    pub(super) fn bind_error(&self, unbound: BindError) -> ExecError {
         match unbound {
             BindError::Mismatch(message) => {
                 self.authorizer.note_code(ffi::SQLITE_RANGE);

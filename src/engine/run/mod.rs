@@ -15,7 +15,7 @@
 //! | replaced built-ins | `counters`, `data_version`, `random`, `search` |
 //! | added SQL features | `alter_column`, `alter_default`, `extensions`, `regexp`, `series` |
 //! | the schemas and dumps of `sqlite3` | `dumped` |
-//! | sessions | `session_step` |
+//! | sessions | `session_step`, `repeat` |
 //! | files | `vfs`, `checksum_vfs`, `watched_vfs`, `mapped_files`, `sliced_checkpoint` |
 //! | calls that `rusqlite` does not offer | `raw` |
 
@@ -50,6 +50,7 @@ pub(super) mod random;
 pub(crate) mod raw;
 mod recycled_blocks;
 mod regexp;
+mod repeat;
 pub(super) mod row_spool;
 pub(super) mod rows;
 pub(super) mod schema;

@@ -66,7 +66,9 @@ impl Executor<'_> {
             StepAction::Describe => {
                 self.describe(&step.statement.sql).map(SessionStepResult::Described)
             }
-            StepAction::RunInserts => unreachable!("the writer makes a step of each INSERT"),
+            StepAction::RunInserts | StepAction::RunMany(..) => {
+                unreachable!("the writer makes a step of each statement")
+            }
             StepAction::Run(_) => {
                 self.run_step(step, context, results, stream).map(SessionStepResult::Ran)
             }

@@ -23,6 +23,7 @@ use crate::engine::run::connection::{WriteConnection, without_foreign_keys};
 use crate::engine::run::execute::{ExecError, Executor, ReturnedRows};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::instruction_limit::IsGone;
+use crate::engine::run::query_log;
 use crate::engine::run::session_step::ResultBudget;
 use crate::engine::session::{
     SessionContext, SessionStep, SessionStepResult, StepAction, StepError, TempDatabase,
@@ -82,9 +83,9 @@ pub(super) struct ActiveSession {
     /// The statements for the log entry, as an unterminated JSON array. Reads are omitted.
     record: RecordedStatements,
     /// A summary of the statements that did not fit into `record`.
-    pub(super) summary: Option<RequestSummary>,
+    summary: Option<RequestSummary>,
     /// The number of rows that each recorded statement changed, or `None` if it failed.
-    pub(super) outcomes: Vec<Option<u64>>,
+    outcomes: Vec<Option<u64>>,
     /// Whether the open transaction was begun as read-only.
     is_read_only: bool,
 }
@@ -100,7 +101,7 @@ impl SessionCall {
         let is_plain = self.context.pragmas.is_empty() && !self.context.has_temporary();
         let is_alone = !self.continues && self.opening.is_empty();
         match self.rest() {
-            [step] if step.kind == StepAction::RunInserts => None,
+            [SessionStep { kind: StepAction::RunInserts | StepAction::RunMany(..), .. }] => None,
             [step] if step.class().is_write() && is_plain && is_alone => Some(step),
             _ => None,
         }
@@ -131,19 +132,21 @@ impl SessionCall {
             Value::Text(text) => text.len(),
             Value::Blob(bytes) => "255,".len() * bytes.len(),
         };
-        let bytes = |SessionStep { statement, .. }: &SessionStep| {
+        let bytes = |SessionStep { statement, kind, .. }: &SessionStep| {
             let values: usize = match &statement.parameters {
                 Parameters::Positional(values) | Parameters::Mixed { values, .. } => {
                     values.iter().map(value_bytes).sum()
                 }
                 Parameters::Named(names) => names.iter().map(|(_, value)| value_bytes(value)).sum(),
             };
-            statement.sql.len() + values
+            let runs = if let StepAction::RunMany(_, count) = kind { *count } else { 1 };
+            statement.sql.len().saturating_mul(runs) + values
         };
         let count = |step: &SessionStep| match step.kind {
             StepAction::RunInserts => {
                 1 + memchr::memchr_iter(b';', step.statement.sql.as_bytes()).count()
             }
+            StepAction::RunMany(_, count) => count,
             StepAction::Run(_) | StepAction::Describe | StepAction::Invalid(_) => 1,
         };
         RecordedRequest::bytes(
@@ -293,6 +296,9 @@ impl Applier {
         if step.kind == StepAction::RunInserts {
             return self.run_inserts(&step.statement.sql, limit, result);
         }
+        if let StepAction::RunMany(_, count) = step.kind {
+            return self.run_many((step, count), limit, result);
+        }
         if !self.is_in_transaction() {
             self.session.is_read_only = step.class() == StatementClass::BeginToRead;
         } else if self.session.is_read_only && step.class().is_write() {
@@ -340,6 +346,11 @@ impl Applier {
             self.effects.get_mut().skip_text();
         }
         Ok(done)
+    }
+
+    /// Whether the log entry or the query log needs the SQL and the values of each statement.
+    pub(super) fn records_each_statement(&self) -> bool {
+        self.session.summary.is_none() || query_log::sender().is_some() || !self.is_in_transaction()
     }
 
     pub(super) fn step_error(&self, stop: ExecError) -> Result<StepError, Fault> {
@@ -396,6 +407,17 @@ impl ActiveSession {
         if is_recorded || self.outcomes.len() < RecordedRequest::OUTCOMES_MAX {
             self.outcomes.push(rows);
         }
+    }
+
+    /// Records statements that differ from `sql` only in their values, once the record is full.
+    /// `counts` has the changed rows of each, except for a last one that has failed.
+    pub(super) fn note_like(&mut self, sql: &str, counts: &[u64], has_failed: bool) {
+        let count = counts.len() + usize::from(has_failed);
+        if let Some(summary) = &mut self.summary {
+            summary.note_like(sql, count);
+        }
+        let capacity = RecordedRequest::OUTCOMES_MAX.saturating_sub(self.outcomes.len());
+        self.outcomes.extend((0..count.min(capacity)).map(|at| counts.get(at).copied()));
     }
 
     fn into_recorded(self) -> RecordedRequest {

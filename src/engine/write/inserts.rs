@@ -11,14 +11,13 @@ use super::calls::CallResult;
 use crate::engine::run::execute::{ExecError, Executor, ReturnedRows};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::literals::InsertedRows;
-use crate::engine::run::query_log;
 use crate::engine::session::{
-    SessionContext, SessionStep, SessionStepResult, StepAction, StepError, StepOutput,
+    SessionContext, SessionStep, SessionStepResult, StepAction, StepError, StepProgress,
 };
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::scan;
 use crate::engine::sql::splitter::Splitter;
-use crate::replication::command::{RecordedRequest, Statement};
+use crate::replication::command::Statement;
 
 /// The most SQL text whose values are copied at a time. The memory budget does not count that copy.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
@@ -30,37 +29,36 @@ impl Applier {
         limit: u64,
         result: &mut CallResult,
     ) -> Result<SessionStepResult, Fault> {
-        let (started, mut inserts_done, mut output) = (Instant::now(), 0, StepOutput::default());
+        let (started, mut progress) = (Instant::now(), StepProgress::default());
         let failure = loop {
             if scan::is_blank(rest) {
-                output.last_insert_id = Some(result.context.last_insert_id);
-                return Ok(SessionStepResult::Ran(StepOutput {
-                    time: started.elapsed(),
-                    ..output
-                }));
+                break None;
             }
             let end = Splitter::new().find_end(rest.as_bytes());
             let (sql, following) = rest.split_at(end.map_or(rest.len(), |last| last + 1));
             let step = SessionStep { wants_rows: false, ..SessionStep::new(Statement::plain(sql)) };
             if step.kind != StepAction::Run(StatementClass::Insert) {
-                break StepError::new("SQL_NOT_INSERT", "the field inserts takes only INSERTs");
+                break Some(StepError::new(
+                    "SQL_NOT_INSERT",
+                    "the field inserts takes only INSERTs",
+                ));
             }
             match self.run_step(&step, limit, result)? {
-                SessionStepResult::Failed(failure) => break failure,
-                SessionStepResult::Ran(ran) => output.rows_changed += ran.rows_changed,
+                SessionStepResult::Failed(failure) => break Some(failure),
+                SessionStepResult::Ran(ran) => progress.add(&[ran.rows_changed]),
                 SessionStepResult::Skipped | SessionStepResult::Described(_) => {}
             }
             let (inserted, stop) =
                 self.run_similar(&step.statement, following, limit, &mut result.context);
-            inserts_done += 1 + inserted.counts.len();
-            output.rows_changed += inserted.counts.iter().sum::<u64>();
+            progress.add(&inserted.counts);
             if let Some(stop) = stop {
                 self.end_text(&step.statement, false);
-                break self.step_error(stop)?;
+                break Some(self.step_error(stop)?);
             }
             rest = &following[inserted.bytes..];
         };
-        Ok(SessionStepResult::Failed(StepError { inserts_done, ..failure }))
+        progress.last_insert_id = Some(result.context.last_insert_id);
+        Ok(progress.into_result(failure, started.elapsed()))
     }
 
     /// Runs the INSERTs at the start of `text` that have the same shape as `done`. Does nothing if
@@ -74,10 +72,7 @@ impl Applier {
         context: &mut SessionContext,
     ) -> (InsertedRows, Option<ExecError>) {
         let mut inserted = InsertedRows::default();
-        if self.session.summary.is_none()
-            || query_log::sender().is_some()
-            || !self.is_in_transaction()
-        {
+        if self.records_each_statement() {
             return (inserted, None);
         }
         let run = Executor {
@@ -89,14 +84,7 @@ impl Applier {
         let ran = run.with_counters(StatementClass::Insert, context, &mut |run| {
             run.rows_like(done, ahead, &mut inserted)
         });
-        let count = inserted.counts.len() + usize::from(ran.is_err());
-        if let Some(summary) = &mut self.session.summary {
-            summary.note_like(&done.sql, count);
-        }
-        let capacity = RecordedRequest::OUTCOMES_MAX.saturating_sub(self.session.outcomes.len());
-        self.session
-            .outcomes
-            .extend((0..count.min(capacity)).map(|at| inserted.counts.get(at).copied()));
+        self.session.note_like(&done.sql, &inserted.counts, ran.is_err());
         (inserted, ran.err())
     }
 }

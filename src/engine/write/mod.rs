@@ -16,6 +16,7 @@ pub mod drafting;
 mod group_commit;
 pub(crate) mod idempotency;
 mod inserts;
+mod many;
 pub(crate) mod mirror;
 mod mirror_record;
 mod page_entries;

@@ -66,6 +66,9 @@ impl CommitReceipt {
                     receipt.last_insert_id = output.last_insert_id.or(receipt.last_insert_id);
                 }
                 SessionStepResult::Failed(error) => {
+                    receipt.rows_changed += error.progress.rows_changed;
+                    receipt.last_insert_id =
+                        error.progress.last_insert_id.or(receipt.last_insert_id);
                     let extended_code = error.extended_code.map(str::to_owned);
                     receipt.error = Some((error.code.to_owned(), extended_code));
                 }

@@ -100,3 +100,25 @@ fn a_shared_step_accepts_only_inserts_and_counts_each() {
     assert!(error["code"] == "SQL_NOT_INSERT" && error["inserts_done"] == 1, "{error}");
     assert_eq!(server.value("SELECT count(*) FROM t"), 4);
 }
+
+#[test]
+fn a_repeated_step_accepts_only_writes_and_counts_each_run() {
+    let server = Options::default().flags(&["-http-max-statements", "3"]).start();
+    server.execute(&["CREATE TABLE t(a UNIQUE)"]);
+    let post = |sql: &str, count: u64, values: &[&str]| {
+        let value = |text| serde_json::json!({"type": "text", "value": text});
+        let args: Vec<_> = values.iter().map(value).collect();
+        let step = serde_json::json!({"many": {"sql": sql, "count": count, "args": args}});
+        server.post("/v1/batch", &serde_json::json!({"batch": {"steps": [step]}}))
+    };
+    let insert = "INSERT INTO t VALUES(?)";
+    for (count, status) in [(0, 400), (2, 400), (4, 413), (u64::MAX, 413)] {
+        assert_eq!(post(insert, count, if count == 2 { &["a"] } else { &[] }).status(), status);
+    }
+    let error = |sql, values| post(sql, 3, values).json()["result"]["step_errors"][0].clone();
+    assert_eq!(error("COMMIT", &[])["code"], "SQL_NOT_WRITE");
+    assert_eq!(error(insert, &[])["code"], "ARGS_INVALID");
+    let partial = error(insert, &["a", "b", "a"]);
+    assert!(partial["inserts_done"] == 2 && partial["last_insert_rowid"] == "2", "{partial}");
+    assert_eq!(server.value("SELECT count(*) FROM t"), 2);
+}
