@@ -118,6 +118,7 @@ class SameLeader(OutcomeTest):
         self.assertEqual(self.db.executemany(INSERT, [[1], [2]]).rowcount, 2)
         self.relay.drop_response = b"INSERT"
         self.assertRaises(sqlite3.IntegrityError, self.db.executemany, INSERT, [[3], [0], [4]])
+        self.assertEqual((self.db.total_changes, self.db.execute("SELECT 1").lastrowid), (3, 3))
         self.assertEqual(self.rows(), [1, 2, 3])
 
     def test_a_script_goes_on_after_its_last_commit(self) -> None:

@@ -7,6 +7,7 @@
 |---------------|-----------------------------------------------------------|
 | `_connection` | `Connection`                                              |
 | `_cursor`     | `Cursor`                                                  |
+| `_many`       | `executemany()`                                           |
 | `_row`        | `Row`                                                     |
 | `_backup`     | downloads and verifies a copy of the database             |
 | `_control`    | when transactions begin and end; batches and threads      |
@@ -18,6 +19,7 @@
 | `_tickets`    | asks the leader what an unanswered request has committed  |
 | `_context`    | what a session carries from one transaction to the next   |
 | `_hrana`      | the bodies of requests and responses                      |
+| `_cells`      | the values in a response                                  |
 | `_download`   | receives a large result while the program reads it        |
 | `_values`     | parameters, adapters and converters                       |
 | `_limits`     | `getlimit()` and `setlimit()`                             |

@@ -14,11 +14,10 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 from . import _peewee
 from ._errors import NOT_SUPPORTED, Failure
-from ._hrana import Step
+from ._hrana import Step, Values
 from ._rewrite import Equivalent
 from ._session import Session
 from ._sql import Kind, Statement
@@ -113,7 +112,7 @@ class Callbacks:
         program = self._check_program(statement, step.arguments)
         self._check_actions(program, set())
 
-    def _check_program(self, statement: Statement, arguments: bytes = b"") -> list[list[Any]]:
+    def _check_program(self, statement: Statement, arguments: bytes = b"") -> list[Values]:
         program = self._query(f"EXPLAIN {statement.text}", arguments)
         for _, opcode, _, _, _, operand, *_ in program:
             if failure := self._check_instruction(opcode, operand or ""):
@@ -121,7 +120,7 @@ class Callbacks:
         self._check_omitted(statement, program)
         return program
 
-    def _check_actions(self, program: list[list[Any]], checked: set[str]) -> None:
+    def _check_actions(self, program: list[Values], checked: set[str]) -> None:
         """Checks an equivalent statement for each foreign key action that the program may cause.
 
         Until a transaction has written, the server explains with foreign keys off.
@@ -149,7 +148,7 @@ class Callbacks:
                 return _refusal(f"the collation {found[1]}")
         return failure
 
-    def _check_omitted(self, statement: Statement, program: list[list[Any]]) -> None:
+    def _check_omitted(self, statement: Statement, program: list[Values]) -> None:
         """Refuses any mention of a name in the two places where EXPLAIN omits a call."""
         opcodes = {row[1] for row in program}
         operators = _PATTERN_OPERATORS & self._functions.keys()
@@ -166,7 +165,7 @@ class Callbacks:
         functions = self._server_names.get("function", set()) & self._functions.keys()
         return functions | self._server_names.get("collation", set()) & self._collations
 
-    def _schema(self) -> list[list[Any]]:
+    def _schema(self) -> list[Values]:
         select = "SELECT rootpage, sql FROM {}.sqlite_schema WHERE sql NOT NULL"
         return self._query(" UNION ALL ".join(map(select.format, ("main", "temp"))))
 
@@ -191,12 +190,11 @@ class Callbacks:
             rows = self._query(f"PRAGMA {kind}_list")
             self._server_names[kind] = {row[column].lower() for row in rows}
 
-    def _query(self, sql: str, arguments: bytes = b"") -> list[list[Any]]:
+    def _query(self, sql: str, arguments: bytes = b"") -> list[Values]:
         answer = self._session.run([Step(Statement(sql), arguments, wants_rows=True)])
         if answer.failure:
             raise self.reword(answer.failure).exception()
-        entries = iter(answer.rows.take, None) if answer.rows else ()
-        return [[cell.get("value") for cell in entry["row"]] for entry in entries]
+        return list(iter(answer.rows.take, None)) if answer.rows else []
 
 
 def _equivalents(

@@ -95,7 +95,7 @@ class Context:
         if self._is_temporary_lost:
             return TEMPORARY_LOST
         lost = self._lost_counters
-        for statement, _, _ in steps if lost else ():
+        for statement, *_ in steps if lost else ():
             if names := statement.reads_counters & lost:
                 message = f"the value of {min(names).lower()}() was lost with a broken connection"
                 advice = "use the attribute lastrowid, rowcount or total_changes"

@@ -30,8 +30,8 @@ _QUEUE_SECONDS = 5.0
 _LOCK_SECONDS_MIN = 0.5
 
 # Even a node with a small memory budget accepts a request of this size.
-_BATCH_STEPS_MAX = 1000
-_BATCH_BYTES_MAX = 256 << 10
+BATCH_STATEMENTS_MAX = 1000
+BATCH_BYTES_MAX = 256 << 10
 
 _UNWRITTEN = (
     "executemany() has failed after it had taken {} further rows from its iterator, which are not "
@@ -43,7 +43,8 @@ class Unwritten(NamedTuple):
     """The rows that a failed `executemany()` had read ahead, and cannot put back."""
 
     iterator: object
-    steps: Sequence[Step]
+    # The encoded values of each row.
+    rows: Sequence[bytes]
 
 
 class Control:
@@ -61,8 +62,8 @@ class Control:
         self.is_read_only = False
         # While this is set, the transaction cannot continue, because it would miss these rows.
         self.unwritten: Unwritten | None = None
-        # The steps after the one that has failed in the last call of `run`.
-        self.skipped: Sequence[Step] = ()
+        # How often a step with `repeats` had succeeded before it failed in the last call of `run`.
+        self.runs_before_failure = 0
         self._timeout = timeout
         self._thread = threading.get_ident() if check_same_thread else None
         self._process = os.getpid()
@@ -107,9 +108,9 @@ class Control:
 
     def run(self, steps: Sequence[Step], may_begin: bool) -> Answer:
         """Runs steps, and raises the first error."""
-        self.skipped = ()
+        self.runs_before_failure = 0
         if self.unwritten and self.is_in_transaction and steps[0].statement.verb != "ROLLBACK":
-            raise sqlite3.ProgrammingError(_UNWRITTEN.format(len(self.unwritten.steps)))
+            raise sqlite3.ProgrammingError(_UNWRITTEN.format(len(self.unwritten.rows)))
         self.unwritten = None
         if self.is_read_only and any(
             step.statement.kind is Kind.WRITE or step.statement.takes_lock for step in steps
@@ -143,12 +144,13 @@ class Control:
             elif may_begin and first.is_dml and self.begins_before_changes:
                 answer = self._begin_and_run(self.isolation_level or "", steps)
                 # `sqlite3` begins no transaction for a statement that it cannot compile.
-                if answer.failure and answer.failure.code == "SQLITE_ERROR" and not answer.results:
+                has_run = answer.results or answer.partial
+                if answer.failure and answer.failure.code == "SQLITE_ERROR" and not has_run:
                     session.rollback()
             else:
                 answer = self._run_outside(steps)
             if answer.failure:
-                self.skipped = steps[len(answer.results) + 1 :]
+                self.runs_before_failure = (answer.partial or {}).get("inserts_done", 0)
                 raise self.callbacks.reword(answer.failure).exception()
             return answer
 
@@ -163,12 +165,12 @@ class Control:
             self.session.rollback()
             self._is_begin_due, self.unwritten = self.autocommit is False, None
 
-    def take_unwritten(self, iterator: object, statement: Statement) -> Sequence[Step]:
-        """Returns the rows that this iterator has already given for this statement."""
+    def take_unwritten(self, iterator: object) -> Sequence[bytes]:
+        """Returns the rows that this iterator has already given."""
         if self.unwritten is None or self.unwritten.iterator is not iterator:
             return ()
-        steps, self.unwritten = self.unwritten.steps, None
-        return [step._replace(statement=statement) for step in steps]
+        rows, self.unwritten = self.unwritten.rows, None
+        return rows
 
     def set_autocommit(self, mode: int) -> None:
         with self.turn():
@@ -231,27 +233,23 @@ class Control:
 
 
 class Batch:
-    """The steps of `executemany()` or a script that are not sent yet."""
+    """The steps of a script that are not sent yet."""
 
-    def __init__(self, control: Control, may_begin: bool) -> None:
-        self.changed_rows = 0
+    def __init__(self, control: Control) -> None:
         self._control = control
-        self._may_begin = may_begin
         self._steps: list[Step] = []
         self._bytes = 0
 
     def add(self, step: Step) -> None:
-        is_another = bool(self._steps) and self._steps[-1].statement is not step.statement
-        if is_another and self._control.callbacks.overrides_server:
+        if self._steps and self._control.callbacks.overrides_server:
             # Only the first step of a request is checked, because it may change the schema.
             self.send()
         self._steps.append(step)
         self._bytes += len(step.statement.json) + len(step.arguments)
-        if len(self._steps) >= _BATCH_STEPS_MAX or self._bytes >= _BATCH_BYTES_MAX:
+        if len(self._steps) >= BATCH_STATEMENTS_MAX or self._bytes >= BATCH_BYTES_MAX:
             self.send()
 
     def send(self) -> None:
         steps, self._steps, self._bytes = self._steps, [], 0
         if steps:
-            results = self._control.run(steps, self._may_begin).results
-            self.changed_rows += sum(result["affected_row_count"] for result in results)
+            self._control.run(steps, may_begin=False)

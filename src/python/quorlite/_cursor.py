@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-import itertools
+import operator
 import sqlite3
-from collections.abc import Iterable, Iterator, Sized
+import sys
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from ._control import Batch, Control, Unwritten
+from ._control import Batch, Control
 from ._hrana import Rows, Step
+from ._many import Many
 from ._row import Described, Row
 from ._sql import Kind, parse, split
-from ._values import NULL, Columns, bind
+from ._values import NULL, Columns, binder
 
 if TYPE_CHECKING:
     from ._connection import Connection
@@ -20,10 +22,6 @@ AnyCursor = TypeVar("AnyCursor", bound="Cursor")
 
 # Marks the end of the rows. None cannot be used, because a row factory may return it.
 _END = object()
-
-# This many rows of an iterator are sent one by one, so that after an error it has all its remaining
-# rows, as with `sqlite3`. A longer iterator is a bulk load, for which that would be far too slow.
-_SINGLE_ROWS = 16
 
 
 class Cursor(Described):
@@ -65,7 +63,7 @@ class Cursor(Described):
         """Runs one statement. The parameters are a sequence or a dict."""
         control = self._reset()
         statement = control.prepare(sql)
-        step = Step(statement, bind(statement.parameters, parameters), True)
+        step = Step(statement, binder(statement.parameters)(parameters), True)
         if statement.kind is Kind.BLANK:
             return self
         with control.turn():
@@ -85,31 +83,14 @@ class Cursor(Described):
         if statement.kind is not Kind.WRITE:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
         begins = statement.is_dml and control.begins_before_changes
-        is_iterator = isinstance(parameters, Iterator) or not isinstance(parameters, Sized)
-        batch = Batch(control, may_begin=True)
-        steps = (Step(statement, bind(statement.parameters, values)) for values in parameters)
-        resumed = iter(control.take_unwritten(parameters, statement))
-        control.skipped = ()
-        try:
-            try:
-                for count, step in enumerate(itertools.chain(resumed, steps)):
-                    batch.add(step)
-                    # An autocommitted row is sent immediately, as a generator may block for hours.
-                    if is_iterator and (count < _SINGLE_ROWS or not control.is_in_transaction):
-                        batch.send()
-            finally:
-                # As in `sqlite3`, the rows before a bad one are written.
-                batch.send()
-        except sqlite3.Error:
-            if is_iterator and not control.session.loss and (rest := [*control.skipped, *resumed]):
-                control.unwritten = Unwritten(parameters, rest)
-            raise
+        many = Many(control, statement, parameters)
+        many.run()
         with control.turn():
             # `sqlite3` begins a transaction even if there are no parameter sets.
             if begins and not control.is_in_transaction:
                 control.run([Step(parse(f"BEGIN {control.isolation_level}"))], may_begin=False)
         if statement.is_dml:
-            self._rowcount = batch.changed_rows
+            self._rowcount = many.changed_rows
         return self
 
     def executescript(self: AnyCursor, script: str, /) -> AnyCursor:
@@ -123,7 +104,7 @@ class Cursor(Described):
         with control.turn():
             if control.is_legacy:
                 control.commit()
-            batch = Batch(control, may_begin=False)
+            batch = Batch(control)
             try:
                 for statement in split(script):
                     if statement.setting:
@@ -143,12 +124,12 @@ class Cursor(Described):
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         """Returns up to `size` rows. The default is `arraysize`."""
-        size = self.arraysize if size is None else size
-        return self._take_many(range(size) if size >= 0 else itertools.count())
+        size = operator.index(self.arraysize if size is None else size)
+        return self._take_many(size if size >= 0 else sys.maxsize)
 
     def fetchall(self) -> list[Any]:
         """Returns the remaining rows."""
-        return self._take_many(itertools.count())
+        return self._take_many(sys.maxsize)
 
     def close(self) -> None:
         """Drops the remaining rows."""
@@ -181,25 +162,26 @@ class Cursor(Described):
         self._description, self._result, self._rowcount = None, None, -1
         return control
 
-    def _take_many(self, turns: Iterable[int]) -> list[Any]:
+    def _take_many(self, count: int) -> list[Any]:
         self._usable()
-        rows = []
-        for _ in turns:
-            if (row := self._take()) is _END:
-                break
-            rows.append(row)
-        return rows
+        taken: list[Any] = []
+        while (missing := count - len(taken)) and self._result:
+            columns, rows = self._result
+            is_plain = self.row_factory is None and columns.is_plain(self.connection.text_factory)
+            if is_plain and (block := rows.take_plain(missing)):
+                taken += block
+            elif (row := self._take()) is not _END:
+                taken.append(row)
+        return taken
 
     def _take(self) -> Any:
         if (result := self._result) is None:
             return _END
         columns, rows = result
-        with rows.lock:
-            entry = rows.take()
-        if entry is None:
+        if (values := rows.take()) is None:
             self._result = None
             return _END
-        values = columns.decode(entry, self.connection.text_factory)
+        values = columns.convert(values, self.connection.text_factory)
         factory = self.row_factory
         if factory is None:
             return values

@@ -101,8 +101,8 @@ class Session:
             # An error here would make a program believe that its last write has failed.
             with suppress(sqlite3.Error):
                 rows = self._exchange([_COUNT_CHANGES], 0).rows
-                if rows and (entry := rows.take()):
-                    total.confirm(int(entry["row"][0]["value"]))
+                if rows and (row := rows.take()):
+                    total.confirm(row[0])
 
     def begin_within(self, begin: Step, seconds: float) -> Answer:
         """Runs a BEGIN that takes the write lock. Raises SQLITE_BUSY after `seconds`."""
@@ -210,7 +210,7 @@ class Session:
     def _may_commit(self, steps: Sequence[Step]) -> bool:
         is_open, has_written = self.is_in_transaction, self.has_written
         has_begin = is_open and self._has_begin
-        for statement, _, _ in steps:
+        for statement, *_ in steps:
             kind = statement.kind
             if kind is Kind.WRITE:
                 if not is_open:
@@ -329,7 +329,8 @@ class Session:
         self._baton = answer.baton
         # Whether a transaction was surely open before the step that has failed.
         was_open = self.is_in_transaction
-        for (statement, _, _), result in zip(steps, answer.results):
+        results = [*answer.results, answer.partial] if answer.partial else answer.results
+        for (statement, *_), result in zip(steps, results):
             self.context.note(statement, result, was_open)
             if statement.kind is Kind.WRITE:
                 self.has_written = True

@@ -102,6 +102,7 @@ class Statement:
             word for word, after in zip(words, zip(words[1:], words[2:])) if after == ("(", ")")
         }
         self.reads_counters = set() if self.verb == "CREATE" else called & _READ_COUNTERS
+        self.changes_rows = self.verb in _CHANGES
         self.sets_counters = _CHANGES.get(self.verb, set())
         # The name of the session pragma that the statement sets, if any.
         self.setting: str | None = None

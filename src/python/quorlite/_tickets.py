@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from ._errors import RESULT_LOST, Failure
-from ._hrana import Answer, Entry, Rows, Step
+from ._hrana import STEP_END, Answer, Entry, Rows, Step
 from ._http import Link
 from ._nodes import Nodes, Unserved
 
@@ -70,6 +70,8 @@ class Tickets:
         if error := outcome["error"]:
             message = _MESSAGE_LOST.format(error["extended_code"] or error["code"])
             answer.failure = Failure(error["code"], message, error["extended_code"])
+            if not results and steps[0].repeats:
+                answer.partial = outcome
         elif outcome["has_columns"]:
             answer.rows = self._rebuild_rows(steps[len(results) - 1], outcome["values"])
         return answer
@@ -81,11 +83,10 @@ class Tickets:
             (results,) = self._call({"requests": [request]}, "results")
             columns = results[0]["response"]["result"]["cols"]
         if values is None or not columns or len(values) % len(columns):
-            return Rows(columns, [{"type": "step_error", "error": _ROWS_LOST}])
-        cells = [{"type": "integer", "value": value} for value in values]
-        starts = range(0, len(cells), len(columns))
-        rows = [{"type": "row", "row": cells[start : start + len(columns)]} for start in starts]
-        return Rows(columns, [*rows, {"type": "step_end"}])
+            return Rows(columns, {"type": "step_error", "error": _ROWS_LOST})
+        rows = Rows(columns, STEP_END)
+        rows.add_values(list(map(int, values)))
+        return rows
 
     def _call(self, body: Entry, *keys: str) -> list[Any]:
         """Sends a request that needs no session, and returns these fields of the response."""

@@ -1,40 +1,77 @@
-"""Encodes parameters and decodes rows, applying the adapters and converters of `sqlite3`."""
+"""Encodes parameters and converts rows, applying the adapters and converters of `sqlite3`."""
 
 from __future__ import annotations
 
-import math
 import re
 import sqlite3
 import sys
 import warnings
-from binascii import a2b_base64, b2a_base64
+from binascii import b2a_base64
 from json.encoder import encode_basestring
 from typing import Any, Callable
+
+from ._cells import StoredText
 
 Converter = Callable[[bytes], Any]
 
 NULL = b'{"type":"null"}'
 
-_PLAIN_TYPES = frozenset({int, float, str, bytes, type(None)})
+_PLAIN_TYPES: tuple[type, ...] = (int, float, str, bytes, type(None))
+_PROTOCOL = sqlite3.PrepareProtocol
 _TYPE_IN_NAME = re.compile(r"\[([^\[\]]*)\]")
 
 
-def bind(names: list[str | None], given: Any) -> bytes:
-    """Returns the values of a statement's parameters, as the elements of a JSON array."""
+def binder(names: list[str | None]) -> Callable[[Any], bytes]:
+    """Returns a function that encodes values for these parameters as elements of a JSON array.
+
+    That function runs for each row of `executemany()`, so it avoids calls for the usual values.
+    """
+    count, has_names = len(names), any(names)
+    keys = [name[1:] for name in names if name]
+    unadapted = {kind for kind in _PLAIN_TYPES if (kind, _PROTOCOL) not in sqlite3.adapters}
+
+    def bind(given: Any) -> bytes:
+        kind = type(given)
+        if (kind is tuple or kind is list) and len(given) == count and not has_names:
+            values = given
+        elif kind is dict and len(keys) == count and all(map(given.__contains__, keys)):
+            values = map(given.__getitem__, keys)
+        else:
+            values = _in_order(names, given)
+        cells: list[bytes] = []
+        for value in values:
+            kind = type(value)
+            if kind not in unadapted:
+                value = sqlite3.adapt(value, _PROTOCOL, value)
+                kind = next((base for base in _PLAIN_TYPES if isinstance(value, base)), bytes)
+            if kind is int:
+                if not -(1 << 63) <= value < 1 << 63:
+                    raise OverflowError("Python int too large to convert to SQLite INTEGER")
+                cells.append(b'{"type":"integer","value":"%d"}' % value)
+            elif kind is str:
+                cells.append(b'{"type":"text","value":%b}' % encode_basestring(value).encode())
+            elif kind is float:
+                cells.append(_encode_float(value))
+            else:
+                cells.append(NULL if value is None else _encode_blob(value, len(cells) + 1))
+        return b",".join(cells)
+
+    return bind
+
+
+def _in_order(names: list[str | None], given: Any) -> list[Any]:
     if isinstance(given, dict):
-        values = [_look_up(given, name, place) for place, name in enumerate(names, 1)]
-    elif not hasattr(given, "__getitem__"):
+        return [_look_up(given, name, place) for place, name in enumerate(names, 1)]
+    if not hasattr(given, "__getitem__"):
         raise sqlite3.ProgrammingError("parameters are of unsupported type")
-    elif len(given) != len(names):
+    if len(given) != len(names):
         raise sqlite3.ProgrammingError(
             "Incorrect number of bindings supplied. The current statement uses "
             f"{len(names)}, and there are {len(given)} supplied."
         )
-    else:
-        if any(names):
-            _check_nameless(names)
-        values = [given[place] for place in range(len(names))]
-    return b",".join([_encode(value, place) for place, value in enumerate(values, 1)])
+    if any(names):
+        _check_nameless(names)
+    return [given[place] for place in range(len(names))]
 
 
 def _look_up(given: dict[str, Any], name: str | None, place: int) -> Any:
@@ -55,27 +92,16 @@ def _check_nameless(names: list[str | None]) -> None:
             if sys.version_info >= (3, 14):
                 raise sqlite3.ProgrammingError(message)
             if sys.version_info >= (3, 12):
-                warnings.warn(message, DeprecationWarning, stacklevel=4)
+                warnings.warn(message, DeprecationWarning, stacklevel=5)
 
 
-def _encode(value: Any, place: int) -> bytes:
-    if (
-        type(value) not in _PLAIN_TYPES
-        or (type(value), sqlite3.PrepareProtocol) in sqlite3.adapters
-    ):
-        value = sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
-    if value is None:
-        return NULL
-    if isinstance(value, int):
-        if not -(1 << 63) <= value < 1 << 63:
-            raise OverflowError("Python int too large to convert to SQLite INTEGER")
-        return b'{"type":"integer","value":"%d"}' % value
-    if isinstance(value, str):
-        return b'{"type":"text","value":%b}' % encode_basestring(value).encode()
-    if isinstance(value, float):
-        # JSON has no infinity, and SQLite has no NaN.
-        number = float.__repr__(value).replace("inf", "9e999")
-        return NULL if math.isnan(value) else b'{"type":"float","value":%b}' % number.encode()
+def _encode_float(value: float) -> bytes:
+    # JSON has no infinity, and SQLite has no NaN.
+    number = float.__repr__(value).replace("inf", "9e999")
+    return NULL if number == "nan" else b'{"type":"float","value":%b}' % number.encode()
+
+
+def _encode_blob(value: Any, place: int) -> bytes:
     try:
         return b'{"type":"blob","base64":"%b"}' % b2a_base64(value, newline=False)
     except TypeError:
@@ -85,7 +111,7 @@ def _encode(value: Any, place: int) -> bytes:
 
 
 class Columns:
-    """Describes the columns of a result, and decodes its rows into tuples."""
+    """Describes the columns of a result, and applies the converters to its rows."""
 
     def __init__(self, columns: list[dict[str, Any]], detect_types: int) -> None:
         names = [column["name"] for column in columns]
@@ -97,21 +123,23 @@ class Columns:
         ]
         self._converts = any(self._converters)
 
-    def decode(self, entry: dict[str, Any], text_factory: Converter) -> tuple[Any, ...]:
-        values = tuple(map(_decode, entry["row"]))
-        if text_factory is str and not self._converts and "stored_texts" not in entry:
+    def is_plain(self, text_factory: Converter) -> bool:
+        """Whether `convert` changes nothing but a `StoredText`."""
+        return text_factory is str and not self._converts
+
+    def convert(self, values: tuple[Any, ...], text_factory: Converter) -> tuple[Any, ...]:
+        if text_factory is str and not self._converts and StoredText not in map(type, values):
             return values
-        stored = {place: _unpack(text) for place, text in entry.get("stored_texts", ())}
         converted = list(values)
         for place, (value, converter) in enumerate(zip(values, self._converters)):
             if converter:
                 # `sqlite3` treats an empty value as NULL.
-                content = stored.get(place) or _as_bytes(value)
+                content = _as_bytes(value)
                 converted[place] = converter(content) if content else None
-            elif isinstance(value, str):
-                content = stored.get(place) or value.encode()
-                is_plain = text_factory is str
-                converted[place] = self._text(content, place) if is_plain else text_factory(content)
+            elif text_factory is not str and isinstance(value, (str, StoredText)):
+                converted[place] = text_factory(_as_bytes(value))
+            elif isinstance(value, StoredText):
+                converted[place] = self._text(value, place)
         return tuple(converted)
 
     def _text(self, content: bytes, place: int) -> str:
@@ -132,18 +160,7 @@ def _converter(column: dict[str, Any], detect_types: int) -> Converter | None:
     return next(filter(None, (sqlite3.converters.get(name.upper()) for name in names)), None)
 
 
-def _decode(cell: dict[str, Any]) -> Any:
-    kind = cell["type"]
-    if kind == "integer":
-        return int(cell["value"])
-    if kind == "blob":
-        return _unpack(cell["base64"])
-    return cell.get("value")
-
-
-def _unpack(text: str) -> bytes:
-    return a2b_base64(text + "=" * (-len(text) % 4))
-
-
-def _as_bytes(value: Any) -> bytes | None:
-    return value if value is None or isinstance(value, bytes) else str(value).encode()
+def _as_bytes(value: Any) -> bytes:
+    if value is None:
+        return b""
+    return bytes(value) if isinstance(value, bytes) else str(value).encode()
