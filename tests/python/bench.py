@@ -3,13 +3,14 @@
 usage: bench.py [WORD...]
 
 Prints the speed of bulk jobs relative to `sqlite3` on a file, so more is better, and the client's
-CPU time for a point query, compared with `turso-serverless`. A WORD selects jobs that end in it.
+CPU time for a point query, compared with `turso-serverless` if that is installed. A WORD selects
+the jobs that end in it, such as "sale: fetchall".
 """
 
 from __future__ import annotations
 
 import asyncio
-import importlib
+import importlib.util
 import os
 import sqlite3
 import statistics
@@ -154,7 +155,7 @@ def main() -> None:
 
     with Cluster() as node:
         bulk_jobs(node, is_selected)
-        if is_selected("point query"):
+        if is_selected("point query") and importlib.util.find_spec("turso_serverless"):
             point_queries(node)
 
 
