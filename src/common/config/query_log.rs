@@ -1,5 +1,8 @@
 //! Parses `-query-log`, which configures the logging of slow statements. Its value is `stderr`, a
 //! minimum duration, or a JSON file with rqlite's fields.
+//!
+//! `min_duration` (default 1s) is a duration or a number of nanoseconds. A logged time excludes the
+//! wait for other writes and for the commit, but includes sending the rows of a read.
 
 use std::path::Path;
 use std::time::Duration;

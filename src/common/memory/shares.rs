@@ -5,6 +5,10 @@
 //! caches and the connections. What is left goes to idle read connections and, in equal halves, to
 //! the two pools for clients: one for requests and one for work. Under a limit on the address
 //! space, the thread stacks also limit the number of connections.
+//!
+//! With a small budget, some costs become limits. A write needs about 100 bytes for each page that
+//! it changes, and checking an argon2id password needs up to 19 MiB. Buckets, log archives and CDC
+//! take their memory from the pools. What an extension allocates outside SQLite is not counted.
 
 use super::queue::PoolSize;
 use super::set_aside::remainder;

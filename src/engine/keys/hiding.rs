@@ -6,6 +6,9 @@
 //!
 //! Release 0.4.0 documented the table under its plain name, `quorlite_keys`. A statement that uses
 //! this name is rewritten to use the hidden name, so that it still works.
+//!
+//! The table remains visible in `main.sqlite_schema` and `PRAGMA table_list`, to views and writes,
+//! and to a query that combines `rowid` with `*` or `NATURAL`.
 
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Result};

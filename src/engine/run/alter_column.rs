@@ -8,6 +8,9 @@
 //! AUTOINCREMENT counter are preserved.
 //!
 //! If only the default changes, `alter_default` can usually avoid the rebuild.
+//!
+//! The new definition replaces the old one completely. It cannot rename the column, remove its
+//! PRIMARY KEY, or make a stored column a generated one. A rebuild loses the statistics of ANALYZE.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,10 @@
 //! in Consul, accessed through `/v1/kv`.
 //!
 //! Consul's environment variables supply the defaults, as in the client library that rqlite uses.
+//!
+//! The options are `address`, `scheme`, `datacenter`, `namespace`, `partition`, `token`,
+//! `token_file` (read for each request), and `basic_auth` with `username` and `password`. The token
+//! needs write access to the key.
 
 use std::path::Path;
 

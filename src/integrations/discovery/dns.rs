@@ -3,6 +3,9 @@
 //!
 //! `getaddrinfo` does not return SRV records, so a minimal resolver here queries the name servers
 //! in `/etc/resolv.conf` directly.
+//!
+//! With `dns`, `RQLITE_DISCO_DNS_HOSTS=a:4002,b:4002` replaces the lookup. Nodes first connect by
+//! IP address, so certificates that contain only names need `-node-verify-server-name`.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};

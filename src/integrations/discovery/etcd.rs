@@ -2,6 +2,9 @@
 //! etcd 3.4 or later, accessed through its JSON gateway.
 //!
 //! The gateway encodes bytes in base64 and 64-bit numbers as strings, and omits empty fields.
+//!
+//! The gateway does not derive a user from a certificate, so a login needs `username`. If etcd 3.4
+//! runs with `--config-file`, it needs `enable-grpc-gateway: true`.
 
 use std::sync::Mutex;
 

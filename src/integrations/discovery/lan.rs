@@ -12,6 +12,8 @@
 //! A node presents the secret to every address that it connects to. The address is therefore taken
 //! from the sealed message and never from the packet's header, and an answer is valid only for the
 //! query that it responds to.
+//!
+//! The secret must be random, because guesses can be tested against a captured packet.
 
 use std::io;
 use std::net::{

@@ -1,4 +1,7 @@
 //! The HTTP client and the TLS settings that the Consul and etcd discovery modes share.
+//!
+//! `tls_config` accepts `ca_file`, `ca_path`, `ca_pem`, `cert_file`, `cert_pem`, `key_file`,
+//! `key_pem`, `insecure_skip_verify`, and `address`, the name in the server's certificate.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -8,6 +8,9 @@
 //! | `message` | the request and the response, in Protocol Buffers |
 //! | `collector` | detects the protocol of the endpoint, and sends over HTTP |
 //! | `grpc` | one gRPC call over HTTP/2 |
+//!
+//! The metrics have rqlite's names, such as `rqlite.store.num_joins`. `OTEL_*` variables are
+//! ignored, and failures are reported under `otlp_metrics` in `/status`.
 
 mod collector;
 mod grpc;

@@ -11,6 +11,10 @@
 //!
 //! `cluster::ranking` chooses the preferred voter, and `draining` decides how long the gate stays
 //! closed before a requested transfer.
+//!
+//! The preferred voter must first have been up to date and well connected for some time, which
+//! doubles whenever that voter loses the leadership. A manual `stepdown` overrides priorities for a
+//! while. Temporary tables do not survive a transfer.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};

@@ -21,6 +21,10 @@
 //!   off.
 //! * A running cluster recreates a deleted key, and a new voter waits long enough for that to
 //!   happen.
+//!
+//! A second cluster can still form if the key is lost while the cluster cannot reach the store and
+//! a new voter starts, or if enough new voters find each other in a list but none of the existing
+//! ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -7,6 +7,9 @@
 //!
 //! The file is empty, unless the node had a different role than its flags specify. It then holds
 //! `voter` or `replica`, so that a restart does not undo `promote` or `demote`.
+//!
+//! The last voter does not leave. After all nodes have stopped, the cluster therefore depends on
+//! that voter's disk, and the node that left last is missing the later writes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;

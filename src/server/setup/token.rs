@@ -9,6 +9,9 @@
 //! members' `TokenSecret`. The member that admits a host compares the time with its own clock, so
 //! the new host's clock does not matter. The signing key is the CA's key, because the tokens of
 //! releases up to 0.7.0 contain the secret itself, and must not be usable for making passes.
+//!
+//! A token expires after 24 hours. `quorlited init -new-token` revokes all earlier tokens, but does
+//! not lock out the nodes that have joined.
 
 use std::time::Duration;
 
