@@ -4,6 +4,10 @@
 //! cutoff in the cluster state, at which each member deletes its undo log, even if it is down now.
 //! Finally it asks each member to erase its other files, until all have done so or time runs out.
 //! A member counts as `forgotten` only once it has confirmed that nothing remains.
+//!
+//! The leader also merges full-text indexes and repeats an earlier `ANALYZE`, because both keep
+//! deleted values. Deleted row ids, the nodes of an R-tree, the stored results of idempotency keys
+//! and saved copies such as `lost-writes-1.sqlite` are not erased.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

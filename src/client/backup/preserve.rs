@@ -6,6 +6,9 @@
 //! shows this. Any other file may be the last copy of some writes, so it gets a name such as
 //! `app.db.with-lost-writes-2024-05-01`. That name is longer than any backup name, so later runs
 //! neither count nor remove the file.
+//!
+//! A virtual machine that is resumed from a memory snapshot starts no new Raft term, so that
+//! rollback is detected only until it has written as many entries as it lost.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;

@@ -4,6 +4,11 @@
 //! scheduled backups) is checked by `recovery::restore`. Neither needs a running node, unless the
 //! cluster is asked for its targets. A failure does not stop the remaining checks, and the first
 //! one determines the exit status.
+//!
+//! `--json` prints an object with `ok` and the array `files` or `targets`, also after a failure. A
+//! file has `file`, `ok`, and either `error` or `kind`, `has_sidecar`, `taken_at`, `tables` and
+//! `rows`. A target has `label`, `ok`, and either `error` or `backup`, `newest_state_at`,
+//! `last_entry`, `replayed_from` and `pins`. Scripts depend on these keys.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;

@@ -3,6 +3,10 @@
 //!
 //! The full form gives each database the checks of `verify --from`. The quick form downloads
 //! nothing, so it needs no key, but it never reports that a database can be restored.
+//!
+//! The quick form takes its times from the listings, so a fresh copy of a whole bucket looks
+//! recent. It finds gaps only in the log of one running process, and so misses a lost upload of
+//! `protect --once`.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

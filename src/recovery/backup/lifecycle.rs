@@ -4,6 +4,8 @@
 //! still need, or a bucket whose old object versions grow without limit. The node never changes a
 //! rule, and never removes an old version of an object, because the operator may depend on those
 //! versions after a break-in.
+//!
+//! Rules that the credentials cannot read, or that only change the storage class, are not reported.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! Each target's `backup` thread takes the pinned backup, but leaves the catalogue (the list of
 //! scheduled backups), the timetable and the target's status unchanged. An existing pin is never
 //! replaced.
+//!
+//! If each voter has its own backup disk, only the leader's disk gets the pin. At an append-only
+//! target, only a client with credentials that may delete can remove one (`unpin --from`).
 
 use crossbeam_channel::bounded;
 

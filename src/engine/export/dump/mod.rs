@@ -14,6 +14,10 @@
 //!
 //! The dump omits the page size and `sqlite_stat4`, which many `sqlite3` builds do not support and
 //! ANALYZE recreates.
+//!
+//! It also omits the row ids of a table with 2,000 columns, and the stray last byte of UTF-16 text
+//! of odd length. A name that is not UTF-8 is an error. Such bytes in a default become an
+//! equivalent expression, and in comments, types and the messages of `RAISE` they become U+FFFD.
 
 mod column;
 mod internal_tables;

@@ -5,6 +5,9 @@
 //! `bucket`. The only supported credential is the key of a service account. Requests go only to
 //! `endpoint` and to the key's `token_uri`, never to a metadata server.
 //!
+//! Google allows one write per second to an object, so `log` must be at least `1s`. This backend
+//! has run against a mock and `gcp-storage-emulator`, but not against Google's service.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `settings` | the configuration and the URLs |

@@ -5,6 +5,10 @@
 //! reading the catalogue (the list of backups), removing backups and aborting stale uploads happen
 //! only where the credentials allow it.
 //!
+//! With only `s3:PutObject`, `backups add` needs `--force`, and the node can neither check an
+//! upload nor see whose backup it replaces. Without the two permissions for multipart uploads, a
+//! lifecycle rule must delete the unfinished ones.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `settings` | the configuration; finding credentials in the environment |

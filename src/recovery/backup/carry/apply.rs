@@ -1,5 +1,9 @@
 //! Applies the users and settings that a lost cluster stored at a backup target to this cluster.
 //! Values that this cluster has already set take precedence.
+//!
+//! An `-auth` file on the new node replaces the old leader's file, so users that were deleted from
+//! it stay deleted. Users are restored only if the cluster then has an administrator. Members and
+//! locks are never carried over, and targets and `cdc-config` only by an explicit command.
 
 use super::authority;
 use crate::common::auth::{UserError, Users};

@@ -12,6 +12,10 @@
 //! For example, a restore drill loads the newest backup of production, and thereby claims to be its
 //! successor. Production sees the claim and records a sign of life, so the drill does not outrank
 //! it even if production writes nothing more.
+//!
+//! Restoring a file of unknown origin, such as a SQL dump, records no claim, so the new cluster
+//! diverges. Without the secret key of an encrypted archive, a leader counts every entry of another
+//! cluster that no claim covers as a write.
 
 use super::{StoredState, TimelineStates};
 use crate::engine::files::lineage::{Ancestor, TermRange};

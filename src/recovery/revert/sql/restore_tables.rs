@@ -3,6 +3,12 @@
 //! The file is the old state, and a copy of the live database is the wrong one. This module decides
 //! which tables keep their live definition and how their rows are matched. In the comparison, `old`
 //! is the live database and `new` is the file.
+//!
+//! A table that has only gained columns keeps its live definition, and restored rows get the
+//! default values. After any other change, it gets the definition of the file. Values that an
+//! `UPDATE` has converted cannot be detected, and a renamed table or column may be missed if too
+//! few old rows remain. `--only-missing` matches rows without a primary key by their values,
+//! because `VACUUM` changes their row ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

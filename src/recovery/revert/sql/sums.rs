@@ -1,4 +1,7 @@
 //! Repeats later additions on the old value of a cell, where that arithmetic is exact.
+//!
+//! It is exact for whole numbers below four trillion, and for halves, quarters and so on. Most
+//! decimal fractions, such as 19.99, are not, so they conflict.
 
 use rusqlite::types::ValueRef;
 
