@@ -144,7 +144,7 @@ fn an_encrypted_pin_at_an_append_only_target_survives_prune() {
     await_backup(&node);
     node.execute(&["UPDATE t SET v = 'newer'"]);
     await_backup(&node);
-    assert!(!run(&node, &format!("prune --from {config}"), 0).contains("copies 0"));
+    assert!(!run(&node, &format!("prune --from {config}"), 0).contains("backups 0"));
     assert!(run(&node, "backups unpin before-upgrade", 1).contains("--from"));
     run(&fresh, &format!("restore --pin before-upgrade --from {config}"), 2);
     assert_restores(&fresh, &format!("--from {config} --identity {key}"));

@@ -47,6 +47,24 @@ fn verify_of_manual_backups_suggests_verifying_the_file() {
 }
 
 #[test]
+fn backup_and_backups_point_to_each_other_for_keep_and_from() {
+    let home = tempfile::tempdir().unwrap();
+    for (line, advice) in [
+        ("backup -o app-%Y.db --keep 30d", "`quorlite backups add URL --keep 30d`"),
+        ("backup -o app.db --from file:///nas", "`quorlite backups --from URL`"),
+        ("backup -o app.db --from s3://bucket/app", "`quorlite backups --from URL`"),
+        ("backups add file:///nas --keep 7", "`quorlite backup -o app-%Y%m%d.db --keep 7`"),
+        ("backups now --keep 7", "`quorlite backup -o app-%Y%m%d.db --keep 7`"),
+        ("backups --from any", "`quorlite backup --from any FILE`"),
+        ("backups --from http://127.0.0.1:1", "`quorlite backup --from any FILE`"),
+        ("backups now --from leader", "`quorlite backup --from any FILE`"),
+    ] {
+        let words = Vec::from_iter(["-p", "1"].into_iter().chain(line.split(' ')));
+        quorlite_alone(home.path(), &words).run().fails(2, advice);
+    }
+}
+
+#[test]
 fn a_wrong_password_is_distinguished_from_a_missing_permission() {
     let server = Server::fresh();
     let run = |login: &str, words: &[&str]| {

@@ -12,7 +12,7 @@ quorlite backups now
 sql 'INSERT INTO t VALUES (2)'
 json '.targets | map([.label, .error]) == [["nas", null]]' quorlite backups sync --json
 json '.has_rivals == false and any(.targets[0].histories[0].copies[]; .health == "verified")' quorlite backups --json
-quorlite backups | grep -w history >/dev/null
+quorlite backups | grep -w timeline >/dev/null
 quorlite backups remove nas
 json '.targets == []' quorlite backups targets --json
 stop_node 1

@@ -27,8 +27,8 @@ use crate::engine::export::snapshot::Snapshot;
 use crate::node::{Accept, Answer, WriteOptions};
 use crate::recovery::restore::MOMENT_HEADER;
 
-const STATE_CHANGED: &str = "this is not the state that was shown, because the history has changed; \
-    nothing was done, so look at it again";
+const STATE_CHANGED: &str = "this is not the state that was shown, because the timeline has \
+    changed; nothing was done, so look at it again";
 
 const LIVE_DATABASE_REPLACED: &str = "the live database is not the one that was shown, because of another \
     restore or a new leader; nothing was done, so look at this state again";

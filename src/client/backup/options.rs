@@ -279,5 +279,5 @@ fn read_age(text: &str) -> Result<Duration, BadValue> {
 
 fn read_count(text: &str) -> Result<usize, BadValue> {
     let count = text.parse().ok().filter(|&count| count > 0);
-    count.ok_or(BadValue::Not("a positive number"))
+    count.ok_or(BadValue::NoCount)
 }

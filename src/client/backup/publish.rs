@@ -108,7 +108,7 @@ impl PartFile {
         old: Option<&fs::Metadata>,
         sidecar: &Sidecar,
     ) -> Result<TempPath, Failure> {
-        let unfinished = |error| Failure::local("cannot finish the copy", &error);
+        let unfinished = |error| Failure::local("cannot finish the backup", &error);
         let metadata = self.set_permissions(old, destination.dir()).map_err(|error| {
             let what = format!("cannot set the permissions of {}", self.path().display());
             Failure::local(what, &error)

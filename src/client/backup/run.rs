@@ -293,7 +293,7 @@ impl BackupRequest<'_> {
         }
         // After a delta (a download of only the changed pages), these steps and the sync take most
         // of the time, so they run concurrently.
-        let failed = |error| Failure::local("cannot finish the copy", &error);
+        let failed = |error| Failure::local("cannot finish the backup", &error);
         let (file, path) = (part.file.try_clone().map_err(failed)?, part.path().to_owned());
         let syncing = os::spawn("sync", move || durable::sync(&file, &path)).map_err(failed)?;
         // The other thread is quiet, so that only the verification shows its progress.

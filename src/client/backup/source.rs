@@ -56,14 +56,22 @@ pub(super) struct BackupSpec {
     pub(super) tables: Vec<String>,
 }
 
-impl FromStr for SourceNode {
-    type Err = BadAddress;
+/// An invalid value of `--from`. In the command `backups`, that option specifies a target.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0}. Here --from specifies the node that takes the backup. To list the backups at a target, \
+     use `quorlite backups --from URL`"
+)]
+pub(super) struct BadSourceNode(#[from] BadAddress);
 
-    fn from_str(text: &str) -> Result<SourceNode, BadAddress> {
+impl FromStr for SourceNode {
+    type Err = BadSourceNode;
+
+    fn from_str(text: &str) -> Result<SourceNode, BadSourceNode> {
         match text {
             "leader" => Ok(SourceNode::Leader),
             "any" => Ok(SourceNode::Any),
-            _ => read_url(text).map(|(scheme, node)| SourceNode::Node(scheme, node)),
+            _ => Ok(read_url(text).map(|(scheme, node)| SourceNode::Node(scheme, node))?),
         }
     }
 }

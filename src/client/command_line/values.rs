@@ -16,6 +16,12 @@ pub(crate) enum BadValue {
     /// A backup's maximum age is zero.
     #[error("the maximum age must be greater than zero")]
     NoAge,
+    /// `backup --keep` was not given a count. In the command `backups`, it is a duration.
+    #[error(
+        "not a positive number of backups. To keep scheduled backups for a duration, use \
+         `quorlite backups add URL --keep 30d`"
+    )]
+    NoCount,
     #[error("unsupported encoding; try windows-1252, macintosh or shift_jis")]
     Encoding,
 }

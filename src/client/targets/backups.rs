@@ -1,7 +1,7 @@
 //! The commands for scheduled backups: `backups` and `prune`.
 //!
 //! The leader stores scheduled backups at targets (a directory, a bucket or a command). `backups`
-//! lists what can be restored from them, grouped by timeline (one line of history of the database),
+//! lists what can be restored from them, grouped by timeline (a series of states of the database),
 //! and `backups now` takes the backups immediately. Most other `backups` actions are dispatched to
 //! `backup_targets`, `backup_sync` and `backup_pins`.
 //!
@@ -10,7 +10,7 @@
 
 use std::cmp::Reverse;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -40,6 +40,10 @@ const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from t
 /// this cluster's timeline.
 const CLAIM: &str = "From now on, a restore uses this cluster's data, and leaves out the writes \
     that only other timelines have. Their files stay, and --timeline with --exact restores them.";
+
+/// Explains `--from` to a user who meant the option of the command `backup`.
+const FROM_HINT: &str = "Here --from specifies a backup target. To choose the node that takes a \
+    backup by hand, use `quorlite backup --from any FILE`";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: quorlite backups add s3://bucket/app --keep 30d
@@ -80,6 +84,10 @@ pub(crate) struct BackupsCommand {
 
 impl BackupsCommand {
     pub(crate) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        self.adding.check_keep()?;
+        if self.from.as_deref().is_some_and(is_node) {
+            return Err(Failure::usage(FROM_HINT));
+        }
         match (self.action.as_deref(), self.operand.as_deref()) {
             (action, _) if self.yes && !matches!(action, Some("claim" | "unpin")) => {
                 Err(Failure::usage("--yes needs backups claim or backups unpin"))
@@ -93,7 +101,9 @@ impl BackupsCommand {
             (Some(action), _)
                 if !["list", "resume", "unpin"].contains(&action) && self.from.is_some() =>
             {
-                Err(Failure::usage(format!("backups {action} cannot be used with --from")))
+                Err(Failure::usage(format!(
+                    "backups {action} cannot be used with --from. {FROM_HINT}"
+                )))
             }
             (Some("add"), Some(file)) => self.adding.add(file, self.json, session),
             _ if self.adding.is_given() => {
@@ -139,7 +149,7 @@ impl BackupsCommand {
                 "{CLAIM}\nNothing was changed. Without a terminal, confirm with --yes"
             )));
         }
-        write_inventory(&read(&response)?, true, &mut io::stderr())?;
+        write_inventory(&read(&response)?, &mut io::stderr())?;
         session::confirm(CLAIM)
     }
 
@@ -207,7 +217,7 @@ impl BackupsCommand {
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.json {
-            write_inventory(inventory, session.output.is_terminal(), &mut session.output)?;
+            write_inventory(inventory, &mut session.output)?;
             for line in lost_write_notices(inventory, session.client.settings()) {
                 writeln!(session.output, "{line}")?;
             }
@@ -218,6 +228,13 @@ impl BackupsCommand {
             Status::Unreachable,
         )
     }
+}
+
+/// Whether `from` is a value for `backup --from`, and not a target's URL or an existing file.
+fn is_node(from: &Path) -> bool {
+    let is_node_url = |text: &str| text.starts_with("http://") || text.starts_with("https://");
+    from.to_str().is_some_and(|text| matches!(text, "leader" | "any") || is_node_url(text))
+        && !from.exists()
 }
 
 /// Prints the errors among the `(label, error)` pairs of the targets. Fails with `status` if there
@@ -261,31 +278,23 @@ fn send_to_leader(
 }
 
 /// Prints the timelines, backups and pins (named backups that retention keeps) of each target.
-/// Scripts parse these lines, so a pipe gets the words of earlier releases: `history` for timeline,
-/// `copy` for backup and `rival` for diverged. Only a terminal gets the manual's terms.
-fn write_inventory(
-    inventory: &BackupInventory,
-    is_terminal: bool,
-    output: &mut impl Write,
-) -> io::Result<()> {
-    let [timeline_word, log_word, backup_word] =
-        if is_terminal { ["timeline", "log   ", "backup"] } else { ["history", "log ", "copy"] };
+fn write_inventory(inventory: &BackupInventory, output: &mut impl Write) -> io::Result<()> {
     for target in &inventory.targets {
         writeln!(output, "target {}: {}", message(&target.label), message(&target.place))?;
         for timeline in &target.timelines {
             // The rank is `newest`, `earlier`, or `rival` for a diverged timeline.
             let (name, rank) = (message(&timeline.name), message(&timeline.rank));
-            let rank = if is_terminal && rank == "rival" { "diverged" } else { &rank };
-            writeln!(output, "\n  {timeline_word} {name} ({rank})")?;
+            let rank = if rank == "rival" { "diverged" } else { &rank };
+            writeln!(output, "\n  timeline {name} ({rank})")?;
             for span in &timeline.log {
                 let (from, to) = (time(&span.from), time(&span.to));
                 let (first, last) = (span.first_entry, span.last_entry);
-                writeln!(output, "    {log_word}  {from} to {to}, entries {first} to {last}")?;
+                writeln!(output, "    log     {from} to {to}, entries {first} to {last}")?;
             }
             for backup in &timeline.backups {
                 let figures = [backup.stored_bytes, backup.rows];
                 let facts = backup_columns(backup.taken_at.as_deref(), figures, &backup.health);
-                writeln!(output, "    {backup_word}  {facts}  {}", message(&backup.name))?;
+                writeln!(output, "    backup  {facts}  {}", message(&backup.name))?;
             }
         }
         if !target.pins.is_empty() {
@@ -294,13 +303,7 @@ fn write_inventory(
         for pin in &target.pins {
             let facts =
                 backup_columns(pin.taken_at.as_deref(), [pin.stored_bytes, pin.rows], &pin.health);
-            writeln!(
-                output,
-                "    {:1$}  {facts}  {2}",
-                "pin",
-                backup_word.len(),
-                message(&pin.name)
-            )?;
+            writeln!(output, "    pin     {facts}  {}", message(&pin.name))?;
         }
         writeln!(output)?;
     }
@@ -360,7 +363,7 @@ impl PruneCommand {
             let done = if self.dry_run { "would remove" } else { "removed" };
             let (backups, others) = (pruned.backups.len(), pruned.other_files);
             let names = pruned.backups.iter().fold(String::new(), |all, name| all + "\n  " + name);
-            Ok(Some(format!("{done}: copies {backups}, other files {others}{names}")))
+            Ok(Some(format!("{done}: backups {backups}, other files {others}{names}")))
         })
     }
 }

@@ -66,6 +66,10 @@ impl AddTargetOptions {
         self.force || self.allow_cleartext || self.url.is_given()
     }
 
+    pub(crate) fn check_keep(&self) -> Result<(), Failure> {
+        self.url.check_keep()
+    }
+
     pub(crate) fn add(
         &self,
         file: &str,

@@ -40,6 +40,17 @@ impl UrlOptions {
         !self.parameters().is_empty()
     }
 
+    /// Refuses a count, which is what `--keep` means in the command `backup`.
+    pub(crate) fn check_keep(&self) -> Result<(), Failure> {
+        if self.keep.as_ref().is_some_and(|keep| keep.parse::<u64>().is_ok()) {
+            return Err(Failure::usage(
+                "nothing was changed: keep must be a duration, such as 30d. To keep a number of \
+                 backups that you take by hand, use `quorlite backup -o app-%Y%m%d.db --keep 7`",
+            ));
+        }
+        Ok(())
+    }
+
     /// Adds the options to `source`, which must be a URL if any option is given. Without options,
     /// returns `source` unchanged, even if it is a file name.
     pub(crate) fn apply(&self, source: &str) -> Result<String, Failure> {

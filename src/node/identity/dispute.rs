@@ -198,7 +198,7 @@ impl<'a> Dispute<'a> {
     /// Explains why this node does not serve, and what to do. Returns `None` if an election will
     /// settle the matter.
     pub(super) fn explain(&self) -> Option<String> {
-        let cause = "the histories have forked, probably because a data directory was restored \
+        let cause = "the timelines have forked, probably because a data directory was restored \
                      from a disk image";
         if let Some(leader) = self.other_leader() {
             let rejoin = advice!("quorlite rejoin -H {}", self.facts.own.http_address);

@@ -85,7 +85,7 @@ fn check_rollback(writes_after_rollback: u32) {
 
     run(&cluster, &sync);
     let listed = run(&cluster, &list).stdout;
-    assert!(!listed.contains("has lost") && !listed.contains("rival"), "{listed}");
+    assert!(!listed.contains("has lost") && !listed.contains("diverged"), "{listed}");
     assert_eq!(run(&cluster, &cron).stderr, "");
     assert_eq!(database::rows(&database::open(&cluster.temp_dir().join("app.db")), ROWS).len(), 9);
     run(&cluster, &format!("{client} undo"));

@@ -91,7 +91,7 @@ impl<O: Read, D: Read> Patched<O, D> {
         io::copy(&mut old.take(replaced), &mut io::sink())
             .and_then(|_| fill(old, buffer))
             .map_err(|error| {
-                self.fail_as_mismatch(&format!("the old copy cannot be read: {error}"))
+                self.fail_as_mismatch(&format!("the old backup cannot be read: {error}"))
             })?;
         self.kept -= buffer.len() as u64;
         Ok(())
