@@ -14,7 +14,7 @@ use std::{env, fs, io};
 use flate2::Compression;
 use flate2::read::GzEncoder;
 
-/// The options, without the prefix `SQLITE_`. The manual's page on SQLite gives their reasons.
+/// The options, without the prefix `SQLITE_`. The page `compatibility` gives their reasons.
 const SQLITE_OPTIONS: &[&str] = &[
     "CORE",
     "DEFAULT_MEMSTATUS=0",

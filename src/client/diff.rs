@@ -28,7 +28,7 @@ from the archive in --from. Without --exit-code, the status is 0 even if the dat
   quorlite diff at:10:42 live
   quorlite diff old.db new.db --sql --table users
 
-More: quorlite help compare";
+More: quorlite help restore";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]

@@ -43,56 +43,33 @@ macro_rules! pages {
 /// The headings of the list of topics, each with the name of its first page.
 const SECTIONS: [(&str, &str); 4] = [
     ("Guides", "start"),
-    ("Backup and recovery", "recovery"),
-    ("Concepts", "promises"),
+    ("Backup and recovery", "backups"),
     ("Reference", "client"),
+    ("Design", "architecture"),
 ];
 
-/// Other names of pages: the title of `histories`, and the released name of `architecture`.
-const ALIASES: [(&str, &str); 2] = [("timelines", "histories"), ("internals", "architecture")];
-
 pages![
-    ("start", "Start a node, run SQL and take a first backup"),
-    ("install", "Build, package and install the service; containers"),
-    ("three-boxes", "Set up a three-node cluster with TLS, passwords and backups"),
-    ("two-boxes", "Manual failover with two nodes: takeover and rejoin"),
+    ("start", "Install, start a node, run SQL and take a first backup"),
+    ("cluster", "Set up two or three nodes; failover, consistency, membership"),
     ("users", "Add users, passwords and tokens; TLS and certificates"),
-    ("applications", "Connect from Python, JavaScript or Rust; what to retry"),
-    ("recipes", "Shell scripts: job queue, cron job, migration, sensor logging"),
-    ("moving", "Migrate from rqlite, a SQLite file, Litestream or libSQL"),
+    ("applications", "Connect a program: libraries, retries and transactions"),
     ("monitoring", "Health checks, doctor, Prometheus metrics, alerts and logs"),
     ("operations", "Disk space, blocked writes, slow queries, memory, corruption"),
     ("upgrading", "Upgrade a node or a cluster to a new release"),
-    ("recovery", "Overview: how backups work, and which command to use when"),
-    ("backups", "Back up and restore by hand: files, cron, HTTP, SQL dumps"),
-    ("targets", "Scheduled backups to a directory or S3, and their retention"),
-    ("offsite", "Encrypt and verify backups; several or append-only targets"),
-    ("protect", "Back up any SQLite file, without a server; check a fleet"),
-    ("deltas", "Incremental backups for slow links; resume a download"),
-    ("archive", "Point-in-time recovery: query or restore an earlier state"),
+    ("backups", "Take, schedule, encrypt and verify backups; S3; retention"),
+    ("restore", "Restore a backup, a point in time or a table; time travel"),
     ("revert", "Revert a wrong DELETE, UPDATE or DROP, keeping later writes"),
-    ("compare", "Compare backups, restore one table, undo a restore"),
-    ("rescue", "Disaster recovery: total loss, lost data, stolen machines"),
-    ("promises", "What Quorlite guarantees, and the limits of each guarantee"),
-    ("cluster", "Replication, failover, read consistency; add or replace nodes"),
-    ("transactions", "Isolation, timeouts, schema migrations and tested ORMs"),
-    ("histories", "Timelines: which backup is the newest after a divergence"),
-    ("architecture", "Components and threads; how writes, backups and restores work"),
-    ("client", "The client: commands, exit statuses, CSV import, locks, shell"),
+    ("disaster", "Recover from a total loss, a lost quorum or a stolen machine"),
+    ("protect", "Back up any SQLite file, without a server; check a fleet"),
+    ("client", "The client: exit statuses, import, locks, mirrors, recipes"),
     ("console", "The web console: monitor, query and restore in a browser"),
-    ("api", "HTTP endpoints, parameters, error codes and permissions"),
+    ("api", "HTTP endpoints, parameters and errors; change data capture"),
     ("python", "The Python package: sqlite3, asyncio, SQLAlchemy and Django"),
-    ("flags", "All flags of the server, by topic"),
-    ("settings", "Cluster settings, reloading files and the audit log"),
-    ("discovery", "Find nodes through the LAN, DNS, Consul or etcd"),
-    ("cdc", "Change data capture: send changed rows to an endpoint"),
-    ("extensions", "Load SQLite extensions"),
-    ("sqlite", "Differences from plain SQLite"),
-    ("rqlite", "Differences from rqlite"),
+    ("flags", "Cluster settings, extensions and all flags of the server"),
+    ("compatibility", "Differences from SQLite and rqlite; move your data in"),
     ("performance", "Measured speed, memory and disk wear, with their methods"),
-    ("formats", "The files that Quorlite stores, and their versions"),
-    ("glossary", "Terms, and other words in option names and JSON"),
-    ("releases", "Release notes: what each version offers"),
+    ("releases", "Release notes: gains and upgrade steps of each version"),
+    ("architecture", "Guarantees, components, stored files and terms"),
     ("contributing", "Build, test and release Quorlite; where to add a feature"),
 ];
 
@@ -108,7 +85,6 @@ pub(crate) fn text(name: &str) -> Option<String> {
 }
 
 fn position(name: &str) -> Option<usize> {
-    let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, page)| page);
     PACKED_PAGES.iter().position(|page| page.name == name)
 }
 
@@ -120,7 +96,7 @@ pub fn topics() -> String {
         if let Some((heading, _)) = SECTIONS.iter().find(|(_, first)| first == name) {
             writeln!(text, " {heading}").expect("writing to a String cannot fail");
         }
-        writeln!(text, "  {name:<12} {about}").expect("writing to a String cannot fail");
+        writeln!(text, "  {name:<13} {about}").expect("writing to a String cannot fail");
     }
     text
 }
@@ -138,20 +114,7 @@ mod tests {
             assert!(page.text.starts_with("# "), "{} begins with its title", page.name);
             assert!(topics().contains(page.about), "{} is in the list", page.name);
         }
-        assert_eq!(find("timelines").map(|page| page.name), Some("histories"));
         assert!(find("nonsense").is_none(), "no page answers to every name");
         assert!(SECTIONS.iter().all(|(heading, _)| topics().contains(&format!(" {heading}\n"))));
-    }
-
-    #[test]
-    fn every_released_name_finds_a_page() {
-        let released = "api applications archive backups cdc client cluster compare console deltas \
-            discovery extensions flags formats glossary histories install internals \
-            moving offsite operations performance promises python recipes rescue \
-            revert rqlite settings sqlite start targets three-boxes transactions \
-            two-boxes upgrading users";
-        for name in released.split(' ') {
-            assert!(text(name).is_some(), "{name}");
-        }
     }
 }

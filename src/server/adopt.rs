@@ -60,7 +60,7 @@ const PEERS: &str = "raft/peers.json";
 /// The temporary directory in which the copy is made.
 const TEMP_DIR: &str = "adopting";
 
-const USAGE: &str = "Usage: quorlited adopt DIR (quorlited help moving explains it)\n";
+const USAGE: &str = "Usage: quorlited adopt DIR (quorlited help compatibility explains it)\n";
 
 /// The exit status if rqlite's log or another node may hold writes that are not in the copy.
 const MAYBE_INCOMPLETE: u8 = 3;
@@ -72,7 +72,7 @@ pub(super) enum AdoptError {
         "{0} holds rqlite's data, and a node started here would be empty. If this was the only \
          node or the leader, stop rqlited and run: {adopt}. Otherwise give this node \
          an empty directory, and let it join or restore a backup of the running rqlite. See: \
-         quorlited help moving",
+         quorlited help compatibility",
         adopt = advice!("quorlited adopt {}", .0.display())
     )]
     NotAdopted(PathBuf),
@@ -93,7 +93,7 @@ pub(super) enum AdoptError {
     Running(PathBuf),
     #[error(
         "{0} has no {DATABASE}: this rqlite keeps its database in memory or elsewhere. Take a \
-         backup of the running rqlite, and restore that. See: quorlited help moving"
+         backup of the running rqlite, and restore that. See: quorlited help compatibility"
     )]
     NoDatabase(PathBuf),
     #[error(
@@ -131,7 +131,7 @@ pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
         if log.is_some() {
             log::warn!(
                 "{} also holds rqlite's files, which this node neither reads nor updates. See: \
-                 quorlited help moving",
+                 quorlited help compatibility",
                 directory.display()
             );
         }

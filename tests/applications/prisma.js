@@ -8,7 +8,7 @@ import { connect, fails, LOST, rivalWrites, stored, TIMED_OUT, withTable } from 
 // Prisma's own default of five seconds would fail on a slow machine.
 const PATIENT = { maxWait: 600_000, timeout: 600_000 };
 
-// The manual's page on transactions has this code, without the types.
+// The manual's page on applications has this code, without the types.
 /** @type {Record<string, number>} */
 const CODES = { UNIQUE: 2067, "FOREIGN KEY": 787, "NOT NULL": 1299 };
 /** @type {(target: any) => any} */

@@ -2,8 +2,8 @@
 //! `manual` replay those blocks.
 //!
 //! Other guides have their own tests: `tests/cluster/three_hosts.rs` runs the guide to a three-node
-//! cluster, `tests/server/moving.rs` runs "Moving in", and `tests/applications/test_python.py` runs
-//! the programs of "Applications".
+//! cluster, `tests/server/moving.rs` runs "Compatibility", and `tests/applications/test_python.py`
+//! runs the programs of "Applications".
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -47,7 +47,8 @@ pub(crate) fn start_as(server: &mut Server, typed: &str) {
 
 #[test]
 fn the_first_command_starts_a_node() {
-    let [typed] = blocks("start", "sh")[..] else { panic!("a block is not tested") };
+    let typed = blocks("start", "sh").into_iter().find(|block| block.starts_with("quorlited "));
+    let typed = typed.expect("the page starts a node");
     start_as(&mut Options::default().build(), typed);
 }
 
@@ -83,7 +84,7 @@ impl Incident {
         succeed(&server, "QUORLITE_CALLER=me quorlite execute 'INSERT INTO t VALUES (9, ?)' later");
         succeed(&server, "quorlite backups now");
         // `tests/cluster/three_hosts.rs` runs the later blocks, which describe a total loss.
-        let first = blocks("rescue", "sh")[0];
+        let first = blocks("disaster", "sh")[0];
         let first = first.replace("/etc/quorlite/backup.json", &config);
         assert!(succeed(&server, &first).contains("DELETE FROM t"), "the statement is found");
         Self { server, export: first.lines().next().unwrap().to_owned(), moment }
@@ -94,7 +95,7 @@ impl Incident {
         serde_json::from_str::<Value>(history.lines().next().unwrap()).unwrap()["entry"].to_string()
     }
 
-    /// Runs a command of the page `rescue`, with values for its placeholders.
+    /// Runs a command of the page `disaster`, with values for its placeholders.
     fn run_fix(&self, command: &str, entry: &str) -> String {
         let typed = command.replace("10:42", &self.moment).replace("ENTRY", entry);
         let typed = typed.replace("FILE", "good.db").replace("NAME", "t");
@@ -181,7 +182,7 @@ fn lose_one_of_two(command: &str) {
 
 #[test]
 fn each_incident_is_fixed_by_its_command() {
-    let page = quorlite::manual::find("rescue").unwrap().text;
+    let page = quorlite::manual::find("disaster").unwrap().text;
     let tables = page.split("\n\n").filter(|part| part.starts_with("| What happened"));
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
     assert!(rows.len() > 10, "the tables are read: {rows:?}");

@@ -7,11 +7,13 @@
 //!
 //! These are quick tests.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorlite::manual::{PAGES, find};
+use regex_lite::Regex;
 
 use crate::client::program::quorlite_alone;
 use crate::support::programs::client_program;
@@ -62,7 +64,7 @@ fn both_programs_list_and_print_every_page() {
     assert_eq!((code, err.as_str()), (Some(0), ""));
     assert!(server_help.contains("\n  -http-addr "), "the flags are there: {server_help}");
     for page in PAGES {
-        let listed = format!("\n  {:<12} {}\n", page.name, page.about);
+        let listed = format!("\n  {:<13} {}\n", page.name, page.about);
         assert!(
             client_help.contains(&listed) && server_help.contains(&listed),
             "{listed} is listed"
@@ -103,6 +105,29 @@ fn links_lead_to_files_and_every_page_is_in_the_readme() {
     let unlinked: Vec<_> =
         files().into_iter().skip(1).filter(|file| !linked.contains(file)).collect();
     assert!(unlinked.is_empty(), "README.md does not name {unlinked:?}");
+}
+
+#[test]
+fn each_mention_of_help_names_a_page_or_a_command() {
+    // A string literal may continue on the next line, and so may a comment.
+    let gap = r"(?:\s|\\\n|//[/!]?|#)+";
+    let mention = Regex::new(&format!(r"(?:quorlited?{gap}help|`help){gap}([a-z][a-z0-9-]*)"));
+    let (mention, mut topics) = (mention.unwrap(), BTreeMap::new());
+    let mut paths = Vec::from(["README.md", "src", "scripts"].map(|name| root().join(name)));
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if let Ok(text) = fs::read_to_string(&path) {
+            let names = mention.captures_iter(&text).map(|found| found[1].to_owned());
+            topics.extend(names.map(|name| (name, path.clone())));
+        }
+    }
+    // The help text says "quorlite help lists its pages".
+    topics.remove("lists");
+    assert!(topics.contains_key("cluster") && topics.contains_key("sqlite3"), "{topics:?}");
+    let home = tempfile::tempdir().unwrap();
+    topics.retain(|name, _| quorlite_alone(home.path(), &["help", name]).run().status != Some(0));
+    assert!(topics.is_empty(), "these are neither pages nor commands: {topics:#?}");
 }
 
 #[test]

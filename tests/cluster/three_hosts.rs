@@ -1,4 +1,4 @@
-//! Runs the commands of the manual pages `three-boxes` and `rescue` exactly as printed, on three
+//! Runs the commands of the manual pages `cluster` and `disaster` exactly as printed, on three
 //! simulated hosts.
 //!
 //! Each host is a network namespace with a Debian-style `/etc/hosts` and its own `/etc`, `/var/lib`
@@ -156,7 +156,7 @@ impl SimulatedHosts {
 
     /// Like [`Self::step`], but only on the hosts 1 to `last`.
     fn step_on(&mut self, step: usize, last: usize) -> String {
-        let page = quorlite::manual::find("three-boxes").unwrap().text;
+        let page = quorlite::manual::find("cluster").unwrap().text;
         let text = page.split("\n## ").find(|part| part.starts_with(&format!("{step}. "))).unwrap();
         let lines = text.split("```sh\n").nth(1).unwrap().lines().take_while(|line| *line != "```");
         let mut printed = String::new();
@@ -196,7 +196,7 @@ fn the_walk_through_works_as_printed() {
     let find_exposed_files = "find /var/lib/quorlite ! -user quorlite -o -perm /077";
     assert_eq!(hosts.try_run(2, find_exposed_files), (true, String::new()));
     let crontab =
-        quorlite::manual::find("recipes").unwrap().text.split("0 3 * * * ").nth(1).unwrap();
+        quorlite::manual::find("client").unwrap().text.split("0 3 * * * ").nth(1).unwrap();
     let job = crontab.lines().next().unwrap().replace("nightly-job", "echo ran");
     eventually("the job runs on one host", TIMEOUT, || {
         ((1..=3).map(|number| hosts.try_run(number, &job).1).collect::<String>() == "ran\n")
@@ -221,7 +221,7 @@ fn the_walk_through_works_as_printed() {
 #[ignore = "long: scripts/check --all runs it"]
 fn the_procedure_for_a_total_loss_works_as_printed() {
     let [_, check, create, restore, verify, resume, add, confirm, _rekey, _join] =
-        blocks("rescue", "sh")[..]
+        blocks("disaster", "sh")[..]
     else {
         panic!("a block is not tested")
     };
@@ -268,8 +268,8 @@ fn a_running_node_follows_a_change_of_its_ip_address() {
 #[ignore = "long: scripts/check --all runs it"]
 fn the_commands_of_the_cluster_page_form_a_cluster() {
     let Some(mut hosts) = SimulatedHosts::new() else { return };
-    let page = quorlite::manual::find("cluster").unwrap().text;
-    let block = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+    let block = blocks("cluster", "sh").into_iter().find(|block| block.starts_with("JOIN="));
+    let block = block.expect("the page starts the nodes with flags");
     let (variables, commands) = block.split_once("db1$ ").unwrap();
     for (number, line) in (1..=3).zip(commands.lines()) {
         let command_line = line.trim_start_matches(&format!("db{number}$ "));

@@ -339,7 +339,8 @@ fn the_commands_of_the_guide_migrate_the_data() {
         let litestream = r#"litestream() { [ "$1 $2" = "restore -o" ] && cp app.db "$3"; }"#;
         succeed(&new, &format!("{litestream}\n{}", typed.replace("new-host", &to)));
     };
-    let [backup, adopt, settle, back, file, replica, dump] = blocks("moving", "sh")[..] else {
+    let [backup, adopt, settle, back, file, replica, dump] = blocks("compatibility", "sh")[..]
+    else {
         panic!("a block is not tested");
     };
     old.execute(&["CREATE TABLE t(v)", "INSERT INTO t VALUES (1), (2)"]);

@@ -22,7 +22,7 @@ fn old_releases(path: &str, text: &str) -> Vec<Finding> {
             || PHRASES.iter().any(|phrase| line.to_lowercase().contains(phrase))
     };
     let lines = text.lines().enumerate().filter(|(_, line)| is_old(line));
-    lines.map(|(number, _)| (number + 1, "older releases go to upgrading.md".to_owned())).collect()
+    lines.map(|(number, _)| (number + 1, "older releases go to releases.md".to_owned())).collect()
 }
 
 #[test]

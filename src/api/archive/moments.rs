@@ -2,6 +2,10 @@
 //!
 //! This module parses the requested point in time (`Moment`), decides whether this node or the
 //! leader serves the request, and runs queries on the state that `source` opens.
+//!
+//! With `level=none`, or `noleader` for a backup, a node answers by itself only if it has the
+//! requested state and, for a time, also a later entry. A lagging node therefore never returns the
+//! wrong state.
 
 use std::time::Instant;
 

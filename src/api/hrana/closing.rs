@@ -22,7 +22,7 @@ use crate::node::Session;
 
 const ROLLED_BACK: &str = "the client closes its session with this request, inside a transaction, \
                            so all of that transaction was rolled back: send COMMIT first; for \
-                           MikroORM, see `quorlite help transactions`";
+                           MikroORM, see `quorlite help applications`";
 
 const LOST_TRANSACTION: &str = "the client closes its session with this request, so the transaction \
                                 would be lost before any statement could use it: use the client's \

@@ -18,6 +18,19 @@
 //! | `forwarded` | rolls back the transactions that a stopping node has forwarded |
 //! | `encode` | encodes response bodies |
 //! | `cursor` | streams the response of a cursor |
+//!
+//! # Extensions of the protocol
+//!
+//! * The header `X-QUORLITE-FOREIGN-KEYS` also declares that the session lasts as long as the
+//!   client's connection. `last_insert_rowid()` and `changes()` then start at 0, and a closing
+//!   request may leave state unused. `"short_lived": true` in the first request withdraws that
+//!   declaration, and `last_row_id` sets another initial row id.
+//! * In place of `stmt`, a batch step may have `inserts`: a text of many INSERTs, which run until
+//!   one fails. The error then reports in `inserts_done` how many have succeeded.
+//! * In a result, `untyped` lists the positions of table columns that have no declared type.
+//! * If text values contain U+FFFD, `stored_texts` lists their stored bytes as `[INDEX,"BASE64"]`.
+//!   The index counts all values of the result from 0, or in a cursor those of the row.
+//! * `tickets` describes how a client learns the outcome of a batch.
 
 mod baton;
 mod closing;

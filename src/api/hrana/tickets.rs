@@ -17,6 +17,10 @@
 //! * In the ticket's own term, the leader responds only after the writer thread has finished with
 //!   the batch, and after a later entry has committed.
 //! * The body of such a batch has no `requests` field, so a release without tickets refuses it.
+//!
+//! A body with `"wants_ticket":true` requests a ticket. A body with `baton`, `ticket` and `batch`
+//! uses it, and one with `"requests":[]` and `outcome_of` asks for its outcome, which is
+//! `committed`, `not_committed`, or `unknown` if the log no longer has the entries.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};

@@ -5,6 +5,10 @@
 //! there is no call with which a member would serve them. Existing records of the cluster state are
 //! never overwritten, because an old file must not undo an operator's command. If such a record
 //! differs from the host's version, the import adds everything else and then reports an error.
+//!
+//! If only another voter has a flag, the host's default is imported, except that change data
+//! capture is never turned off. Users and targets that exist only on another node stay there. If
+//! the host's file has no user `*`, that user is removed, so that all nodes require a login.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -4,6 +4,9 @@
 //! The `quorlite` client generates and hashes passwords and tokens itself, so that no secret
 //! crosses the network and the client has the secret even if the response is lost. Other callers
 //! may send a password, or receive a random one.
+//!
+//! In place of a secret, a request may have its `hash`: a bcrypt hash for a password, `$sha256$`
+//! and 64 hex digits for a random password, or only those digits for a token.
 
 use serde_json::{Map, Value, json};
 

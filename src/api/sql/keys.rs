@@ -4,6 +4,11 @@
 //!
 //! rqlite would ignore the header and run the write again, so clients can use the paths under
 //! `/db/once/`, which it does not know. Every request with the header is moved to such a path.
+//!
+//! A key is kept for 24 hours, and after that while it is in the newest 1,000 of a million slots.
+//! It uses one slot for each 256 bytes of results, which may have up to 1 MiB. Backups include the
+//! keys. A revert and the restore of single tables leave them unchanged, so that a late retry
+//! cannot repeat the mistake.
 
 use std::sync::{Arc, Mutex};
 

@@ -6,6 +6,10 @@
 //! follower forwards each run, and the leader does not wait for a change itself, so the wait
 //! survives a change of leader. Between two runs, a request holds only its thread and its
 //! statements.
+//!
+//! The tag is a digest of the result, so a change that is reversed immediately may be missed. Under
+//! a heavy write load, waiting queries are throttled to about a tenth of one core in total, and at
+//! most two thirds of a node's connections may wait.
 
 use std::io::{self, Cursor};
 use std::time::{Duration, Instant};

@@ -43,7 +43,7 @@ const MEMBERS_ROUTE: &str = "db/history?leader&";
 /// Help text below the options.
 const DETAILS: &str = "\
 By default, the nodes keep up to a week of history. Older entries are read from an archive. Pass an
-entry number to revert, or to the --before option of query or restore. See: quorlite help archive
+entry number to revert, or to the --before option of query or restore. See: quorlite help restore
 
 Example: quorlite history --table users --since 1h";
 

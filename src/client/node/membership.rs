@@ -35,7 +35,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The polling interval while waiting for a takeover or rejoin.
 const RECOVERY_POLL_EVERY: Duration = Duration::from_millis(200);
 
-const RECOVERY_HELP: &str = "Acts only on the node given with -H. See quorlite help two-boxes.";
+const RECOVERY_HELP: &str = "Acts only on the node given with -H. See quorlite help cluster.";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct RemoveCommand {

@@ -153,7 +153,7 @@ fn quorum_warning(nodes: &[Member]) -> Option<String> {
     (nodes.len() > 1 && up <= needed).then(|| {
         format!(
             "warning: this cluster {state} (voters: {total}, reachable: {up}, needed: {needed}); see \
-             quorlite help two-boxes"
+             quorlite help cluster"
         )
     })
 }

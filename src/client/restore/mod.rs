@@ -81,7 +81,7 @@ nothing. Most rows of a large dump are checked only by the server.
 restore asks for confirmation only if standard input is a terminal and FILE is not -.
 
 --at and --before restore a point in time instead of FILE. Without them, --from restores the end of
-the archived log at that target. See: quorlite help archive
+the archived log at that target. See: quorlite help restore
 
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
 

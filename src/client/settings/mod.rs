@@ -29,8 +29,8 @@ const DRY_RUN: &str = "a dry run: nothing was changed";
 
 const DETAILS: &str = "\
 A change applies to all members without a restart, and overrides their flags. import copies the
-users, backup targets and flags of the node you connect to into the cluster's settings. The settings
-page of the manual has the details.
+users, backup targets and flags of the node you connect to into the cluster's settings. For the list
+of settings, see: quorlite help flags
 
   quorlite settings
   quorlite settings set recursive-triggers true

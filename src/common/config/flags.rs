@@ -105,7 +105,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
     FlagGroup {
         title: "SQL",
-        page: Some("sqlite"),
+        page: Some("compatibility"),
         flags: &[
             Flag("fk", Switch(false), "Enforce foreign keys"),
             Flag(
@@ -179,7 +179,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
     FlagGroup {
         title: "Discovery",
-        page: Some("discovery"),
+        page: Some("cluster"),
         flags: &[
             Flag(
                 "disco-mode",
@@ -226,7 +226,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
     FlagGroup {
         title: "Backups",
-        page: Some("targets"),
+        page: Some("backups"),
         flags: &[
             Flag(
                 "auto-backup",
@@ -263,7 +263,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
     FlagGroup {
         title: "Change data capture",
-        page: Some("cdc"),
+        page: Some("api"),
         flags: &[
             Flag(
                 "cdc-config",
@@ -279,7 +279,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
     FlagGroup {
         title: "Extensions",
-        page: Some("extensions"),
+        page: Some("flags"),
         flags: &[Flag(
             "extensions-path",
             Text(""),
@@ -511,7 +511,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
     },
     FlagGroup {
         title: "Accepted for compatibility with rqlite",
-        page: Some("rqlite"),
+        page: Some("compatibility"),
         flags: &[
             Flag("raft-leader-lease-timeout", Span("0s"), "Duration of the leader's lease"),
             Flag("raft-commit-timeout", Span("50ms"), "Time before a commit is announced"),

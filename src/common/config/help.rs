@@ -24,7 +24,7 @@ Commands:
   join     Set up DIR as another node of that cluster. TOKEN is the join token, a file that
            contains it, or - to read it from standard input.
   rekey    Replace the certificates, join token and passwords of the members listed in -keep, and
-           remove all other members. Use it after a machine is stolen: see quorlited help rescue.
+           remove all other members. Use it after a machine is stolen: see quorlited help disaster.
   log      Print a node's Raft log.
   forget   Move a stopped node's data aside, so that a node that cannot start can rejoin.
   rescue   Copy all of a stopped node's data, including unacknowledged writes, to the new SQLite
@@ -112,10 +112,11 @@ mod tests {
     #[test]
     fn the_page_of_flags_is_made_from_the_table() {
         let stored = manual::find("flags").unwrap().text;
-        let mut page = stored.split("\n## ").next().unwrap().to_owned();
+        let mut page = stored.split("\n### ").next().unwrap().to_owned();
         for topic in FLAG_GROUPS {
-            page += &format!("\n## {}\n\n", topic.title);
-            page.extend(topic.page.map(|name| format!("See [{name}]({name}.md).\n\n")));
+            page += &format!("\n### {}\n\n", topic.title);
+            let other_page = topic.page.filter(|name| *name != "flags");
+            page.extend(other_page.map(|name| format!("See [{name}]({name}.md).\n\n")));
             page.extend(topic.flags.iter().map(item));
         }
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
@@ -123,6 +124,13 @@ mod tests {
             std::fs::write(path, page).unwrap();
         } else {
             assert!(page == stored, "flags.md is out of date: run this test with UPDATE_GOLDEN=1");
+        }
+    }
+
+    #[test]
+    fn each_group_of_flags_refers_to_a_page() {
+        for name in FLAG_GROUPS.iter().filter_map(|topic| topic.page) {
+            assert!(manual::find(name).is_some(), "{name} is no page");
         }
     }
 

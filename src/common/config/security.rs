@@ -102,7 +102,7 @@ pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> V
 fn unprotected(address: &Address, flag: &str) -> String {
     format!(
         "ANYBODY who reaches {address} can read and change all data without a password: set \
-         {flag}, or see quorlited help three-boxes"
+         {flag}, or see quorlited help cluster"
     )
 }
 

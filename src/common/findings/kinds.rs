@@ -1,8 +1,8 @@
 //! The table of all kinds of findings (the problems that `quorlite doctor` lists), and of the
 //! probes that each kind fails.
 //!
-//! The manual's page `monitoring` has the same rows, each with its meaning. Scripts rely on the
-//! probes, so the row of a released kind must stay. A kind that fails no probe is a *note*.
+//! The manual's page `monitoring` has the same rows. Scripts rely on the probes, so the row of a
+//! released kind must stay. A kind that fails no probe is a *note*.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -102,7 +102,7 @@ kinds! {
     KeptForMinutes = "kept-for-minutes", "kept for minutes", Warn, [Doctor], Accept;
     Shrunk = "shrunk", "warning", Warn, [Doctor], Accept;
     NotEncrypted = "not-encrypted", "warning", Warn, [Doctor], Accept;
-    FormerCluster = "former-cluster", "older copies", Neutral, [], Accept;
+    FormerCluster = "former-cluster", "older backups", Neutral, [], Accept;
     KeptVersions = "kept-versions", "old versions", Neutral, [], Accept;
     ColdStorage = "cold-storage", "cold storage", Neutral, [], Accept;
     SeparateDisks = "separate-disks", "separate disks", Neutral, [], Accept;

@@ -16,6 +16,11 @@
 //! | `tls_only` | the record that keeps secrets off unencrypted links |
 //! | `audit` | descriptions of changes for the server's log |
 //! | `routes`, `calls` | the JSON of the HTTP routes and of the calls between members |
+//!
+//! A node makes a checkpoint before it uses a changed setting, so that it keeps the setting without
+//! a leader, or if its log is damaged. The archive receives an empty entry in place of each change,
+//! so that it holds no secrets and cannot bring back a lost lock. The state has at most 256 KiB,
+//! which is enough for about 700 locks.
 
 mod audit;
 pub(crate) mod calls;

@@ -8,7 +8,7 @@
 //! | `open_writer`, `open_in_memory` | run writes on a standalone file or in memory |
 //!
 //! Connections are configured once, before any user SQL runs. A setting differs from SQLite's
-//! default only for a reason that is documented in the manual's page on SQLite.
+//! default only for a reason that is documented in the manual's page `compatibility`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -473,7 +473,7 @@ mod tests {
         let options: Vec<&str> = list.split('"').skip(1).step_by(2).collect();
         assert!(options.contains(&"ENABLE_FTS5"), "{options:?}");
         for option in options {
-            let page = include_str!("../../manual/sqlite.md");
+            let page = include_str!("../../manual/compatibility.md");
             assert!(page.contains(&format!("`{option}`")), "{option}");
         }
     }

@@ -1,8 +1,12 @@
 //! The policy for each SQLite pragma in user SQL, and a parser for PRAGMA statements.
 //!
 //! Clients share connections, and the server depends on settings such as the journal mode, so not
-//! every pragma can be allowed. The authorizer enforces the policies in this table. The manual's
-//! page on SQLite explains the reasons.
+//! every pragma can be allowed. The authorizer enforces the policies in this table.
+//!
+//! Crash recovery depends on the journal mode, the sync level and the checkpoints. `max_page_count`
+//! protects the server's disk, and an exclusive lock would block other reads. Pragmas that tune
+//! memory and locks are ignored instead of refused, because many libraries set them when they
+//! connect.
 
 use super::lexer::{Token, non_blank};
 
@@ -241,7 +245,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_each_ignored_or_forbidden_pragma() {
-        let page = include_str!("../../manual/sqlite.md");
+        let page = include_str!("../../manual/compatibility.md");
         for (name, _) in PRAGMAS
             .iter()
             .filter(|(_, policy)| matches!(policy, PragmaPolicy::Ignored | PragmaPolicy::Forbidden))

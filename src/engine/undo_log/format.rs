@@ -10,6 +10,9 @@
 //!
 //! Numbers are little-endian, and checksums are CRC-32C. The *chain* is the running checksum over
 //! all page changes (see `engine::write::changes`).
+//!
+//! The trailer has the magic `QLTUNDO1`, the segment's first and last state, offsets and a
+//! checksum.
 
 use std::io;
 use std::ops::Range;

@@ -15,6 +15,11 @@
 //!
 //! Any other code that needs the files or the checkpoint record must first call
 //! `finish_write_back`.
+//!
+//! The cache is flushed after a pause of one second, or every 30 seconds. To spare flash memory,
+//! small flushes happen at most 8 times in a row, and then once an hour or after a pause of a
+//! minute. On a slow device, checkpoints, backups and scrubs give way to the log's syncs, and
+//! writes are slowed gradually so that they do not stall when the cache is full.
 
 mod flushing;
 mod pace;

@@ -4,6 +4,9 @@
 //! It comes from the flag `-cdc-config`, or from the cluster setting of that name. The setting can
 //! be changed through the API, so it may not run commands, use standard output or read files on a
 //! host.
+//!
+//! The setting therefore accepts only `ca_cert` in `tls`, which holds the certificates themselves.
+//! The user, path and query of the endpoint's URL count as secrets.
 
 use std::cell::Cell;
 use std::io;

@@ -13,6 +13,10 @@
 //! | `endpoint` | sending a batch by HTTP, to standard output, or to a command |
 //! | `peers` | asking other nodes for the confirmed position and for missing events |
 //! | `service` | starting and stopping the `cdc` thread as the setting changes |
+//!
+//! If the events of an entry exceed 256 KiB, they are split into groups, in which `part` counts
+//! from 0 and `more` is false in the last. An event of over 8 MiB has an `error` instead of its
+//! values. The outbox uses at most half of the node's spare disk space.
 
 mod config;
 mod delivery;

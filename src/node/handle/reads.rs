@@ -48,7 +48,7 @@ const NOT_RECEIVED: &str =
     "this node does not have its cluster's data yet; try again when /readyz says that it is ready";
 
 const NOT_APPLIED: &str = "this node has its data only in its log, and cannot apply that without a \
-                           leader: start the other nodes, or see `quorlite help rescue`";
+                           leader: start the other nodes, or see `quorlite help disaster`";
 
 const LEADER_IS_FULL: &str = "the leader's disk is too full to apply writes that were already \
     acknowledged: free some space there, or start a node that has enough. To accept older data, \

@@ -104,7 +104,7 @@ def parse(text: str) -> Address:
         raise cannot_open("an address begins with http://, https:// or unix:")
     raise cannot_open(
         "unable to open database file: quorlite needs an address such as http://localhost:4001 "
-        "or unix:/PATH, not a file name. To move a file in, see: quorlite help moving"
+        "or unix:/PATH, not a file name. To move a file in, see: quorlite help compatibility"
     )
 
 

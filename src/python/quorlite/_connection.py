@@ -32,7 +32,7 @@ Location = Union[str, bytes, os.PathLike[str], os.PathLike[bytes]]
 _FACTORY_PLACE = 4
 
 _NO_CALLBACKS = "the server runs the SQL, and cannot call Python"
-_NO_EXTENSIONS = "the server loads extensions; see: quorlite help extensions"
+_NO_EXTENSIONS = "the server loads extensions; see: quorlite help flags"
 
 
 def connect(database: Location | None = None, *arguments: Any, **keywords: Any) -> Connection:
@@ -241,7 +241,7 @@ class Connection(_Base):
         if isinstance(target, Connection):
             raise sqlite3.NotSupportedError(
                 "the target must be a file name or a connection of sqlite3. To replace a "
-                "cluster's database, see: quorlite help backups"
+                "cluster's database, see: quorlite help restore"
             )
         with ExitStack() as stack:
             with self._usable().turn():
@@ -302,7 +302,7 @@ class Connection(_Base):
     enable_load_extension = _unsupported("enable_load_extension", _NO_EXTENSIONS)
     load_extension = _unsupported("load_extension", _NO_EXTENSIONS)
     blobopen = _unsupported("blobopen", "read with substr(), and write with UPDATE")
-    deserialize = _unsupported("deserialize", "to load a file, see: quorlite help backups")
+    deserialize = _unsupported("deserialize", "to load a file, see: quorlite help restore")
     getconfig = _unsupported("getconfig", "use a pragma")
     setconfig = _unsupported("setconfig", "use a pragma")
     __call__ = _unsupported("__call__", "to compile a statement, run it with EXPLAIN")

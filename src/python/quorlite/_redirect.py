@@ -71,8 +71,8 @@ def _reserve(path: str) -> None:
     if files := [path, *files] if start == _SQLITE_MAGIC else files:
         raise cannot_open(
             f"cannot redirect {path}, because other drivers could still write to the local "
-            "database. Load it into the cluster (see: quorlite help moving), and then move away "
-            f"{' and '.join(files)}"
+            "database. Load it into the cluster (see: quorlite help compatibility), and then "
+            f"move away {' and '.join(files)}"
         )
     if len(start) >= _PLACEHOLDER_BYTES_MIN:
         return

@@ -19,7 +19,7 @@ use crate::recovery::backends::{BackupDisk, is_on_data_disk};
 use crate::replication::storage::copies;
 
 const OTHER_DISK_FIX: &str =
-    "mount another disk there, or replace this target: quorlite help targets";
+    "mount another disk there, or replace this target: quorlite help backups";
 
 const SAME_DISK_FIX: &str = "mount another disk there. To keep the backups on this disk, repeat the \
     target's URL with same_disk=true: quorlite backups add URL";
@@ -111,8 +111,8 @@ impl BackupRunner {
     fn check_folder_sync(&self) {
         let kind = FindingKind::FolderNotSynced;
         // The text of release 0.6.0, which keeps the id stable.
-        let essence = "its file system cannot sync folders: after a power cut the newest copy may \
-                       be missing there, and a deleted one may reappear";
+        let essence = "its file system cannot sync folders: after a power cut the newest backup \
+                       may be missing there, and a deleted one may reappear";
         let finding = self.target_dir().and_then(|dir| {
             if copies::is_in_memory(&dir) {
                 let text = format!("{} is {}", dir.display(), copies::IN_MEMORY);

@@ -136,7 +136,7 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
         }
         FindingKind::ColdStorage => {
             "choose a storage_class that can be read at once, such as GLACIER_IR: quorlite help \
-             targets"
+             backups"
         }
         FindingKind::NotProven => "fix the cause; until then: quorlite verify --from FILE",
         // The daily check would report files that were deleted by hand as lost.

@@ -44,7 +44,7 @@ Usage: quorlited init [-new-token] [flags] DIR
        quorlited rekey -keep ID,ID... [-off ID,ID...] DIR
 Flags come first. TOKEN is the join token that init prints, a file that contains it, or - to read it
 from standard input.
-quorlited help three-boxes explains init and join, and quorlited help rescue explains rekey.
+quorlited help cluster explains init and join, and quorlited help disaster explains rekey.
 ";
 
 /// Flags that are rejected, because they would undo the setup or keep other hosts from joining.

@@ -62,7 +62,7 @@ fn advise(setup: &SetupDir, cluster: &Cluster) -> Option<String> {
     let advice = format!(
         "the node at {} has different keys. If this node missed quorlited rekey, print the new \
          token there with quorlited init DIR, and run here: quorlited join TOKEN DIR. If that node \
-         has lost its data, see quorlite help two-boxes",
+         has lost its data, see quorlite help cluster",
         other.http_address
     );
     log::error!("{advice}");

@@ -4,6 +4,9 @@
 //! New keys are first staged in a single file, and are installed only while no node is running. A
 //! kill therefore never leaves a node with a mixture of old and new keys, and no connection that
 //! was authenticated with the old keys reaches a process that has the new ones.
+//!
+//! The staged file is `setup/keys.next`. `setup/retired` has the SHA-256 of each CA that was
+//! replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

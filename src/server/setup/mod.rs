@@ -176,7 +176,7 @@ impl SetupDir {
                 "# Options of quorlite for the node on this box. Each start sets --host.\n\
                  # curl:        curl --cacert {SETUP}/{AUTHORITY} -u \"admin:$(cat {SETUP}/{PASSWORD})\" URL\n\
                  # application: trust {SETUP}/{AUTHORITY}, and get a login by quorlite users add\n\
-                 # More:        quorlite help three-boxes\n\
+                 # More:        quorlite help cluster\n\
                  --scheme=https\n--ca-cert={SETUP}/{AUTHORITY}\n\
                  --user=admin\n--password-file={SETUP}/{PASSWORD}\n"
             )

@@ -178,7 +178,8 @@ pub(super) fn replace_keys(setup: &SetupDir, kept: &KeptIds) -> Result<String, R
     ];
     let sections = sections.iter().filter(|(_, lines)| !lines.is_empty());
     Ok(sections.flat_map(|(head, lines)| [*head, "\n", lines]).collect::<String>()
-        + "The lost machine has all data up to the time of its loss. See: quorlited help rescue\n")
+        + "The lost machine has all data up to the time of its loss. \
+           See: quorlited help disaster\n")
 }
 
 /// Contacts the kept members. Returns those that respond, and a line of text for each that does

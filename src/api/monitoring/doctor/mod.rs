@@ -188,14 +188,14 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
 fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
     let text = "the cluster has no fault tolerance: writes stop if a voter fails";
     if facts.voters().any(|node| !node.reachable) {
-        let fix = "start the missing voters, or replace them: quorlite help three-boxes";
+        let fix = "start the missing voters, or replace them: quorlite help cluster";
         return Finding::new(FindingKind::VoterMissing, text, fix);
     }
     let spare: Vec<_> = facts.nodes.iter().filter(|node| !node.voter && node.reachable).collect();
     let fix = if facts.voters().count() + spare.len() >= 3 {
         &advice!("quorlite promote {}", spare[0].id).to_string()
     } else {
-        "with two machines, make one a read replica (see quorlite help two-boxes); or add a third \
+        "with two machines, make one a read replica (see quorlite help cluster); or add a third \
          voter with -join or, if the cluster was created by init, with: quorlited join TOKEN DIR"
     };
     // Tie an acceptance to the last removed member, because the same two voters remain after a

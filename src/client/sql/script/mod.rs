@@ -42,7 +42,7 @@ that is left open is rolled back, with status 1.
 
 The script starts with the cluster's setting of foreign keys, and
 PRAGMA foreign_keys applies only to the rest of the script.
-With --transaction, ON never makes DROP TABLE cascade: see `help sqlite`.
+With --transaction, ON never makes DROP TABLE cascade: see `help compatibility`.
 Pragmas that only tune a local file, such as journal_mode, are skipped.
 The dot-commands of `quorlite sqlite3` are accepted; --format overrides .mode.
 

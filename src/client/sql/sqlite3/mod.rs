@@ -27,6 +27,10 @@
 //! | `dump`          | `.dump`                                                       |
 //! | `import`        | `.import`                                                     |
 //! | `records`       | parses the input of `.import`                                 |
+//!
+//! Some differences from `sqlite3` are deliberate. A dump with virtual tables loads completely or
+//! not at all. `.dump`, `.import` and `.mode insert` keep the text after a NUL character, write
+//! text that is not UTF-8 as a `CAST` of its bytes, and keep the sign of `-0.0`.
 
 mod aligned;
 pub(super) mod bindings;

@@ -46,8 +46,8 @@ pub(super) const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
 /// for this long is aborted.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-const UNSTABLE_LINK_HINT: &str = "the connection breaks again and again before a part has arrived. See \
-    \"Slow links\" in quorlite help targets";
+const UNSTABLE_LINK_HINT: &str = "the connection breaks again and again before a part has arrived. \
+    For slow links, see quorlite help backups";
 
 /// Tracks the progress of one client's requests.
 #[derive(Default)]

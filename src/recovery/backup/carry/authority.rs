@@ -79,7 +79,7 @@ pub(super) fn inherit(
             keys.drain(1..=keys.len().saturating_sub(KEYS_MAX));
             state.put(NAME, &InheritedAuthorities { heir: digest(&own), keys });
             "the old ca.pem and client.conf work too. If an old machine or disk may be in other \
-             hands, replace the keys. See: quorlite help rescue"
+             hands, replace the keys. See: quorlite help disaster"
         }
     };
     Some(format!("certificate authority: {result}"))

@@ -12,6 +12,10 @@
 //! | fit      | detects that no line fits the table                    |
 //! | bookmark | the progress record of a pipe                          |
 //! | file/    | follows a file through restarts and rotations          |
+//!
+//! At most 14 MiB of a pipe are buffered, after which the writing program blocks. After a restore,
+//! or 23 hours without a row, the outcome of a lost response cannot be checked. The import then
+//! prints those rows as SQL, and eventually exits with status 6.
 
 mod bookmark;
 mod file;
