@@ -252,7 +252,20 @@ fn a_bit_that_flips_while_the_node_is_stopped_is_found_too() {
 
 #[test]
 fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
-    let mut server = with_rows(&FAST);
+    assert_malformed_page_found(with_rows(&FAST));
+}
+
+/// Such a database is first checked as a whole.
+#[test]
+fn a_malformed_page_is_found_among_many_tables() {
+    let server = with_rows(&FAST);
+    let tables: Vec<_> = (0..300).map(|n| format!("CREATE TABLE t{n}(a);")).collect();
+    server.execute(&[&format!("BEGIN; {} COMMIT", tables.concat())]);
+    assert_eq!(scrub(&server)["findings"], json!([]));
+    assert_malformed_page_found(server);
+}
+
+fn assert_malformed_page_found(mut server: Server) {
     server.terminate(rustix::process::Signal::TERM);
     std::fs::remove_file(server.directory().join("db/sums")).expect("checksums were kept");
     let path = corrupt::database_in(server.directory());

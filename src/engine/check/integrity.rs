@@ -69,7 +69,7 @@ pub(super) const QUICK_CHECK: &str = "quick_check";
 const INTEGRITY_CHECK: &str = "integrity_check";
 
 /// The highest message limit that SQLite accepts.
-const NO_LIMIT: usize = i32::MAX as usize;
+pub(super) const NO_LIMIT: usize = i32::MAX as usize;
 
 /// What a check pragma covers.
 #[derive(Clone, Copy)]

@@ -4,7 +4,8 @@
 //! The scrub works in slices. A slice is a short read transaction that the writer thread pins
 //! (opens at a known log entry) between batches. Reading a page verifies its checksum, and repairs
 //! the page if that is possible. The structure is checked table by table with a throttled
-//! `PRAGMA quick_check`.
+//! `PRAGMA quick_check`. SQLite visits every table of the schema to prepare each such check, so a
+//! database with many tables is first checked as a whole.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use std::{fmt, io};
 
 use rusqlite::{Connection, ErrorCode};
 
-use super::integrity::{self, CheckScope, QUICK_CHECK};
+use super::integrity::{self, CheckScope, NO_LIMIT, QUICK_CHECK};
 use crate::common::os::{self, fs};
 use crate::engine::export::dump::lossy;
 use crate::engine::export::snapshot::{Snapshot, read_page};
@@ -34,6 +35,9 @@ const SLICE_PAUSES_MAX: u32 = 256;
 
 /// A slice begins no further table once the WAL has grown by this many bytes.
 const SLICE_WAL_GROWTH_MAX: u64 = 4 << 20;
+
+/// A check of the whole database is abandoned after this time, so that its slice stays short.
+const WHOLE_CHECK_MAX: Duration = Duration::from_secs(60);
 
 /// Ratio of sleep time to work time during a table check.
 const PAUSE_PER_WORK: u32 = 3;
@@ -176,8 +180,7 @@ impl Slice {
         tables: &[String],
         should_continue: impl Fn() -> bool + Clone + Send + 'static,
     ) -> io::Result<Vec<Structure>> {
-        let wal = wal::path_of(self.sums.database());
-        let length = move || fs::metadata(&wal).map_or(0, |metadata| metadata.len());
+        let length = self.wal_length();
         let (first_length, throttle) = (length(), Throttle::new());
         self.snapshot.read_mut(|connection| {
             let mut results = Vec::new();
@@ -190,16 +193,10 @@ impl Slice {
                     break;
                 }
                 let limit = wal_bytes.saturating_add(WAL_GROWTH_MAX);
-                let (pauser, length, should_continue) =
-                    (throttle.clone(), length.clone(), should_continue.clone());
-                let pause = move || {
-                    pauser.pause();
-                    !should_continue() || length() > limit
-                };
-                let set = connection.progress_handler(STEPS_PER_PAUSE, Some(pause));
-                set.map_err(io::Error::other)?;
-                let checked = quick_check(connection, table);
-                connection.progress_handler(0, None::<fn() -> bool>).map_err(io::Error::other)?;
+                let (length, should_continue) = (length.clone(), should_continue.clone());
+                let should_stop = move || !should_continue() || length() > limit;
+                let checked = throttle
+                    .run(connection, should_stop, |connection| quick_check(connection, table))?;
                 let has_failed = checked.is_err();
                 results.push(
                     checked.map_or_else(|error| classify_error(table, &error), Structure::Checked),
@@ -215,6 +212,28 @@ impl Slice {
             Ok(results)
         })
     }
+
+    /// Runs one throttled `PRAGMA quick_check` on all tables. `false` means that `check` must be
+    /// run, because there may be damage, or because the check was abandoned.
+    pub fn is_intact(
+        &self,
+        should_continue: impl Fn() -> bool + Send + 'static,
+    ) -> io::Result<bool> {
+        let (length, began) = (self.wal_length(), Instant::now());
+        let limit = length().saturating_add(SLICE_WAL_GROWTH_MAX);
+        let should_stop =
+            move || !should_continue() || length() > limit || began.elapsed() > WHOLE_CHECK_MAX;
+        self.snapshot.read_mut(|connection| {
+            let checked = Throttle::new().run(connection, should_stop, has_intact_pages)?;
+            Ok(checked.unwrap_or(false))
+        })
+    }
+
+    /// Returns a function that reads the current length of the WAL.
+    fn wal_length(&self) -> impl Fn() -> u64 + Clone + Send + use<> {
+        let wal = wal::path_of(self.sums.database());
+        move || fs::metadata(&wal).map_or(0, |metadata| metadata.len())
+    }
 }
 
 /// Sleeps in proportion to the work since the last pause. It holds the end of that pause, and the
@@ -227,6 +246,24 @@ impl Throttle {
         Self(Arc::new(Mutex::new((Instant::now(), 0))))
     }
 
+    /// Runs `work` with pauses, and interrupts it if `should_stop` returns true after a pause.
+    fn run<T>(
+        &self,
+        connection: &mut Connection,
+        should_stop: impl Fn() -> bool + Send + 'static,
+        work: impl FnOnce(&Connection) -> T,
+    ) -> io::Result<T> {
+        let throttle = self.clone();
+        let pause = move || {
+            throttle.pause();
+            should_stop()
+        };
+        connection.progress_handler(STEPS_PER_PAUSE, Some(pause)).map_err(io::Error::other)?;
+        let result = work(connection);
+        connection.progress_handler(0, None::<fn() -> bool>).map_err(io::Error::other)?;
+        Ok(result)
+    }
+
     fn pause(&self) {
         let mut state = os::lock(&self.0);
         std::thread::sleep((state.0.elapsed() * PAUSE_PER_WORK).min(PAUSE_MAX));
@@ -236,6 +273,18 @@ impl Throttle {
     fn pauses(&self) -> u32 {
         os::lock(&self.0).1
     }
+}
+
+fn has_intact_pages(connection: &Connection) -> rusqlite::Result<bool> {
+    let mut statement = integrity::prepare(connection, QUICK_CHECK, CheckScope::All(NO_LIMIT))?;
+    let mut rows = statement.raw_query();
+    while let Some(row) = rows.next()? {
+        let message = lossy(row, 0)?;
+        if message != "ok" && !integrity::is_about_rows(&message) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Finding>> {
@@ -343,12 +392,14 @@ mod tests {
         connection.execute_batch(sql).unwrap();
         // The message about the NULL names the table.
         assert_eq!(quick_check(&connection, "caf\u{fffd}").unwrap(), []);
+        assert!(has_intact_pages(&connection).unwrap());
         let sql = "PRAGMA writable_schema=ON;
             UPDATE sqlite_schema SET sql = replace(sql, 'WHERE 0', '');
             PRAGMA writable_schema=RESET";
         connection.execute_batch(sql).unwrap();
         let findings = quick_check(&connection, "caf\u{fffd}").unwrap();
         assert_eq!(findings[0].what, "wrong # of entries in index i");
+        assert!(!has_intact_pages(&connection).unwrap());
     }
 
     #[test]

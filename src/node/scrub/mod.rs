@@ -67,6 +67,10 @@ const ATTEMPT_EVERY: Duration = Duration::from_secs(1);
 /// Limit on the findings (reported problems) kept per scrub.
 const FINDINGS_MAX: usize = 100;
 
+/// From this many tables on, one check of the whole database is tried first, because the time of
+/// separate checks grows with the square of their number.
+const WHOLE_CHECK_TABLES_MIN: usize = 256;
+
 /// The scrub thread's state.
 struct Scrubber {
     handle: Handle,
@@ -323,6 +327,11 @@ impl Scrubber {
     ) -> Result<(), ScrubError> {
         let shared = Arc::clone(&self.handle.inner.shared);
         let should_continue = move || !shared.is_stopping();
+        if tables.len() >= WHOLE_CHECK_TABLES_MIN
+            && self.with_slice(|slice| slice.is_intact(should_continue.clone()))?
+        {
+            return Ok(());
+        }
         while !tables.is_empty() {
             let results = self.with_slice(|slice| slice.check(tables, should_continue.clone()))?;
             let checked;
