@@ -3,6 +3,8 @@
 //! Unlike in `sqlite3`, `.schema PATTERN` prints no comments for built-in tables such as
 //! `json_each`.
 
+use std::collections::BTreeMap;
+
 use super::context::{DotContext, schema_text};
 use super::values::{ShownValue, sql_name, with_columns};
 use super::words::{check_no_options, expected, take_flag};
@@ -154,8 +156,29 @@ pub(super) fn columns(
     table: &str,
     db: Option<&str>,
 ) -> Result<Vec<String>, Failure> {
+    Ok(columns_by_table(context, &[table], db)?.into_values().next().unwrap_or_default())
+}
+
+/// Like `columns`, for many tables in one request. A table that does not exist has no entry.
+pub(super) fn columns_by_table(
+    context: &mut DotContext<'_>,
+    tables: &[&str],
+    db: Option<&str>,
+) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+    let mut columns: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    if tables.is_empty() {
+        return Ok(columns);
+    }
     let db = db.map_or(String::new(), |db| format!(", {}", literal_of(db)));
-    context.texts(&format!("SELECT name FROM pragma_table_info({}{db})", literal_of(table)))
+    let names: Vec<_> = tables.iter().map(|table| literal_of(*table)).collect();
+    let query = format!(
+        "SELECT column1, name FROM (VALUES({})) CROSS JOIN pragma_table_info(column1{db})",
+        names.join("),(")
+    );
+    for [table, column] in context.texts(&query)?.as_chunks().0 {
+        columns.entry(table.clone()).or_default().push(column.clone());
+    }
+    Ok(columns)
 }
 
 /// Returns an object's SQL, terminated and followed by a newline. A table with a quoted name gets

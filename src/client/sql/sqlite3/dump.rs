@@ -4,7 +4,7 @@
 //! The command first reads the schema and plans one query for each table. It then runs all queries
 //! in one transaction, whose first query checks that the schema has not changed since the planning.
 
-use super::catalog::{columns, definition, definitions};
+use super::catalog::{columns_by_table, definition, definitions};
 use super::context::DotContext;
 use super::modes::push_insert;
 use super::values::sql_name;
@@ -52,18 +52,23 @@ pub(in crate::client::sql) fn dump(
     if context.texts(HAS_COUNTERS)?.is_empty() {
         objects.retain(|[_, name, _]| name != "sqlite_sequence");
     }
+    let is_selected = |name: &str| has_system || !name.starts_with("sqlite_");
+    let is_only_declared = |sql: &str| has_schema && sql.starts_with("CREATE VIRTUAL TABLE");
+    let with_rows = objects
+        .iter()
+        .filter(|[kind, name, sql]| kind == "table" && is_selected(name) && !is_only_declared(sql));
+    let with_rows: Vec<&str> = with_rows.map(|[_, name, _]| name.as_str()).collect();
+    let columns = columns_by_table(context, &with_rows, Some("main"))?;
     for [kind, name, sql] in &objects {
         if kind != "table" {
             // Like `sqlite3`, end the line after anything that resembles a comment, but not in an
             // index, whose stored SQL would grow with each dump.
             let end = if sql.contains("--") && kind != "index" { "\n" } else { "" };
             outline.rest += &definition(&format!("{sql}{end}"));
-        } else if has_system || !name.starts_with("sqlite_") {
-            if has_schema && sql.starts_with("CREATE VIRTUAL TABLE") {
-                outline.add_virtual_table(name, sql);
-            } else {
-                outline.add_table(name, sql, &columns(context, name, Some("main"))?);
-            }
+        } else if is_selected(name) && is_only_declared(sql) {
+            outline.add_virtual_table(name, sql);
+        } else if is_selected(name) {
+            outline.add_table(name, sql, columns.get(name).map_or(&[], Vec::as_slice));
         }
     }
     for table in followed_tables(context.session, &outline.tables) {
