@@ -23,6 +23,7 @@ use std::sync::Arc;
 use rusqlite::Connection;
 
 use super::DiffError;
+use super::changed_rows::RowFilter;
 use super::narrowing::find_filters;
 use super::rows::{self, Counts};
 use crate::engine::check::load;
@@ -231,10 +232,24 @@ impl Comparison {
     }
 
     pub(crate) fn count(&self, sides: ObjectPair<'_>) -> Result<Option<Counts>, DiffError> {
+        if self.is_known_unchanged(sides) {
+            return Ok(Some(Counts::default()));
+        }
         match self.read_pair(sides)? {
             (None, None) => Ok(None),
             (old, new) => rows::count(old.as_ref(), new.as_ref()).map(Some),
         }
+    }
+
+    /// Whether the changed pages show that a table has the same rows in both files, so that not
+    /// even its columns need to be read.
+    fn is_known_unchanged(&self, sides: ObjectPair<'_>) -> bool {
+        let [Some(old), Some(new)] = sides else { return false };
+        old.sql == new.sql
+            && new.storage() == RowStorage::Internal
+            && !self.restore.row_pairs.contains_key(&new.owner)
+            && Arc::ptr_eq(&self.old.changed, &self.new.changed)
+            && self.new.changed.get(&new.name).is_some_and(RowFilter::is_empty)
     }
 
     /// Whether the shadow tables of `index` differ. A contentless full-text index can be compared

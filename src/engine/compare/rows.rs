@@ -2,7 +2,9 @@
 //!
 //! The table is scanned once in each file, and each row is looked up by key in the other file. Two
 //! rows form a *pair* if their keys have the same types and bytes. The scan of the first file finds
-//! the removed and changed rows, and the scan of the second finds the added rows.
+//! the removed and changed rows, and the scan of the second finds the added rows. A row belongs to
+//! at most one pair, so the second scan is skipped if that file has no more rows than there are
+//! pairs.
 //!
 //! In the SQL, all deletions precede all insertions. A row whose value in a unique column changes
 //! is deleted and inserted again instead of being updated, so that two rows can swap values without
@@ -61,6 +63,9 @@ struct DiffScan<'t> {
     other: Option<&'t TableInfo<'t>>,
     key: Vec<KeyPart>,
     columns: Vec<&'t String>,
+    /// The positions of the unique columns in a result row. The scans of the two files must agree
+    /// on which rows can be updated, so the unique indexes of both files count.
+    unique_positions: Vec<usize>,
     /// Restricts the scan to the rows that may differ from the other table.
     only: Option<&'t RowFilter>,
 }
@@ -70,9 +75,10 @@ pub(crate) fn count(
     old: Option<&TableInfo<'_>>,
     new: Option<&TableInfo<'_>>,
 ) -> Result<Counts, DiffError> {
-    let mut counts = Counts::default();
+    let (mut counts, mut pairs) = (Counts::default(), 0);
     if let Some(scan) = old.map(|old| DiffScan::new(old, new)) {
         scan.run(|row, pair| {
+            pairs += i64::from(pair.is_some());
             match pair {
                 None => scan.count_row(row, &mut counts.removed),
                 Some(pair) if scan.changes(row, pair).next().is_some() => {
@@ -88,7 +94,10 @@ pub(crate) fn count(
             Ok(())
         })?;
     }
-    if let Some(scan) = new.map(|new| DiffScan::new(new, old)) {
+    // The keys suffice to find the added rows.
+    if let Some(scan) = new.map(|new| DiffScan::new(new, old).without_columns())
+        && scan.has_more_rows_than(pairs)?
+    {
         scan.run(|row, pair| {
             if pair.is_none() {
                 scan.count_row(row, &mut counts.added);
@@ -105,9 +114,12 @@ pub(crate) fn write(
     new: &TableInfo<'_>,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
+    let mut kept = 0;
     if let Some(scan) = old.map(|old| DiffScan::new(old, Some(new))) {
         scan.run(|row, pair| {
-            let statement = match pair.filter(|pair| scan.can_update(row, pair)) {
+            let pair = pair.filter(|pair| scan.can_update(row, pair));
+            kept += i64::from(pair.is_some());
+            let statement = match pair {
                 None => format!("DELETE FROM {}", new.name),
                 Some(pair) if scan.changes(row, pair).next().is_none() => return Ok(()),
                 Some(pair) => {
@@ -121,6 +133,9 @@ pub(crate) fn write(
         })?;
     }
     let scan = DiffScan::new(new, old);
+    if !scan.has_more_rows_than(kept)? {
+        return Ok(());
+    }
     scan.run(|row, pair| match pair {
         Some(pair) if scan.can_update(row, pair) => Ok(()),
         Some(_) | None => Ok(writeln!(out, "{};", scan.insert(row))?),
@@ -149,14 +164,26 @@ impl<'t> DiffScan<'t> {
     fn new(table: &'t TableInfo<'t>, other: Option<&'t TableInfo<'t>>) -> Self {
         let other = other.filter(|other| !table.key_towards(other).is_empty());
         let towards = other.unwrap_or(table);
-        let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
+        let key = table.key_towards(towards);
+        let shared: BTreeSet<_> =
+            towards.columns.iter().map(|name| name.to_ascii_lowercase()).collect();
+        let is_shared = |name: &&String| shared.contains(&name.to_ascii_lowercase());
+        let columns: Vec<_> = table.columns.iter().filter(is_shared).collect();
+        let unique: BTreeSet<_> = table.unique.iter().chain(&towards.unique).collect();
+        let positions = (key.len()..).zip(&columns);
+        let unique_positions =
+            positions.filter(|(_, column)| unique.contains(**column)).map(|(at, _)| at).collect();
         // A filter is valid only between the two tables for which it was computed.
         let other_filter = other.and_then(|other| other.changed);
         let only = table.changed.filter(|filter| {
             table.row_pairs.is_none()
                 && other_filter.is_some_and(|other| std::ptr::eq(*filter, other))
         });
-        Self { table, other, key: table.key_towards(towards), columns, only }
+        Self { table, other, key, columns, unique_positions, only }
+    }
+
+    fn without_columns(self) -> Self {
+        Self { columns: Vec::new(), unique_positions: Vec::new(), ..self }
     }
 
     /// Visits each row, together with its pair in the other table if it has one.
@@ -170,10 +197,7 @@ impl<'t> DiffScan<'t> {
             other.connection.prepare(&(select + &filter(&key, |_| "?".into())))
         });
         let mut lookup = lookup.transpose()?;
-        let mut sql = self.select(self.table, &self.key) + " NOT INDEXED";
-        if let Some(only) = self.only {
-            sql += &format!(" WHERE {}", only.condition(""));
-        }
+        let sql = self.restricted(self.select(self.table, &self.key));
         let mut statement = self.table.connection.prepare(&sql)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
@@ -195,6 +219,17 @@ impl<'t> DiffScan<'t> {
         Ok(())
     }
 
+    fn has_more_rows_than(&self, rows: i64) -> Result<bool, DiffError> {
+        let sql = self.restricted(format!("SELECT count(*) FROM {}", self.table.name));
+        Ok(self.table.connection.query_row(&sql, [], |row| row.get::<_, i64>(0))? > rows)
+    }
+
+    /// Restricts a query of the scanned table to the rows of the scan.
+    fn restricted(&self, select: String) -> String {
+        let condition = self.only.map(|only| format!(" WHERE {}", only.condition("")));
+        select + " NOT INDEXED" + &condition.unwrap_or_default()
+    }
+
     fn select(&self, table: &TableInfo<'_>, key: &[KeyPart]) -> String {
         let columns = key.iter().map(|part| &part.column).chain(self.columns.iter().copied());
         let list = columns.map(String::as_str).chain([table.rowid.unwrap_or("NULL")]);
@@ -207,12 +242,9 @@ impl<'t> DiffScan<'t> {
         columns.filter(|(at, _)| !is_same(row, pair, *at))
     }
 
-    /// Whether an UPDATE can apply the change, because no unique column differs. The scans of the
-    /// two files must reach the same decision, so the unique indexes of both files count.
+    /// Whether an UPDATE can apply the change, because no unique column differs.
     fn can_update(&self, row: &Row<'_>, pair: &Row<'_>) -> bool {
-        let tables = || self.other.into_iter().chain([self.table]);
-        self.changes(row, pair)
-            .all(|(_, column)| !tables().any(|info| info.unique.contains(column)))
+        self.unique_positions.iter().all(|at| is_same(row, pair, *at))
     }
 
     fn insert(&self, row: &Row<'_>) -> String {

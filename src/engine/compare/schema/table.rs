@@ -3,7 +3,7 @@
 //! A comparison needs them to match rows between two files and to write SQL for the differences.
 //! Rows are matched by primary key if both files have the same usable key, and otherwise by row id.
 
-use rusqlite::{Connection, Result};
+use rusqlite::{Connection, Result, Row};
 
 use super::row_pairs::RowPairs;
 use super::{FileSchema, SchemaObject};
@@ -46,19 +46,30 @@ pub(crate) struct KeyPart {
 impl<'s> TableInfo<'s> {
     pub(crate) fn read(schema: &'s FileSchema, object: &SchemaObject) -> Result<Self> {
         let connection = &schema.connection;
-        let names = |filter: &str| -> Result<Vec<String>> {
-            let sql =
-                format!("SELECT name FROM pragma_table_xinfo(?1) WHERE {filter} ORDER BY cid");
-            super::quoted_names(connection, &sql, &object.name)
-        };
-        let all = names("1")?;
+        let (mut all, mut columns, mut declared) = (Vec::new(), Vec::new(), Vec::new());
+        // Plain pragmas are cheaper than their table-valued functions, which matters
+        // for a schema with thousands of tables.
+        connection.pragma(None, "table_xinfo", &object.name, |row| {
+            let (name, hidden): (String, i64) = (row.get("name")?, row.get("hidden")?);
+            // The language id of FTS4 is the only hidden column that holds data.
+            let is_interface = [&*object.name, "rank", "docid", "__langid"].contains(&&*name);
+            let name = quote_name(&name);
+            if hidden == 0 || (hidden == 1 && !is_interface) {
+                columns.push(name.clone());
+            }
+            let is_key = if object.uses_module("rtree") { all.is_empty() } else { row.get("pk")? };
+            if is_key {
+                declared.push(name.clone());
+            }
+            all.push(name);
+            Ok(())
+        })?;
         let is_free =
             |id: &&str| !all.iter().any(|name| name.eq_ignore_ascii_case(&quote_name(id)));
         let mut table = Self {
             connection,
             name: quote_name(&object.name),
-            // The language id of FTS4 is the only hidden column that holds data.
-            columns: names("hidden=0 OR hidden=1 AND name NOT IN (?1,'rank','docid','__langid')")?,
+            columns,
             key: Vec::new(),
             rowid: ROWID_NAMES.into_iter().find(is_free),
             unique: Vec::new(),
@@ -72,7 +83,6 @@ impl<'s> TableInfo<'s> {
         } else {
             table.read_indexes(object)?;
         }
-        let declared = names(if object.uses_module("rtree") { "cid=0" } else { "pk" })?;
         if let ([], [id]) = (&table.key[..], &declared[..]) {
             table.key = vec![KeyPart::plain(id)];
             table.rowid = None;
@@ -86,18 +96,32 @@ impl<'s> TableInfo<'s> {
     /// Fills in `key` and `unique` from the table's unique indexes, and clears `rowid` for a
     /// WITHOUT ROWID table.
     fn read_indexes(&mut self, object: &SchemaObject) -> Result<()> {
-        let sql = "SELECT coalesce(x.name, ''), x.coll, i.origin = 'pk', i.partial
-                   FROM pragma_index_list(?1) i, pragma_index_xinfo(i.name) x
-                   WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
-        let mut statement = self.connection.prepare(sql)?;
-        let mut rows = statement.query([&object.name])?;
-        while let Some(row) = rows.next()? {
-            let column = quote_name(&row.get::<_, String>(0)?);
-            let (is_key, is_partial): (bool, bool) = (row.get(2)?, row.get(3)?);
-            if is_key {
+        let connection = self.connection;
+        connection.pragma(None, "index_list", &object.name, |index| {
+            if index.get("unique")? { self.read_unique_index(object, index) } else { Ok(()) }
+        })?;
+        // Given a table name, this pragma returns rows only for a WITHOUT ROWID table.
+        // `table_list` would visit every table of the schema.
+        connection.pragma(None, "index_info", &object.name, |_| {
+            self.rowid = None;
+            Ok(())
+        })
+    }
+
+    /// `index` is a row of `PRAGMA index_list`.
+    fn read_unique_index(&mut self, object: &SchemaObject, index: &Row<'_>) -> Result<()> {
+        let (name, origin): (String, String) = (index.get("name")?, index.get("origin")?);
+        let (connection, is_partial): (_, bool) = (self.connection, index.get("partial")?);
+        connection.pragma(None, "index_xinfo", name, |row| {
+            if !row.get::<_, bool>("key")? {
+                return Ok(());
+            }
+            let column = quote_name(&row.get::<_, Option<String>>("name")?.unwrap_or_default());
+            if origin == "pk" {
                 let mut part = KeyPart::plain(&column);
                 if object.has_word("collate") {
-                    part.collate = format!(" COLLATE {}", quote_name(&row.get::<_, String>(1)?));
+                    let collation: String = row.get("coll")?;
+                    part.collate = format!(" COLLATE {}", quote_name(&collation));
                 }
                 self.key.push(part);
             }
@@ -107,14 +131,8 @@ impl<'s> TableInfo<'s> {
                 self.unique.clone_from(&self.columns);
             }
             self.unique.push(column);
-        }
-        // Given a table name, this pragma returns rows only for a WITHOUT ROWID table.
-        // `table_list` would visit every table of the schema.
-        let sql = "SELECT 1 FROM pragma_index_info(?1)";
-        if self.connection.prepare(sql)?.exists([&object.name])? {
-            self.rowid = None;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Whether a row that matches the condition `among` has NULL in its primary key. SQLite allows
