@@ -13,7 +13,7 @@ const INTEGERS_END: f64 = 9_223_372_036_854_775_808.0;
 /// A column as `PRAGMA table_xinfo` shows it.
 pub(super) struct DumpColumn {
     pub(super) name: String,
-    /// The declared type, in upper case.
+    /// The declared type, as it is spelled.
     pub(super) declared: String,
     /// The column's position in the primary key, from 1, or 0 if it is not part of the key.
     pub(super) key: i64,
@@ -49,7 +49,7 @@ pub(in crate::engine) fn lossy(row: &Row<'_>, at: usize) -> rusqlite::Result<Str
 
 impl DumpColumn {
     pub(super) fn all(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Self>> {
-        let sql = "SELECT name, upper(type), pk, hidden, \"notnull\"
+        let sql = "SELECT name, type, pk, hidden, \"notnull\"
                    FROM pragma_table_xinfo(?1, 'main') ORDER BY cid";
         connection
             .prepare(sql)?
@@ -66,8 +66,9 @@ impl DumpColumn {
     }
 
     pub(super) fn rule(&self, is_strict: bool) -> StorageRule {
-        let has = |parts: &[&str]| parts.iter().any(|part| self.declared.contains(part));
-        let affinity = match self.declared.as_str() {
+        let declared = self.declared.to_ascii_uppercase();
+        let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
+        let affinity = match declared.as_str() {
             "ANY" if is_strict => {
                 return StorageRule { is_required: self.is_required, ..StorageRule::ANY };
             }

@@ -92,7 +92,8 @@ pub(super) fn loose_definition(
     // Two kinds of column keep their type: INTEGER makes a key the row id, and the type of a
     // generated column determines its value.
     let loses_type = |column: &DumpColumn| {
-        column.hidden == 0 && !(keys == 1 && column.key == 1 && column.declared == "INTEGER")
+        column.hidden == 0
+            && !(keys == 1 && column.key == 1 && column.declared.eq_ignore_ascii_case("INTEGER"))
     };
     let tokens: Vec<Token<'_>> = Tokens::of(sql).skip_while(|token| !token.is_sign("(")).collect();
     // Normalise the text before the column list, because SQLite rewrites it when it loads the dump.

@@ -73,9 +73,8 @@ fn define(
     let scratch = Connection::open_in_memory()?;
     let mut definitions = Vec::new();
     for (column, keeps_type) in columns.iter().zip(keeps_type) {
-        let find = "SELECT type FROM pragma_table_xinfo(?1, 'main') WHERE name = ?2";
-        let declared = connection.query_row(find, [table, &column.name], |row| lossy(row, 0))?;
-        let declared = if keeps_type { type_sql(&scratch, &declared) } else { String::new() };
+        let declared =
+            if keeps_type { type_sql(&scratch, &column.declared) } else { String::new() };
         definitions.push(format!("{} {declared}", quote_name(&column.name)).trim_end().to_owned());
     }
     let definition = format!("CREATE TABLE {}({})", quote_name(name), definitions.join(", "));
