@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::RowStyle;
@@ -53,12 +54,16 @@ impl<'a> CellValue<'a> {
     }
 
     fn from_object(json: &str) -> Option<CellValue<'a>> {
-        let mut object: BTreeMap<&str, String> = serde_json::from_str(json).ok()?;
+        /// Borrowed unless it has an escape, because it may be very long.
+        #[derive(Deserialize)]
+        struct Base64<'j>(#[serde(borrow)] Cow<'j, str>);
+
+        let mut object: BTreeMap<&str, Base64<'_>> = serde_json::from_str(json).ok()?;
         if object.len() != 1 {
             return None;
         }
         let (key, base64) = object.pop_first()?;
-        let bytes = STANDARD.decode(base64).ok()?;
+        let bytes = STANDARD.decode(&*base64.0).ok()?;
         match key {
             BLOB => Some(CellValue::Blob(bytes)),
             TEXT => Some(match String::from_utf8(bytes) {
@@ -101,7 +106,11 @@ impl<'a> CellValue<'a> {
             CellValue::Blob(bytes) if style.has_blob_arrays => {
                 format!("{bytes:?}").replace(',', "").into()
             }
-            CellValue::Blob(bytes) => format!("{BLOB_PREFIX}{}", hex::encode(&bytes)).into(),
+            CellValue::Blob(bytes) => {
+                let mut text = BLOB_PREFIX.as_bytes().to_vec();
+                hex::push_lower(&mut text, &bytes);
+                return text.into();
+            }
         };
         match text {
             Cow::Borrowed(text) => text.as_bytes().into(),

@@ -17,6 +17,13 @@ use super::{RowStyle, write_rows};
 use crate::client::output::screen;
 use crate::client::sender::results::Rows;
 
+/// A name or a value as a table shows it.
+struct ShownText<'t> {
+    text: Cow<'t, str>,
+    /// The display width. Control characters count as zero.
+    width: usize,
+}
+
 /// Writes one part of a result as a table. `widths` holds the column widths from the earlier parts,
 /// and a column is widened if this part needs more space.
 pub(super) fn write(
@@ -28,7 +35,6 @@ pub(super) fn write(
     let has_header = style.headers != Some(false) && !rows.is_continued;
     widen(widths, style, rows, has_header);
     let dashes = widths.iter().fold(String::new(), |all, width| all + "+" + &"-".repeat(width + 2));
-    let blanks = " ".repeat(dashes.len());
     if !rows.is_continued {
         writeln!(output, "{dashes}+")?;
     }
@@ -37,38 +43,45 @@ pub(super) fn write(
             if style.has_colours { (screen::CYAN, screen::PLAIN) } else { ("", "") };
         for (name, width) in rows.columns.iter().zip(&*widths) {
             let name = shown(style, name.into());
-            write!(output, "| {before}{name}{after}{}", &blanks[..=width - display_width(&name)])?;
+            let blanks = " ".repeat(width - name.width + 1);
+            write!(output, "| {before}{}{after}{blanks}", name.text)?;
         }
         writeln!(output, "|\n{dashes}+")?;
     }
-    for row in rows.values.iter() {
+    write_rows(output, rows, |out, row, _| {
         for (raw, width) in row.iter().zip(&*widths) {
-            let text = value(style, raw);
-            write!(output, "| {text}{}", &blanks[..=width - display_width(&text)])?;
+            let cell = value(style, raw);
+            out.extend_from_slice(b"| ");
+            out.extend_from_slice(cell.text.as_bytes());
+            out.resize(out.len() + width - cell.width + 1, b' ');
         }
-        writeln!(output, "|\n{dashes}+")?;
-    }
-    Ok(())
+        for piece in ["|\n", &dashes, "+\n"] {
+            out.extend_from_slice(piece.as_bytes());
+        }
+    })
 }
 
 fn widen(widths: &mut Vec<usize>, style: &RowStyle, rows: &Rows<'_>, has_header: bool) {
-    let name_width =
-        |name: &String| if has_header { display_width(&shown(style, name.into())) } else { 0 };
+    let name_width = |name: &String| if has_header { shown(style, name.into()).width } else { 0 };
     if !rows.is_continued {
         *widths = rows.columns.iter().map(name_width).collect();
     }
     for row in rows.values.iter() {
         for (raw, width) in row.iter().zip(&mut *widths) {
-            *width = display_width(&value(style, raw)).max(*width);
+            *width = value(style, raw).width.max(*width);
         }
     }
 }
 
-fn value<'t>(style: &'t RowStyle, raw: &'t RawValue) -> Cow<'t, str> {
+fn value<'t>(style: &'t RowStyle, raw: &'t RawValue) -> ShownText<'t> {
     let null = style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" });
     let text = match CellValue::from_json(raw).printed(style, null) {
-        Cow::Borrowed(bytes) => String::from_utf8_lossy(bytes),
-        Cow::Owned(bytes) => with_invalid_bytes_escaped(&bytes).into(),
+        Cow::Borrowed(bytes) => {
+            str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
+        }
+        Cow::Owned(bytes) => String::from_utf8(bytes)
+            .unwrap_or_else(|error| with_invalid_bytes_escaped(error.as_bytes()))
+            .into(),
     };
     shown(style, text)
 }
@@ -79,21 +92,21 @@ fn with_invalid_bytes_escaped(bytes: &[u8]) -> String {
     chunks.map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
 }
 
-/// Escapes a value as the style requires.
-fn shown<'t>(style: &RowStyle, text: Cow<'t, str>) -> Cow<'t, str> {
-    if !style.is_rqlite {
+/// Escapes a value as the style requires, and measures it.
+fn shown<'t>(style: &RowStyle, text: Cow<'t, str>) -> ShownText<'t> {
+    // Numbers, blobs and most texts need no decoding into characters.
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return ShownText { width: text.len(), text };
+    }
+    let text = if !style.is_rqlite {
         screen::escaped(text, char::is_control)
     } else if style.is_terminal {
         // Escape as `Screen` would, so that the widths are right.
         screen::escaped(text, screen::is_control_code)
     } else {
         text
-    }
-}
-
-/// Returns the display width. Control characters count as zero.
-fn display_width(text: &str) -> usize {
-    text.split(char::is_control).map(str::width).sum()
+    };
+    ShownText { width: text.split(char::is_control).map(str::width).sum(), text }
 }
 
 pub(super) fn write_lines(

@@ -7,6 +7,8 @@ use std::ops::Range;
 
 use rusqlite::types::ValueRef;
 
+use crate::common::util::hex;
+
 /// The `expect` message for writes to a `Vec<u8>`, which cannot fail.
 const INFALLIBLE: &str = "a Vec takes all";
 
@@ -196,20 +198,8 @@ fn placeholder(text: &str) -> String {
 pub fn push_blob(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() * 2 + 3);
     out.extend_from_slice(b"X'");
-    push_digits(out, bytes);
+    hex::push_upper(out, bytes);
     out.push(b'\'');
-}
-
-/// Appends two hexadecimal digits for each byte.
-pub(super) fn push_digits(out: &mut Vec<u8>, bytes: &[u8]) {
-    // Arithmetic instead of a table lets the compiler use vector instructions.
-    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'A' - 10 };
-    let start = out.len();
-    out.resize(start + 2 * bytes.len(), 0);
-    for (pair, byte) in out[start..].chunks_exact_mut(2).zip(bytes) {
-        pair[0] = digit(byte >> 4);
-        pair[1] = digit(byte & 15);
-    }
 }
 
 /// Appends `text` with single quotes doubled and no enclosing quotes.

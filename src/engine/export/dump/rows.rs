@@ -9,12 +9,11 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::column::{DumpColumn, StorageRule, has_option};
-use super::literal::{
-    is_plain, lost_in_utf16, push_digits, push_doubled, push_encoded, push_value, quote_name,
-};
+use super::literal::{is_plain, lost_in_utf16, push_doubled, push_encoded, push_value, quote_name};
 use super::loose;
 use super::plan::DumpObject;
 use super::{DumpWriter, table_error};
+use crate::common::util::hex;
 use crate::engine::run::raw;
 
 /// Aliases for the row id. A column with the same name hides an alias.
@@ -173,12 +172,12 @@ impl DumpWriter<'_> {
     fn value(&mut self, value: ValueRef<'_>) -> io::Result<()> {
         type Push = fn(&mut Vec<u8>, &[u8]);
         let (begin, content, push_chunk, end): (_, _, Push, _) = match value {
-            ValueRef::Blob(bytes) if is_large(value) => ("X'", bytes, push_digits, "'"),
+            ValueRef::Blob(bytes) if is_large(value) => ("X'", bytes, hex::push_upper, "'"),
             ValueRef::Text(text) if is_large(value) && is_plain(text) => {
                 ("'", text, push_doubled, "'")
             }
             ValueRef::Text(text) if is_large(value) && std::str::from_utf8(text).is_err() => {
-                ("CAST(X'", text, push_digits, "' AS TEXT)")
+                ("CAST(X'", text, hex::push_upper, "' AS TEXT)")
             }
             other => {
                 push_value(self.sink.chunk(), other);
