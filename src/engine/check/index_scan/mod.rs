@@ -3,9 +3,10 @@
 //!
 //! `PRAGMA integrity_check` looks up each row in each index, which is slow once an index outgrows
 //! the cache. Here, SQLite computes the entries that an index should have, in table order, and the
-//! entries that it actually has are read directly from its pages. Each side adds up keyed hashes of
-//! its entries, so that the order does not matter. Because the key is random, a wrong index has the
-//! right sum with a probability of one in 2^64. The index walk also checks order and uniqueness.
+//! entries that it actually has are read directly from its pages. Each side adds up 64-bit hashes
+//! of the entries of a table's indexes, so that the order does not matter. The hash has a random
+//! key, so damage that leaves the sums equal is a matter of chance and vanishingly rare. The index
+//! walk also checks order and uniqueness.
 //!
 //! A scan never rejects a file. Anything unusual leaves the table unverified, and `integrity_check`
 //! then decides. A successful scan is only meaningful if the pages also pass `quick_check`.
@@ -22,17 +23,18 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, Hasher as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use foldhash::quality::RandomState;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use self::btree::BtreeFile;
-use self::plan::{IndexTree, TreeContent};
+use self::plan::{EntryQuery, IndexScanPlan, IndexTree, TreeContent};
 use super::error::LoadError;
 use super::untrusted::CheckCancellation;
 use crate::engine::files::header::TextEncoding;
@@ -75,12 +77,11 @@ pub(super) fn scan_during<T>(
     let Ok((plan, trees)) = planned else {
         return Ok((check_pages(&connection)?, UnverifiedTables::Everything));
     };
-    let mut tables = plan.unverified;
     if plan.indexes.is_empty() {
-        return Ok((check_pages(&connection)?, UnverifiedTables::Tables(tables)));
+        return Ok((check_pages(&connection)?, UnverifiedTables::Tables(plan.unverified)));
     }
-    let (indexes, next, key) = (&plan.indexes, AtomicUsize::new(0), RandomState::new());
-    let scans = IndexScans { path, cancel, trees, indexes, next, key };
+    let (next, key) = (AtomicUsize::new(0), RandomState::default());
+    let scans = IndexScans { path, cancel, trees, plan: &plan, next, key };
     thread::scope(|scope| {
         // If the helper thread cannot be started, this thread does all the work. Fuzzing builds
         // have no helper, because the code that an input reaches must not depend on a race.
@@ -88,12 +89,27 @@ pub(super) fn scan_during<T>(
         let helper = helper.and_then(|helper| helper.spawn_scoped(scope, || scans.work()).ok());
         let page_result = check_pages(&connection).inspect_err(|_| cancel.stop())?;
         drop(connection);
-        tables.extend(scans.work().inspect_err(|_| cancel.stop())?);
+        let mut results = scans.work().inspect_err(|_| cancel.stop())?;
         if let Some(helper) = helper {
-            tables.extend(helper.join().expect("a scan returns its errors")?);
+            results.extend(helper.join().expect("a scan returns its errors")?);
         }
-        Ok((page_result, UnverifiedTables::Tables(tables)))
+        let tables = plan.unverified.iter().cloned().chain(unverified_tables(results));
+        Ok((page_result, UnverifiedTables::Tables(tables.collect())))
     })
+}
+
+/// The table of a scan, and the balance of the entries that the scan has seen.
+type ScanResult<'a> = (&'a str, Result<EntryBalance, Unverified>);
+
+/// Returns the tables with a failed scan, and those whose stored and expected entries differ.
+fn unverified_tables(results: Vec<ScanResult<'_>>) -> impl Iterator<Item = String> {
+    let mut balances = BTreeMap::new();
+    for (table, result) in results {
+        let sum = balances.entry(table).or_insert(Some(EntryBalance::default()));
+        *sum = sum.zip(result.ok()).map(|(sum, balance)| sum.plus(balance));
+    }
+    balances.retain(|_, sum| *sum != Some(EntryBalance::default()));
+    balances.into_keys().map(str::to_owned)
 }
 
 /// The state shared by the scanning threads.
@@ -101,98 +117,107 @@ struct IndexScans<'a> {
     path: &'a Path,
     cancel: &'a CheckCancellation,
     trees: BtreeFile,
-    indexes: &'a [IndexTree],
-    /// Position in `indexes` of the first index that no thread has claimed.
+    plan: &'a IndexScanPlan,
+    /// The number of scans that threads have claimed. The queries come before the indexes, because
+    /// they take longer.
     next: AtomicUsize,
     /// The random key of the hash function, which is the same for stored and expected entries.
     key: RandomState,
 }
 
-/// A digest of a set of index entries that does not depend on their order.
-#[derive(Default, PartialEq, Eq)]
-struct EntrySetHash {
-    entries: u64,
+/// A digest of the stored index entries minus the expected ones. It is zero if they are the same.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct EntryBalance {
+    entries: i64,
     /// The wrapping sum of the entries' hashes.
     hashes: u64,
 }
 
-impl EntrySetHash {
-    fn add(&mut self, hash: u64) {
-        self.entries += 1;
-        self.hashes = self.hashes.wrapping_add(hash);
+impl EntryBalance {
+    fn plus(self, other: Self) -> Self {
+        let hashes = self.hashes.wrapping_add(other.hashes);
+        Self { entries: self.entries + other.entries, hashes }
+    }
+
+    fn negated(self) -> Self {
+        Self { entries: -self.entries, hashes: self.hashes.wrapping_neg() }
     }
 }
 
-impl IndexScans<'_> {
-    /// Scans indexes until none is left. Returns the tables of the indexes that remain unverified.
-    fn work(&self) -> Result<Vec<String>, LoadError> {
+impl<'a> IndexScans<'a> {
+    /// Runs scans until none is left.
+    fn work(&self) -> Result<Vec<ScanResult<'a>>, LoadError> {
         let connection = self.cancel.open(self.path)?;
         connection.execute_batch(SMALL_CACHE)?;
-        let mut unverified = Vec::new();
-        while let Some(index) = self.indexes.get(self.next.fetch_add(1, Ordering::Relaxed)) {
-            if self.verify(&connection, index).is_err() {
-                unverified.push(index.table.clone());
+        let IndexScanPlan { queries, indexes, .. } = self.plan;
+        let mut results = Vec::new();
+        loop {
+            let at = self.next.fetch_add(1, Ordering::Relaxed);
+            if let Some(query) = queries.get(at) {
+                let expected = self.hash_expected(&connection, query);
+                results.push((&*query.table, expected.map(EntryBalance::negated)));
+            } else if let Some(index) = indexes.get(at - queries.len()) {
+                results.push((&*index.table, self.hash_stored(index)));
+            } else {
+                return Ok(results);
             }
             if !self.cancel.should_continue() {
                 return Err(LoadError::Stopped);
             }
         }
-        Ok(unverified)
     }
 
-    fn verify(&self, connection: &Connection, index: &IndexTree) -> Result<(), Unverified> {
-        let stored = self.hash_stored(index)?;
-        match &index.content {
-            TreeContent::TableRows => Ok(()),
-            TreeContent::IndexEntries { select, .. }
-                if self.hash_expected(connection, select)? == stored =>
-            {
-                Ok(())
-            }
-            TreeContent::IndexEntries { .. } => Err(Unverified),
-        }
+    /// Hashes one entry of the index at `root`, given the hashes of its values.
+    fn hash_entry(&self, root: u32, values: impl Iterator<Item = u64>) -> EntryBalance {
+        let mut hasher = self.key.build_hasher();
+        hasher.write_u32(root);
+        values.for_each(|value| hasher.write_u64(value));
+        EntryBalance { entries: 1, hashes: hasher.finish() }
     }
 
     /// Hashes the entries stored in an index, and checks that they are in order.
-    fn hash_stored(&self, index: &IndexTree) -> Result<EntrySetHash, Unverified> {
-        let (mut sum, mut record, mut last) =
-            (EntrySetHash::default(), IndexRecord::default(), IndexRecord::default());
+    fn hash_stored(&self, index: &IndexTree) -> Result<EntryBalance, Unverified> {
+        let (mut sum, mut is_first) = (EntryBalance::default(), true);
+        let (mut record, mut last) = (IndexRecord::default(), IndexRecord::default());
         self.trees.walk(index.root, self.cancel, &mut |bytes, is_whole| {
             record.read(bytes, is_whole, index)?;
-            if sum.entries > 0 {
+            if !std::mem::take(&mut is_first) {
                 record.follows(&last, index, self.trees.encoding)?;
             }
-            let mut hasher = self.key.build_hasher();
-            record.values().for_each(|value| record::hash(value, &mut hasher));
-            sum.add(hasher.finish());
+            if let TreeContent::IndexEntries { .. } = index.content {
+                let values = record.values().map(|value| record::hash(value, &self.key));
+                sum = sum.plus(self.hash_entry(index.root, values));
+            }
             std::mem::swap(&mut record, &mut last);
             Ok(())
         })?;
         Ok(sum)
     }
 
-    /// Hashes the entries that the index should have, which `select` computes from the table.
+    /// Hashes the entries that indexes should have, which `query` computes from their table.
     fn hash_expected(
         &self,
         connection: &Connection,
-        select: &str,
-    ) -> Result<EntrySetHash, Unverified> {
-        let mut statement = connection.prepare(select)?;
-        let columns = statement.column_count();
+        query: &EntryQuery,
+    ) -> Result<EntryBalance, Unverified> {
+        let mut statement = connection.prepare(&query.select)?;
         let is_utf16 = self.trees.encoding != TextEncoding::Utf8;
-        let (mut sum, mut rows) = (EntrySetHash::default(), statement.query([])?);
+        let stride = 1 + usize::from(is_utf16);
+        let mut values = vec![0; statement.column_count() / stride];
+        let (mut sum, mut rows) = (EntryBalance::default(), statement.query([])?);
         while let Some(row) = rows.next()? {
-            let mut hasher = self.key.build_hasher();
-            for at in (0..columns).step_by(1 + usize::from(is_utf16)) {
+            for (at, hash) in (0..).step_by(stride).zip(&mut values) {
                 let value = match row.get_ref(at)? {
                     ValueRef::Text(_) if is_utf16 => {
                         ValueRef::Text(row.get_ref(at + 1)?.as_blob().or(Err(Unverified))?)
                     }
                     value => value,
                 };
-                record::hash(value, &mut hasher);
+                *hash = record::hash(value, &self.key);
             }
-            sum.add(hasher.finish());
+            for (root, positions) in &query.entries {
+                sum = sum.plus(self.hash_entry(*root, positions.iter().map(|at| values[*at])));
+            }
         }
         Ok(sum)
     }

@@ -1,6 +1,7 @@
 //! Plans the index scans, which compare each index with its table. For each index, this module
 //! reads from the schema its root page and sort order, and builds the `SELECT` that computes from
-//! the table the entries that the index should contain.
+//! the table the entries that the index should contain. Indexes that cover the same rows share one
+//! `SELECT`, so that the table is read once.
 //!
 //! A definition that is unusual or unsupported yields `Unverified`, which leaves the table to
 //! `PRAGMA integrity_check`.
@@ -19,8 +20,10 @@ use crate::engine::sql::lexer::{Kind, Tokens};
 const ROW_ID: i64 = -1;
 
 /// The indexes of a database.
+#[derive(Default)]
 pub(super) struct IndexScanPlan {
     pub(super) indexes: Vec<IndexTree>,
+    pub(super) queries: Vec<EntryQuery>,
     /// Tables with an index that cannot be scanned.
     pub(super) unverified: BTreeSet<String>,
 }
@@ -40,11 +43,26 @@ pub(super) enum TreeContent {
     /// The rows of a WITHOUT ROWID table. Their other columns follow the key.
     TableRows,
     IndexEntries {
-        /// The query that computes the entries from the table. In a UTF-16 database it selects each
-        /// value twice, the second time as a blob, because SQLite returns text as UTF-8.
-        select: String,
         ends_with_row_id: bool,
     },
+}
+
+/// A query that computes from a table the entries of some of its indexes.
+pub(super) struct EntryQuery {
+    pub(super) table: String,
+    /// In a UTF-16 database this selects each value twice, the second time as a blob, because
+    /// SQLite returns text as UTF-8.
+    pub(super) select: String,
+    /// The root page of each index, and the positions of its values among those of a row.
+    pub(super) entries: Vec<(u32, Vec<usize>)>,
+}
+
+/// The parts of an [`EntryQuery`] that each index adds to.
+#[derive(Default)]
+struct QueryParts {
+    /// The position of each distinct expression.
+    values: BTreeMap<String, usize>,
+    entries: Vec<(u32, Vec<usize>)>,
 }
 
 pub(super) struct SortColumn {
@@ -96,6 +114,8 @@ struct IndexedTable<'a> {
     /// The index that holds the rows of a WITHOUT ROWID table.
     row_index: Option<&'a str>,
     encoding: TextEncoding,
+    /// The queries for the indexes planned so far, by their WHERE clause.
+    queries: BTreeMap<String, QueryParts>,
 }
 
 pub(super) fn read(
@@ -103,10 +123,13 @@ pub(super) fn read(
     encoding: TextEncoding,
 ) -> Result<IndexScanPlan, Unverified> {
     let schema = schema(connection)?;
-    let mut plan = IndexScanPlan { indexes: Vec::new(), unverified: BTreeSet::new() };
+    let mut plan = IndexScanPlan::default();
     for stored in schema.values().filter(|stored| stored.is_table) {
         match indexes_of(connection, &schema, stored, encoding) {
-            Ok(indexes) => plan.indexes.extend(indexes),
+            Ok((indexes, queries)) => {
+                plan.indexes.extend(indexes);
+                plan.queries.extend(queries);
+            }
             Err(Unverified) => plan.unverified.extend([stored.name.clone()]),
         }
     }
@@ -145,7 +168,7 @@ fn indexes_of(
     schema: &BtreeObjects,
     stored: &BtreeObject,
     encoding: TextEncoding,
-) -> Result<Vec<IndexTree>, Unverified> {
+) -> Result<(Vec<IndexTree>, Vec<EntryQuery>), Unverified> {
     let listed = pragma(connection, "index_list", &stored.name, |row| {
         let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
         Ok(IndexListRow {
@@ -156,15 +179,15 @@ fn indexes_of(
         })
     })?;
     if listed.is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), Vec::new()));
     }
     let columns =
         pragma(connection, "table_xinfo", &stored.name, |row| Ok((row.get(1)?, row.get(3)?)))?;
     // Given a table name, this pragma returns rows only for a WITHOUT ROWID table.
     let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
     let primary = listed.iter().find(|index| index.is_primary && !has_row_id);
-    let table =
-        IndexedTable { stored, columns, row_index: primary.map(|index| &*index.name), encoding };
+    let row_index = primary.map(|index| &*index.name);
+    let mut table = IndexedTable { stored, columns, row_index, encoding, queries: BTreeMap::new() };
     let plan = |index: &IndexListRow| {
         let parts = pragma(connection, "index_xinfo", &index.name, |row| {
             let (number, is_descending) = (row.get(1)?, row.get(3)?);
@@ -172,7 +195,8 @@ fn indexes_of(
         })?;
         table.index(index, parts, schema.get(&index.name.to_ascii_lowercase()))
     };
-    listed.iter().map(plan).collect()
+    let indexes = listed.iter().map(plan).collect::<Result<_, _>>()?;
+    Ok((indexes, table.into_queries()))
 }
 
 /// Runs `PRAGMA pragma(name)` and maps its rows. The table-valued form of the pragma is not used,
@@ -192,7 +216,7 @@ impl IndexedTable<'_> {
     /// Plans the scan of one index. `parts` are its columns, and `stored` is its row in
     /// `sqlite_schema`, if it has one.
     fn index(
-        &self,
+        &mut self,
         listed: &IndexListRow,
         mut parts: Vec<IndexInfoRow>,
         stored: Option<&BtreeObject>,
@@ -207,11 +231,8 @@ impl IndexedTable<'_> {
             (self.stored.root, TreeContent::TableRows)
         } else {
             let stored = stored.ok_or(Unverified)?;
-            let select = self.select(listed, &parts, &stored.sql)?;
-            (
-                stored.root,
-                TreeContent::IndexEntries { select, ends_with_row_id: self.row_index.is_none() },
-            )
+            self.add_to_query(listed, &parts, stored)?;
+            (stored.root, TreeContent::IndexEntries { ends_with_row_id: self.row_index.is_none() })
         };
         let column = |part: &IndexInfoRow| {
             Ok(SortColumn {
@@ -229,38 +250,53 @@ impl IndexedTable<'_> {
         self.columns.get(usize::try_from(part.number).ok()?)
     }
 
-    /// Builds the query that computes an index's entries from the table. `sql` is the index's
-    /// definition.
-    fn select(
-        &self,
+    /// Makes one of the table's queries compute the entries of an index.
+    fn add_to_query(
+        &mut self,
         listed: &IndexListRow,
         parts: &[IndexInfoRow],
-        sql: &str,
-    ) -> Result<String, Unverified> {
-        let (terms, condition) = split(sql);
+        stored: &BtreeObject,
+    ) -> Result<(), Unverified> {
+        let (terms, condition) = split(&stored.sql);
         let mut values = Vec::new();
         for (at, part) in parts.iter().enumerate() {
-            let value = match self.column(part) {
+            values.push(match self.column(part) {
                 Some((name, _)) => quote_name(name),
                 None if part.number == ROW_ID => self.row_id()?.to_owned(),
                 None => format!("({})", terms.get(at).ok_or(Unverified)?),
-            };
-            values.push(match self.encoding {
-                TextEncoding::Utf8 => value,
-                TextEncoding::Utf16Little | TextEncoding::Utf16Big => {
-                    format!("{value}, CAST({value} AS BLOB)")
-                }
             });
         }
+        let filter = if listed.is_partial { filter(&condition) } else { String::new() };
+        let query = self.queries.entry(filter).or_default();
+        let position = |value| {
+            let next = query.values.len();
+            *query.values.entry(value).or_insert(next)
+        };
+        let positions = values.into_iter().map(position).collect();
+        query.entries.push((stored.root, positions));
+        Ok(())
+    }
+
+    fn into_queries(self) -> Vec<EntryQuery> {
         // SQLite ignores NOT INDEXED on a WITHOUT ROWID table, and would read the index itself.
         let index_hint = self.row_index.map(|index| format!("INDEXED BY {}", quote_name(index)));
         let index_hint = index_hint.as_deref().unwrap_or("NOT INDEXED");
-        let (values, table) = (values.join(", "), quote_name(&self.stored.name));
-        let select = format!("SELECT {values} FROM main.{table} {index_hint}");
-        if !listed.is_partial {
-            return Ok(select);
-        }
-        Ok(format!("{select} {}", filter(&condition)))
+        let table = quote_name(&self.stored.name);
+        let build = |(filter, QueryParts { values, entries }): (String, QueryParts)| {
+            let mut columns = vec![String::new(); values.len()];
+            for (value, position) in values {
+                columns[position] = match self.encoding {
+                    TextEncoding::Utf8 => value,
+                    TextEncoding::Utf16Little | TextEncoding::Utf16Big => {
+                        format!("{value}, CAST({value} AS BLOB)")
+                    }
+                };
+            }
+            let columns = columns.join(", ");
+            let select = format!("SELECT {columns} FROM main.{table} {index_hint} {filter}");
+            EntryQuery { table: self.stored.name.clone(), select, entries }
+        };
+        self.queries.into_iter().map(build).collect()
     }
 
     /// Returns an alias of the row id that no column name shadows.

@@ -5,7 +5,7 @@
 //! about the meaning of other encodings.
 
 use std::cmp::Ordering;
-use std::hash::Hasher;
+use std::hash::BuildHasher;
 
 use rusqlite::types::ValueRef;
 
@@ -47,7 +47,7 @@ impl IndexRecord {
             TreeContent::TableRows => {
                 !self.fields.iter().any(|field| matches!(field, RecordField::Null))
             }
-            TreeContent::IndexEntries { ends_with_row_id, .. } => {
+            TreeContent::IndexEntries { ends_with_row_id } => {
                 let has_valid_end = !ends_with_row_id
                     || matches!(self.fields.last(), Some(RecordField::Integer(_)));
                 has_valid_end && is_whole && is_all
@@ -177,25 +177,18 @@ fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<RecordField
     })
 }
 
-/// Feeds a value to a hasher. A real without a fractional part is hashed as an integer, because
-/// SQLite may store either form in place of the other.
-pub(super) fn hash(value: ValueRef<'_>, hasher: &mut impl Hasher) {
-    let (kind, number, bytes): (u8, u64, &[u8]) = match value {
-        ValueRef::Null => (0, 0, &[]),
-        ValueRef::Integer(integer) => (1, integer.cast_unsigned(), &[]),
+/// Hashes a value. A real without a fractional part is hashed as an integer, because SQLite may
+/// store either form in place of the other.
+pub(super) fn hash(value: ValueRef<'_>, key: &impl BuildHasher) -> u64 {
+    match value {
+        ValueRef::Null => key.hash_one(0_u8),
+        ValueRef::Integer(integer) => key.hash_one((1_u8, integer)),
         ValueRef::Real(real) => match i64::try_from(whole_part(real)) {
-            Ok(integer) if real.fract() == 0.0 => (1, integer.cast_unsigned(), &[]),
-            Ok(_) | Err(_) => (2, real.to_bits(), &[]),
+            Ok(integer) if real.fract() == 0.0 => hash(ValueRef::Integer(integer), key),
+            Ok(_) | Err(_) => key.hash_one((2_u8, real.to_bits())),
         },
-        ValueRef::Text(text) => (3, text.len() as u64, text),
-        ValueRef::Blob(blob) => (4, blob.len() as u64, blob),
-    };
-    // One byte for the kind of value, then eight for the number.
-    let mut head = [kind; 9];
-    head[1..].copy_from_slice(&number.to_le_bytes());
-    hasher.write(&head);
-    if !bytes.is_empty() {
-        hasher.write(bytes);
+        ValueRef::Text(text) => key.hash_one((3_u8, text)),
+        ValueRef::Blob(blob) => key.hash_one((4_u8, blob)),
     }
 }
 
