@@ -285,22 +285,19 @@ impl BackupRequest<'_> {
         target: &Path,
         new: &DataVersion,
     ) -> Result<(ExistingFile, Option<String>), Failure> {
-        let verify =
-            || if self.options.no_verify { Ok(None) } else { self.verify(part, destination) };
-        if self.base.is_none() {
-            return verify()
-                .map(|damage| (ExistingFile::examine(target, new, self.terminal), damage));
-        }
-        // After a delta (a download of only the changed pages), these steps and the sync take most
-        // of the time, so they run concurrently.
+        // The verification, the hash of the old file and the sync each read or write the whole
+        // database, so they run concurrently.
         let failed = |error| Failure::local("cannot finish the backup", &error);
         let (file, path) = (part.file.try_clone().map_err(failed)?, part.path().to_owned());
-        let syncing = os::spawn("sync", move || durable::sync(&file, &path)).map_err(failed)?;
+        // The local copy of a file for a network share is only temporary.
+        let is_kept = part.remote.is_none();
+        let sync = move || if is_kept { durable::sync(&file, &path) } else { Ok(()) };
+        let syncing = os::spawn("sync", sync).map_err(failed)?;
         // The other thread is quiet, so that only the verification shows its progress.
         let (target, new) = (target.to_owned(), new.clone());
         let examine = move || ExistingFile::examine(&target, &new, Terminal { is_quiet: true });
         let examining = os::spawn("old-copy", examine).map_err(failed)?;
-        let damage = verify()?;
+        let damage = if self.options.no_verify { None } else { self.verify(part, destination)? };
         syncing.join().expect("a sync returns its errors").map_err(failed)?;
         Ok((examining.join().expect("a look at a file has no errors"), damage))
     }
