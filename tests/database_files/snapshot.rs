@@ -151,7 +151,7 @@ fn a_vacuum_stops_without_free_space_or_when_its_client_leaves() {
     assert_eq!(full.unwrap_err().kind(), ErrorKind::StorageFull);
     assert!(vacuum::vacuum(node.snapshot(&pins), home.path(), "v", 0, || false).is_err(), "gone");
     assert_eq!(pins.status().pinned, 0);
-    assert!(!home.path().join("v-copy.tmp").exists(), "nothing is left behind");
+    assert!(!home.path().join("v-vacuumed.tmp").exists(), "nothing is left behind");
 }
 
 #[test]

@@ -20,9 +20,8 @@ use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::pipe::Pipe;
 use crate::engine::export::snapshot::Snapshot;
 use crate::engine::export::start::Start;
-use crate::engine::export::{compress, copy};
+use crate::engine::export::{compress, copy, vacuum};
 use crate::engine::files::mark::AppliedState;
-use crate::engine::temporary_vfs;
 use crate::node::Content;
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::backends::hashing::digest;
@@ -184,7 +183,8 @@ fn from_file(
     Ok(StagedBackup { database: StagedData::File(file), backup, start })
 }
 
-/// Copies the snapshot to a temporary file, and vacuums it if the plan requires that.
+/// Copies or vacuums the snapshot into a temporary file. The snapshot ends here, so that SQLite can
+/// reset the WAL during the upload.
 fn write(
     snapshot: Snapshot,
     plan: &BackupPlan,
@@ -192,18 +192,13 @@ fn write(
     stop: &Stop,
 ) -> io::Result<(TemporaryPath, CheckedFile)> {
     let temp_path = temporary(data_dir, "auto-backup", plan)?;
-    let copied = copy::copy(&snapshot, &temp_path, stop.should_continue())?;
-    // Release the snapshot early, so that SQLite can reset the WAL.
-    drop(snapshot);
-    stats::add(Stat::WrittenBackups, copied.length());
-    if !plan.vacuum {
-        return Ok((temp_path, copied));
-    }
-    let vacuumed = temporary(data_dir, "auto-vacuum", plan)?;
-    let file = temporary_vfs::create(&vacuumed)?;
-    copy::vacuum_into(&temp_path, &vacuumed, stop.should_continue())?;
+    let file = if plan.vacuum {
+        vacuum::write(snapshot, &temp_path, stop.should_continue())?
+    } else {
+        copy::copy(&snapshot, &temp_path, stop.should_continue())?
+    };
     stats::add(Stat::WrittenBackups, file.length());
-    Ok((vacuumed, file))
+    Ok((temp_path, file))
 }
 
 /// Checks the backup and returns the row count of each table. Returns `None` if an index is broken.
@@ -228,8 +223,7 @@ fn check_local_space(
     plan: &BackupPlan,
     data_dir: &Path,
 ) -> Result<(), BackupError> {
-    let copies = if plan.vacuum { 2 } else { 1 };
-    let needed = snapshot.bytes().saturating_mul(copies).saturating_add(plan.min_free.bytes());
+    let needed = snapshot.bytes().saturating_add(plan.min_free.bytes());
     let free = os::reclaim_space_with(data_dir, needed, os::UndoTrimming::ForBackup)
         .map_err(|error| durable::at(data_dir, &error))?;
     if free < needed {
