@@ -3,6 +3,11 @@
 //! `clap` derives parsing, help, completions and the manual from these definitions. Each command
 //! defines its own options in its module. A new command needs an example, and must be added to a
 //! group in `client::help`.
+//!
+//! Defining the options of all commands would take half of a short command's time. The options are
+//! therefore deferred until `clap` needs them, and a line is first parsed with only the commands
+//! that it names. A doc comment on a deferred struct of options would replace the summary of its
+//! command, so those structs have plain comments.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -40,11 +45,12 @@ pub(crate) struct Arguments {
     version: Option<bool>,
     #[command(flatten)]
     pub(crate) connection: connection::ConnectionArguments,
-    #[command(subcommand)]
+    #[arg(skip)]
     pub(crate) command: Option<Command>,
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Command {
     /// Run a read-only SQL statement and print its rows
     Query(sql::QueryCommand),
@@ -206,7 +212,26 @@ impl Completions {
 
 /// Returns the `clap` definition of the whole command line.
 pub(crate) fn definition() -> clap::Command {
-    help::with_overview(Arguments::command())
+    help::with_overview(Command::augment_subcommands(Arguments::command()))
+}
+
+/// Returns each command with its own options, but without the shared ones.
+#[cfg(test)]
+pub(crate) fn commands() -> Vec<clap::Command> {
+    let built = |command: &clap::Command| {
+        let mut command = command.clone().disable_help_flag(true);
+        command.build();
+        command
+    };
+    definition().get_subcommands().map(built).collect()
+}
+
+/// Returns a definition that lacks the commands whose names are not among `words`. It accepts the
+/// same lines as the whole definition, but its help and its suggestions are incomplete.
+fn definition_for(words: &[OsString]) -> clap::Command {
+    let all = Command::augment_subcommands(clap::Command::default());
+    let is_named = |command: &&clap::Command| words.iter().any(|word| word == command.get_name());
+    Arguments::command().subcommands(all.get_subcommands().filter(is_named))
 }
 
 /// Parses a command line that starts with the program name. If the program was invoked under the
@@ -241,16 +266,24 @@ pub(crate) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
 
 /// Parses without the special handling of `sqlite3` and `help` that `parse` adds.
 fn parse_plain(words: &[OsString]) -> Result<Arguments, clap::Error> {
-    Arguments::from_arg_matches_mut(&mut matches(words)?)
+    let mut matches = match_strictly(definition_for(words), words).or_else(|_| matches(words))?;
+    let mut arguments = Arguments::from_arg_matches_mut(&mut matches)?;
+    if matches.subcommand().is_some() {
+        arguments.command = Some(Command::from_arg_matches_mut(&mut matches)?);
+    }
+    Ok(arguments)
 }
 
 pub(crate) fn matches(words: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
-    match_strictly(words).or_else(|error| match_numbers(words, error))
+    match_strictly(definition(), words).or_else(|error| match_numbers(words, error))
 }
 
-fn match_strictly(words: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
-    let matches = definition().try_get_matches_from(words)?;
-    ignored_options::check(&definition(), words).map(|()| matches)
+fn match_strictly(
+    mut definition: clap::Command,
+    words: &[OsString],
+) -> Result<clap::ArgMatches, clap::Error> {
+    let matches = definition.try_get_matches_from_mut(words)?;
+    ignored_options::check(&definition, words).map(|()| matches)
 }
 
 /// Parses again with a marker before each negative number, because `clap` mistakes `-.5` and
@@ -264,7 +297,7 @@ fn match_numbers(words: &[OsString], error: clap::Error) -> Result<clap::ArgMatc
             marked += 1;
         }
     }
-    let matches = match_strictly(&words)?;
+    let matches = match_strictly(definition(), &words)?;
     let parameters =
         matches.subcommand().and_then(|(_, command)| command.try_get_raw(PARAMETERS).ok()?);
     let parameters = parameters.into_iter().flatten().filter_map(|word| word.to_str());

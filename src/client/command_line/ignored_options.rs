@@ -18,11 +18,10 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-/// Checks `words`, which `definition` has already accepted.
+/// Checks `words`, which `definition` has already accepted. That has defined the options of their
+/// command, and given it a copy of the global ones.
 pub(crate) fn check(definition: &Command, words: &[OsString]) -> Result<(), clap::Error> {
-    let globals: Vec<_> = definition.get_arguments().filter(|arg| arg.is_global_set()).collect();
-    let lossless =
-        lossless(definition.clone(), &[]).mut_subcommands(|command| lossless(command, &globals));
+    let lossless = lossless(definition.clone()).mut_subcommands(lossless);
     let top = lossless.try_get_matches_from(words)?;
     let Some((name, inner)) = top.subcommand() else {
         return check_repeats(definition, &top, None);
@@ -31,14 +30,13 @@ pub(crate) fn check(definition: &Command, words: &[OsString]) -> Result<(), clap
     definition.find_subcommand(name).map_or(Ok(()), |command| check_repeats(command, inner, None))
 }
 
-/// Removes the conflicts from a command, and makes its options keep all their values. It gets its
-/// own copy of the `globals`.
-fn lossless(command: Command, globals: &[&Arg]) -> Command {
+/// Removes the conflicts from a command, and makes its options keep all their values to itself.
+fn lossless(command: Command) -> Command {
     let groups: Vec<_> = command.get_groups().map(|group| group.get_id().clone()).collect();
     let command = groups.iter().fold(command, |command, id| {
         command.mut_group(id, |group| group.multiple(true).conflicts_with(Resettable::Reset))
     });
-    command.args(globals.iter().copied()).mut_args(|arg| {
+    command.mut_args(|arg| {
         let arg = arg.global(false).conflicts_with(Resettable::Reset);
         if has_one_value(&arg) { arg.action(ArgAction::Append) } else { arg }
     })
@@ -132,8 +130,8 @@ mod tests {
 
     #[test]
     fn no_option_of_any_command_loses_a_value() {
-        let (definition, mut checked) = (arguments::definition(), 0);
-        for command in definition.get_subcommands() {
+        let mut checked = 0;
+        for command in &arguments::commands() {
             for arg in options(command).filter(|arg| has_one_value(arg)) {
                 let spellings = spellings(arg);
                 let mut line = line_with(command, &[&spellings[0]]).expect(&spellings[0]);
@@ -150,7 +148,7 @@ mod tests {
     #[test]
     fn no_global_option_loses_a_value_at_any_command() {
         let definition = arguments::definition();
-        for command in definition.get_subcommands() {
+        for command in &arguments::commands() {
             let plain = line_with(command, &[]).unwrap_or_else(|| panic!("{command}"));
             let globals = options(&definition).filter(|arg| arg.is_global_set());
             for spellings in globals.map(spellings).filter(|all| all.len() > 1) {
@@ -168,8 +166,8 @@ mod tests {
     /// whichever other option accompanies it.
     #[test]
     fn an_option_for_a_flag_is_never_accepted_without_it() {
-        let (definition, mut checked) = (arguments::definition(), 0);
-        for command in definition.get_subcommands() {
+        let mut checked = 0;
+        for command in &arguments::commands() {
             for arg in options(command) {
                 let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
                 let needed = help.strip_prefix("With --").and_then(|rest| rest.split_once(':'));
