@@ -4,7 +4,7 @@
 //! request in one packet.
 
 use std::io::{self, ErrorKind, Write as _};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ use socket2::{SockRef, TcpKeepalive};
 use ureq::config::{AutoHeaderValue, Config, ConfigBuilder};
 use ureq::http::Uri;
 use ureq::typestate::AgentScope;
-use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
     Buffers, ConnectProxyConnector, Connector, LazyBuffers, NextTimeout, TcpConnector, Transport,
+    time,
 };
 use ureq::{Agent, Error, RequestBuilder, Timeout};
 
@@ -67,7 +68,25 @@ pub(crate) fn agent(config: Config, trust: &tls::Trust) -> Result<Agent, tls::Un
 }
 
 pub(crate) fn agent_with(config: Config, layer: tls::Layer) -> Agent {
-    Agent::with_parts(config, connector(layer), DefaultResolver::default())
+    Agent::with_parts(config, connector(layer), NameResolver)
+}
+
+/// The resolver of ureq, which starts a thread for each request, but only for hosts with a name.
+#[derive(Debug)]
+pub(crate) struct NameResolver;
+
+impl Resolver for NameResolver {
+    fn resolve(
+        &self,
+        uri: &Uri,
+        config: &Config,
+        mut timeout: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, Error> {
+        if uri.host().is_some_and(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()) {
+            timeout.after = time::Duration::NotHappening;
+        }
+        DefaultResolver::default().resolve(uri, config, timeout)
+    }
 }
 
 /// Parses a URL with `http://` or `https://`.

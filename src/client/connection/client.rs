@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ureq::http::{self, Uri};
-use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout};
 
@@ -110,7 +109,7 @@ impl Client {
             .map_err(|unusable| Failure::local(unusable.what, &unusable.why))?;
         let chain = UnixConnector(settings.socket.clone(), outbound::connector(layer))
             .chain(TrackingConnector(Arc::clone(&send_state)));
-        let agent = Agent::with_parts(config, chain, DefaultResolver::default());
+        let agent = Agent::with_parts(config, chain, outbound::NameResolver);
         let unreachable = vec![false; settings.nodes.len()];
         Ok(Client { settings, agent, send_state, current: 0, unreachable, has_warned: false })
     }
