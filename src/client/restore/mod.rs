@@ -85,7 +85,6 @@ the archived log at that target. See: quorlite help restore
 
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
-/// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
 pub(super) struct RestoreCommand {
@@ -151,7 +150,7 @@ pub(super) struct RestoreCommand {
     common: UploadOptions,
 }
 
-/// Options shared by restore and boot.
+// Options shared by restore and boot.
 #[derive(Debug, clap::Args)]
 struct UploadOptions {
     /// Skip the local check; the server still checks the file
@@ -222,7 +221,7 @@ impl RestoreCommand {
     /// Performs `-o`: fetches the file, moves it into place, writes its sidecar, and reports success.
     fn restore_to_file(&self, name: &Path, session: &mut Session) -> Result<(), Failure> {
         let replacement = self.replace.then(|| FileReplacement::prepare(name)).transpose()?;
-        let output = OutputFile::new(replacement.as_ref().map_or(name, |it| &it.new_path))?;
+        let output = OutputFile::new(replacement.as_ref().map_or(name, |file| &file.new_path))?;
         let fetched = self.fetch(Some(&output), session)?;
         output.publish(&fetched.path)?;
         let mut report = fetched.json();
@@ -232,7 +231,7 @@ impl RestoreCommand {
                 .remark(format_args!("the previous file is kept as {}", kept.display()));
             report["previous_file"] = json!(kept.to_string_lossy());
         }
-        let file = replacement.as_ref().map_or(name, |it| &it.path);
+        let file = replacement.as_ref().map_or(name, |file| &file.path);
         if let Err(error) = sidecar::write_restored(file, fetched.ancestry, fetched.time) {
             warn(format_args!("cannot write the sidecar {}.json: {error}", file.display()));
         }
@@ -331,8 +330,9 @@ impl RestoreCommand {
         source: &CheckedInput,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let modified =
-            if file.is_file() && !source.is_stdin { describe::modified(file) } else { None };
+        // The time of a fetched file is that of the download.
+        let is_users_file = self.file.is_some() && file.is_file() && !source.is_stdin;
+        let modified = if is_users_file { describe::modified(file) } else { None };
         let (name, verified) = (&source.name, self.verify_whole(source, session)?);
         let elements = verified.elements()?;
         let is_text = verified.kind == Kind::Script;
