@@ -12,7 +12,7 @@
 //! # let folder = tempfile::tempdir()?;
 //! # std::env::set_current_dir(&folder)?;
 //! # let free = [0, 1].map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-//! # let [http, raft] = &free.map(|it| it.local_addr().unwrap().to_string());
+//! # let [http, raft] = &free.map(|socket| socket.local_addr().unwrap().to_string());
 //! // The arguments are those of `quorlited`.
 //! let server = Server::start(["-http-addr", http, "-raft-addr", raft, "data"])?;
 //! let url = server.url();

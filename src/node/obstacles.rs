@@ -73,7 +73,8 @@ pub(super) fn find_copies(data_dir: &Path) -> io::Result<Vec<Obstacle>> {
         for entry in entries {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let begins_with = |prefixes: &[&str]| prefixes.iter().any(|it| name.starts_with(it));
+            let begins_with =
+                |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
             if fs::read_dir(&path).is_ok_and(|mut files| files.next().is_none()) {
                 continue;
             }

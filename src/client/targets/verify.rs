@@ -190,8 +190,11 @@ impl VerifyCommand {
         let command = advice!("quorlite restore").and([options]).to_string();
         let targets = point_in_time::targets(self.from.as_deref(), session)?;
         let unread = targets.unread.iter();
-        results
-            .extend(unread.map(|it| json!({ "label": it.label, "ok": false, "error": it.reason })));
+        results.extend(
+            unread.map(
+                |target| json!({ "label": target.label, "ok": false, "error": target.reason }),
+            ),
+        );
         let has_log = targets.specs.iter().any(TargetSpec::has_log);
         let locations: Vec<_> = targets.specs.iter().map(|spec| spec.location.clone()).collect();
         for_each_target(targets, session, |spec| {

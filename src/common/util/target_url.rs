@@ -240,7 +240,8 @@ impl<'a> TargetUrl<'a> {
 
     /// Whether the URL specifies the name of the backups, and not only their directory.
     pub(crate) fn names_backups(&self) -> bool {
-        self.value("name").is_some() || self.segments.last().is_some_and(|it| is_backup_name(it))
+        self.value("name").is_some()
+            || self.segments.last().is_some_and(|last| is_backup_name(last))
     }
 
     /// Returns the URL for reading the backups called `name` in the subdirectory `dir`.

@@ -128,7 +128,7 @@ impl<'s> Delta<'s> {
     }
 
     fn add(&mut self, number: u32, page: &[u8], hints: &ChangeHints) -> Result<(), FollowError> {
-        let (before, sum) = (self.before.get(number)?, PageSum::of(page));
+        let (before, sum) = (self.before.get(number)?, PageSum::from_page(page));
         if sum == before {
             self.changed.remove(&number);
             return Ok(());

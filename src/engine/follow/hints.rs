@@ -29,7 +29,8 @@ pub(crate) struct ChangeHints(BTreeMap<u32, Hint>);
 
 impl ChangeHints {
     pub(super) fn record(&mut self, page: u32, old: &[u8], new: &[u8]) {
-        let (before, after, line_bytes) = (PageSum::of(old), PageSum::of(new), old.len() / LINES);
+        let (before, after, line_bytes) =
+            (PageSum::from_page(old), PageSum::from_page(new), old.len() / LINES);
         let pairs = old.chunks(line_bytes).zip(new.chunks(line_bytes)).enumerate();
         let lines = pairs.map(|(line, (old, new))| u64::from(old != new) << line).sum();
         let has_room = self.0.len() < HINTS_MAX;

@@ -21,7 +21,7 @@ const BLOCK_SUMS: usize = 512;
 pub(crate) struct PageSum(pub(crate) u64);
 
 impl PageSum {
-    pub(crate) fn of(page: &[u8]) -> Self {
+    pub(crate) fn from_page(page: &[u8]) -> Self {
         let mut second = flate2::Crc::new();
         second.update(page);
         Self(u64::from(second.sum()) << 32 | u64::from(crc32c::crc32c(page)))
@@ -47,7 +47,7 @@ pub(crate) struct PageSums {
 
 impl PageSums {
     pub(crate) fn new(file: File, page_bytes: u32, pages: u32) -> Self {
-        let zeros = PageSum::of(&vec![0; page_bytes as usize]);
+        let zeros = PageSum::from_page(&vec![0; page_bytes as usize]);
         Self { page_bytes, pages, file, stored: pages, recent: BTreeMap::new(), block: None, zeros }
     }
 

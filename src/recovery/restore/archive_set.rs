@@ -75,8 +75,10 @@ impl ArchiveSet {
                 warn(UnreadTarget::new(location, &reason).to_string());
             }
             // If no target has failed, all hold only full backups, and any of them reports that.
-            targets[0] =
-                last.map_or_else(|| open_timelines(&locations[0], None, stop), |it| Err(it.1))?;
+            targets[0] = last.map_or_else(
+                || open_timelines(&locations[0], None, stop),
+                |(_, error)| Err(error),
+            )?;
             failures = Vec::new();
         }
         let unread = failures.iter().map(|(at, reason)| UnreadTarget::new(at, reason)).collect();

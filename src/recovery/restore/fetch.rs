@@ -208,7 +208,8 @@ impl BackupCandidates {
                 None
             };
             let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
-            let is_bucket = listing.is_some_and(|it| it.backend.kind() == BackendKind::Bucket);
+            let is_bucket =
+                listing.is_some_and(|listing| listing.backend.kind() == BackendKind::Bucket);
             // The newest backup may well be intact, and only its target has stopped responding.
             if fault.is_none() || fault == Some(UnusableCause::Reading) && is_bucket {
                 if let Some(listing) = listing

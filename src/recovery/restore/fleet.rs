@@ -134,7 +134,8 @@ impl Search<'_> {
         }
         let is_backup =
             |file: &&ListedFile| file.name == name || time_of(&file.name, name).is_some();
-        let time = |file: &ListedFile| file.stored_at.or(time_of(&file.name, name).map(|it| it.0));
+        let time =
+            |file: &ListedFile| file.stored_at.or(time_of(&file.name, name).map(|(time, _)| time));
         let backup = files.iter().filter(is_backup).max_by_key(|file| time(file));
         let backup_at = backup.and_then(time);
         let log = archive.iter().filter(|file| log_file_of(file).is_some());

@@ -113,11 +113,12 @@ impl TargetContents {
         }
         let name = listing.backend.name();
         // The backup with the plain configured name is only assumed, and has no time.
-        let has_backup = self.states.iter().any(|it| it.target == target && it.backup.taken_at > 0)
-            || match listing.backend.kind() {
-                BackendKind::Command => matches!(listing.open(name), Ok(Some(_))),
-                BackendKind::Folder | BackendKind::Bucket => listing.shows(name),
-            };
+        let has_backup =
+            self.states.iter().any(|state| state.target == target && state.backup.taken_at > 0)
+                || match listing.backend.kind() {
+                    BackendKind::Command => matches!(listing.open(name), Ok(Some(_))),
+                    BackendKind::Folder | BackendKind::Bucket => listing.shows(name),
+                };
         let marker = new_target_marker(&listing.location.address);
         if has_backup || marker.is_some_and(|marker| fs::is_present(&marker)) {
             return Ok(());

@@ -138,7 +138,9 @@ impl EntryWriter {
     ) -> io::Result<PageSums> {
         let mut sums = SumsWriter::create(&self.dir)?;
         copy.visit(stop, |_, pages| {
-            pages.chunks(view.page_bytes as usize).try_for_each(|page| sums.push(PageSum::of(page)))
+            pages
+                .chunks(view.page_bytes as usize)
+                .try_for_each(|page| sums.push(PageSum::from_page(page)))
         })?;
         let (mut state, stamp) = self.next_state(view);
         state.applied_state.chain = Some(stamp.seed);

@@ -136,7 +136,8 @@ pub(super) fn is_compact_with_year_last(text: &str) -> bool {
 
 fn date(year: &str, month: &str, day: &str) -> Option<Date> {
     let is_named = |name: &str| {
-        month.len() >= 3 && name.get(..month.len()).is_some_and(|it| it.eq_ignore_ascii_case(month))
+        month.len() >= 3
+            && name.get(..month.len()).is_some_and(|start| start.eq_ignore_ascii_case(month))
     };
     let named = || (1..).zip(MONTHS).find_map(|(number, name)| is_named(name).then_some(number));
     let has_digits = year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit());
