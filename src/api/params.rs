@@ -21,6 +21,8 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// [`Params::set`] knows.
 const VALUES_MAX: usize = 32;
 
+const FILE_NAME_CHARS_MAX: usize = 255;
+
 /// Parameters that are on or off. `flag` maps their names in the query string to the variants.
 #[derive(Clone, Copy)]
 pub(super) enum QueryFlag {
@@ -55,6 +57,10 @@ pub(super) enum QueryFlag {
     KeepUndoLog,
     /// `/db/load` refuses SQL text if the database has tables.
     NoAppend,
+    /// The SQL text of `/db/load` or `/db/inspect` is a dump that replaces the database.
+    Replace,
+    /// `/db/inspect` only classifies the start of a file.
+    Start,
     /// The SQL text of `/db/load` is not a restore.
     PlainWrite,
     Force,
@@ -164,6 +170,10 @@ pub(super) struct Params {
     pub(super) shown: Option<String>,
     /// Selects the historical state at this time.
     pub(super) at: Option<String>,
+    /// Selects the database that `/backups/fetch` has returned this ticket for.
+    pub(super) fetched: Option<String>,
+    /// The name of an uploaded file, for the history.
+    pub(super) file_name: Option<String>,
     /// The words to search for in the history of statements.
     pub(super) grep: String,
     /// How long a query waits for its result to change.
@@ -226,9 +236,9 @@ impl Params {
         self.given_timeout.unwrap_or(TIMEOUT_DEFAULT)
     }
 
-    /// Whether the request selects a historical state with `at` or `before`.
+    /// Whether the request selects a historical state with `at`, `before` or `fetched`.
     pub(super) fn has_moment(&self) -> bool {
-        self.at.is_some() || self.before.is_some()
+        self.at.is_some() || self.before.is_some() || self.fetched.is_some()
     }
 
     pub(super) fn has(&self, flag: QueryFlag) -> bool {
@@ -261,6 +271,8 @@ impl Params {
             "before" => self.before = Some(count()?),
             "request" => self.request = Some(count()?.try_into().unwrap_or_default()),
             "at" => self.at = Some(value.into_owned()),
+            "fetched" => self.fetched = Some(value.into_owned()),
+            "name" => self.file_name = Some(read_file_name(&value)),
             "grep" => self.grep = value.into_owned(),
             "watch" if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
             "watch" => self.watch = Some(span()?),
@@ -303,6 +315,8 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "noleader" => QueryFlag::NoLeader,
         "keep_past" => QueryFlag::KeepUndoLog,
         "no_append" => QueryFlag::NoAppend,
+        "replace" => QueryFlag::Replace,
+        "start" => QueryFlag::Start,
         "plain_write" => QueryFlag::PlainWrite,
         "no_archive" => QueryFlag::NoArchive,
         "associative" => QueryFlag::Associative,
@@ -373,6 +387,11 @@ fn read_level(value: &str) -> RequestedLevel {
 
 fn read_names(value: &str) -> Vec<String> {
     value.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+}
+
+/// Limits a name to what a log entry can hold, and a terminal can print.
+fn read_file_name(value: &str) -> String {
+    value.chars().filter(|letter| !letter.is_control()).take(FILE_NAME_CHARS_MAX).collect()
 }
 
 /// Unknown formats mean the default one.

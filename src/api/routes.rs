@@ -11,7 +11,7 @@ use RouteMemory::{ByHandler, Files, Upload};
 use RouteWork::{Listed, Management, Monitoring, Sql, Unlisted};
 
 use super::archive::{diff, history, keys, revert, states};
-use super::backups::{backup, delta, inspect, load, scheduled, undo};
+use super::backups::{backup, delta, fetch, inspect, load, scheduled, undo};
 use super::call::{RouteCall, RouteResult};
 use super::cluster::{members, scrub};
 use super::console;
@@ -223,6 +223,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Exact("/backups"), All(&[Backup]), Management, Quiet, scheduled::backups, None, Some(JSON)).forwarded(),
     route(Post, Exact("/backups"), All(&[Backup]), Management, Logged, scheduled::backups, None, Some(JSON)).forwarded(),
     route(Post, Exact("/backups/claim"), All(&[Backup, Load]), Management, Logged, scheduled::claim, None, Some(JSON)).forwarded().refusing_keys(),
+    route(Post, Exact("/backups/fetch"), All(&[Backup]), Listed(Kind::Backup, Upload), Logged, fetch::fetch, None, Some(JSON)).forwarded(),
     route(Post, Exact("/backups/pins"), All(&[Backup]), Management, Logged, scheduled::pins, None, Some(JSON)).forwarded(),
     route(Delete, Exact("/backups/pins"), SETTINGS, Management, Logged, scheduled::pins, None, Some(JSON)).forwarded(),
     route(Get, Exact("/backups/sync"), SETTINGS_OR_BACKUP, Management, Quiet, scheduled::transfers, None, Some(JSON)).forwarded(),

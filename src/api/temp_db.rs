@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
+use super::backups::origin::FetchedOrigin;
 use super::encode::errors::ApiError;
 use crate::common::os;
 use crate::common::os::fs;
@@ -70,12 +71,14 @@ impl TempSource {
     }
 }
 
-/// A database that was rebuilt from the archive.
+/// A database that was rebuilt from the archive, or fetched by `/backups/fetch`.
 #[derive(Clone)]
 pub(super) struct RebuiltState {
+    /// For a fetched database, its ticket.
     pub(super) timeline: String,
     pub(super) point: Point,
     pub(super) database: Arc<VirtualDatabase>,
+    pub(super) fetched: Option<Arc<FetchedOrigin>>,
 }
 
 struct CachedState {
@@ -184,10 +187,18 @@ impl TempGuard {
     /// Returns the cached state if it is the state after `entry` on `timeline`, and no read of it
     /// has failed.
     pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<RebuiltState> {
+        self.find_by(|state| state.timeline == timeline && state.point.entry == entry)
+    }
+
+    /// Like [`Self::find`], for the database that was fetched with this ticket.
+    pub(super) fn find_fetched(&mut self, ticket: &str) -> Option<RebuiltState> {
+        self.find_by(|state| state.fetched.is_some() && state.timeline == ticket)
+    }
+
+    fn find_by(&mut self, is_wanted: impl Fn(&RebuiltState) -> bool) -> Option<RebuiltState> {
         let CachedState { state, used, .. } = self.cached.as_mut()?;
         *used = os::now();
-        let is_wanted = state.timeline == timeline && state.point.entry == entry;
-        (is_wanted && state.database.failure().is_none()).then(|| state.clone())
+        (is_wanted(state) && state.database.failure().is_none()).then(|| state.clone())
     }
 
     /// Empties the temporary directory and runs `work` in it, which gets the directory and the free
@@ -300,8 +311,12 @@ mod tests {
         assert_eq!(workspace.lock(Duration::ZERO).err(), Some(ApiError::Busy(BUSY.into())));
         guard.fill(TempSource::External, Arc::new(|| false), || (), |_| Ok(())).unwrap();
         let database = Arc::new(VirtualDatabase::read_only(Arc::new(UnreadState)));
-        let state =
-            RebuiltState { timeline: "a".into(), point: Point { entry: 7, time: 0 }, database };
+        let state = RebuiltState {
+            timeline: "a".into(),
+            point: Point { entry: 7, time: 0 },
+            database,
+            fetched: None,
+        };
         // Set the cache directly, so that no expiry thread competes for the lock.
         guard.cached = Some(CachedState { state, used: os::now(), _sweeping: bounded(0).0 });
         let hits = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| guard.find(name, at).is_some());

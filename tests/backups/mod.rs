@@ -25,7 +25,7 @@ mod s3_faults;
 mod s3_links;
 #[cfg(test)]
 mod same_disk;
-mod services;
+pub(crate) mod services;
 mod shared_targets;
 mod small;
 #[cfg(test)]
@@ -34,4 +34,4 @@ mod sync;
 pub(crate) mod test_target;
 #[cfg(test)]
 mod unnamed_targets;
-mod urls;
+pub(crate) mod urls;

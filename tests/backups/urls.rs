@@ -29,7 +29,7 @@ pub(super) fn client(node: &Server, variables: &[(&str, &str)], line: &str, stat
     printed
 }
 
-pub(super) fn node_with(backup: &str, restore: &str) -> Options {
+pub(crate) fn node_with(backup: &str, restore: &str) -> Options {
     let flags = ["-auto-backup", backup, "-auto-restore", restore];
     Options::default()
         .environment(KEYS.map(|(name, value)| (name.into(), value.into())))

@@ -101,7 +101,12 @@ impl Browser {
             "prefs": {"download.default_directory": browser.downloads()},
             "mobileEmulation": {"deviceMetrics": {"width": 360, "height": 740, "mobile": false}},
         });
-        let wanted = json!({"goog:chromeOptions": options, "timeouts": {"script": null}});
+        // A test makes its own certificate authority, which the browser does not know.
+        let wanted = json!({
+            "goog:chromeOptions": options,
+            "timeouts": {"script": null},
+            "acceptInsecureCerts": true,
+        });
         let session = browser.post("", &json!({"capabilities": {"alwaysMatch": wanted}}));
         browser.session = format!("/session/{}", session["sessionId"].as_str().expect("an id"));
         browser.visit(url);

@@ -3,6 +3,7 @@
 mod browser;
 mod health;
 mod page;
+mod restores;
 mod routes;
 mod rows;
 mod safety;

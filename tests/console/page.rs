@@ -389,7 +389,7 @@ fn no_data_is_lost_without_a_warning() {
         browser.press("Cancel");
         browser.view("Restore");
         for (name, content, words) in [
-            ("drop.sql", b"DROP TABLE IF EXISTS PA;".to_vec(), "The database has tables"),
+            ("same.sql", server.get("/db/backup?fmt=sql").body, "removes the tables"),
             ("same.gz", server.get("/db/backup?compress").body, "Undo can reverse that"),
         ] {
             let file = server.temp_dir().join(name);

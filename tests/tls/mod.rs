@@ -8,4 +8,4 @@ mod https;
 mod nodes;
 mod otlp;
 mod reload;
-mod tls_client;
+pub(crate) mod tls_client;

@@ -41,16 +41,19 @@ pub(in crate::api) enum AnsweredBy {
     ThisNode,
 }
 
-/// Returns the point in time that the request specifies with exactly one of `at` and `before`.
-pub(super) fn requested_moment(params: &Params) -> Result<Moment, ApiError> {
-    match (params.before, &params.at) {
-        (Some(entry), None) => Ok(Moment::Before(entry)),
+/// Opens the state that the request specifies with exactly one of `at`, `before` and `fetched`.
+pub(super) fn open_requested(call: &RouteCall<'_, '_>) -> Result<OpenState, ApiError> {
+    let Params { before, at, fetched, .. } = call.params;
+    let moment = match (before, at, fetched) {
+        (None, None, Some(ticket)) => return source::open_fetched(call, ticket),
+        (Some(entry), None, None) => Ok(Moment::Before(*entry)),
         // The `+` of a UTC offset arrives as a space unless the client has percent-encoded it.
-        (None, Some(time)) => Moment::parse(time).or_else(|error| {
+        (None, Some(time), None) => Moment::parse(time).or_else(|error| {
             Moment::parse(&time.replace(' ', "+")).map_err(|_| ApiError::Text(400, error))
         }),
         _ => Err(ApiError::Text(400, NO_MOMENT.to_owned())),
-    }
+    };
+    source::open(call, moment?)
 }
 
 /// Opens the requested state, and returns it with the memory job that accounts for it. `Err` holds
@@ -79,9 +82,8 @@ pub(in crate::api) fn open_or_forward(
 }
 
 pub(super) fn open_locally(call: &RouteCall<'_, '_>) -> Result<(OpenState, MemoryJob), ApiError> {
-    let moment = requested_moment(call.params)?;
     let mut job = MemoryJob::begin(FILE_BYTES, call.memory_timeout())?;
-    Ok((job.run(|| source::open(call, moment))?, job))
+    Ok((job.run(|| open_requested(call))?, job))
 }
 
 /// Adds the header that identifies `state` to a response, and keeps the state open until the last

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::borrowing::{self, PeerUndoLogs};
 use crate::api::Api;
+use crate::api::backups::origin::FetchedOrigin;
 use crate::api::call::RouteCall;
 use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
@@ -37,6 +38,9 @@ pub(super) const ARCHIVE_ENCRYPTED: &str = "the archive is encrypted, and the le
 
 pub(super) const NO_UNDO_LOG: &str = "the undo log is disabled, and the leader keeps no archive \
     for this request. To enable time travel from now on: quorlite settings set past-keep 7d";
+
+const EXPIRED: &str = "the leader no longer has the database that it fetched, because of a pause, \
+    another request or a new leader; nothing was done, so fetch it again";
 
 const UNDO_LOG_EMPTY: &str = "the undo log is empty: it begins with the next write";
 
@@ -64,9 +68,23 @@ pub(in crate::api) struct OpenState {
     pub(super) virtual_database: Arc<VirtualDatabase>,
     /// The lock on the node's temporary directory. Held only for a state from the archive.
     pub(super) temp_guard: Option<TempGuard>,
+    /// Set if `/backups/fetch` has provided the state.
+    pub(super) fetched: Option<Arc<FetchedOrigin>>,
 }
 
 impl OpenState {
+    fn new(timeline: &str, point: Point, virtual_database: Arc<VirtualDatabase>) -> Self {
+        let (entry, tag) = (point.entry, format!("{timeline}-{}", point.entry));
+        let database = EarlierState { path: virtual_database.path().to_owned(), entry, tag };
+        Self { database, point, virtual_database, temp_guard: None, fetched: None }
+    }
+
+    /// Opens a state whose files are in the temporary directory.
+    pub(in crate::api) fn rebuilt(state: RebuiltState, guard: TempGuard) -> Self {
+        let RebuiltState { timeline, point, database, fetched } = state;
+        Self { temp_guard: Some(guard), fetched, ..Self::new(&timeline, point, database) }
+    }
+
     pub(super) fn source(&self) -> &'static str {
         if self.temp_guard.is_some() { "archive" } else { "local" }
     }
@@ -127,29 +145,29 @@ pub(in crate::api) fn open(
     call: &RouteCall<'_, '_>,
     moment: Moment,
 ) -> Result<OpenState, ApiError> {
-    let (timeline, point, virtual_database, temp_guard) = match plan(call, moment, archives(call))?
-    {
+    match plan(call, moment, archives(call))? {
         ChosenSource::Local(LocalMoment { point, pages, .. }) => {
-            let database = VirtualDatabase::read_only(pages);
             // Include the time, because a cluster whose data directory was rolled back by hand
             // keeps its name and reuses entry numbers.
             let timeline = format!("{}.{:x}", local_timeline(call.api), point.time);
-            (timeline, point, Arc::new(database), None)
+            Ok(OpenState::new(&timeline, point, Arc::new(VirtualDatabase::read_only(pages))))
         }
         ChosenSource::Archive(backups, refusal) => {
             let mut guard = call.api.temp_db.lock(call.params.timeout())?;
             let state = find_or_build(call, backups, moment, refusal, &mut guard)?;
-            (state.timeline, state.point, state.database, Some(guard))
+            Ok(OpenState::rebuilt(state, guard))
         }
-    };
-    let (entry, tag) = (point.entry, format!("{timeline}-{}", point.entry));
-    let path = virtual_database.path().to_owned();
-    Ok(OpenState {
-        database: EarlierState { path, entry, tag },
-        point,
-        virtual_database,
-        temp_guard,
-    })
+    }
+}
+
+/// Opens the database that `/backups/fetch` has returned `ticket` for.
+pub(super) fn open_fetched(call: &RouteCall<'_, '_>, ticket: &str) -> Result<OpenState, ApiError> {
+    if !call.node.is_leader() {
+        return Err(ApiError::NotLeader);
+    }
+    let mut guard = call.api.temp_db.lock(call.params.timeout())?;
+    let state = guard.find_fetched(ticket).ok_or_else(|| ApiError::Text(412, EXPIRED.into()))?;
+    Ok(OpenState::rebuilt(state, guard))
 }
 
 /// Like `Handle::history_page`, but a leader that reaches the end of its undo log continues with
@@ -329,7 +347,7 @@ fn open_archive(
 }
 
 /// The suggested remedy when the node has too little free space to rebuild a state.
-pub(super) const REBUILD_ELSEWHERE: &str = "run quorlite with --from on another machine";
+pub(in crate::api) const REBUILD_ELSEWHERE: &str = "run quorlite with --from on another machine";
 
 /// Returns the state at `moment` from the archive, reusing an already rebuilt state if `guard` has
 /// it.
@@ -368,7 +386,7 @@ fn find_or_build(
     };
     let (_, file) = guard.fill(TempSource::External, call.gone(), move || stop.set(), build)?;
     let database = Arc::new(VirtualDatabase::from_file(file).map_err(temp_db::failed)?);
-    let state = RebuiltState { timeline, point, database };
+    let state = RebuiltState { timeline, point, database, fetched: None };
     guard.keep(state.clone())?;
     Ok(state)
 }

@@ -10,7 +10,7 @@
 use std::io::Read as _;
 use std::time::Instant;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::moments;
 use super::source::{self, OpenState};
@@ -19,7 +19,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::results::{ResultOptions, SqlEndpoint};
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::api::sql::sender::upload_options;
+use crate::api::sql::sender::{upload_options, with_file_name};
 use crate::api::{Api, body, temp_db};
 use crate::common::util::streams;
 use crate::engine::export::pages::{Journal, Pages};
@@ -40,13 +40,21 @@ const CLIENT_DISCONNECTED: &str =
 pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let state = requested_state(call)?;
+    let described = describe(call, &state)?;
+    Ok(moments::attach_state(call, call.served(call.json(&described)), state))
+}
+
+pub(in crate::api) fn describe(
+    call: &RouteCall<'_, '_>,
+    state: &OpenState,
+) -> Result<Value, ApiError> {
     let described = inspect::describe(&state.database.path);
     let mut described = state.check().and(described)?;
     described["entry"] = json!(state.point.entry);
     described["unix_ms"] = json!(state.point.time);
     described["source"] = json!(state.source());
     described["tag"] = json!(format!("{}/{}", state.database.tag, live_tag(call.api)?));
-    Ok(moments::attach_state(call, call.served(call.json(&described)), state))
+    Ok(described)
 }
 
 /// Responds as `/db/query` would have in the requested state.
@@ -93,7 +101,13 @@ pub(in crate::api) fn load_state(
     state: OpenState,
     options: &WriteOptions,
 ) -> Result<Answer, ApiError> {
-    let OpenState { database, point, virtual_database, temp_guard: _temp_guard } = state;
+    let OpenState { database, point, virtual_database, temp_guard: _temp_guard, fetched } = state;
+    let (name, sources) = if let Some(fetched) = fetched {
+        fetched.protect(call)?;
+        (fetched.name.clone(), Some(fetched.ancestry.clone()))
+    } else {
+        (format!("the state after entry {}", point.entry), call.node.sources_at(point.entry))
+    };
     call.log_field("state_after", point);
     let pages = Snapshot::open_immutable(&database.path, point.entry)
         .and_then(|snapshot| Pages::new(snapshot, Journal::Wal));
@@ -109,20 +123,19 @@ pub(in crate::api) fn load_state(
         Ok(count)
     };
     let wait_max = call.api.settings.apply_timeout;
-    let sources = call.node.sources_at(point.entry);
     let answer = call.node.load_from(
         &mut streams::from_fn(read),
         Accept::File,
         wait_max,
         sources.as_ref(),
-        options,
+        &with_file_name(options.clone(), name),
     );
     remaining.iter().try_for_each(|(_, virtual_database)| source::check(virtual_database))?;
     Ok(answer?)
 }
 
 fn requested_state(call: &RouteCall<'_, '_>) -> Result<OpenState, ApiError> {
-    let state = source::open(call, moments::requested_moment(call.params)?)?;
+    let state = moments::open_requested(call)?;
     check_state_tag(call, &state).map(|()| state)
 }
 
@@ -136,6 +149,10 @@ fn check_state_tag(call: &RouteCall<'_, '_>, state: &OpenState) -> Result<(), Ap
 
 /// Returns a tag that changes whenever a loaded file replaces the live database.
 fn live_tag(api: &Api) -> Result<String, ApiError> {
+    // A leader that has lost writes refuses reads until a load succeeds, which changes the tag.
+    if api.node.rollback().is_some() {
+        return Ok("rolled-back".to_owned());
+    }
     let file = api.node.loaded_file(api.settings.apply_timeout)?;
     // The node id is included because each node numbers its files independently.
     let name = format!("{} {}", api.node.cluster().id, file.display());

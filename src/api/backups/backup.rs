@@ -177,7 +177,9 @@ pub(super) fn backup_reply(call: &RouteCall<'_, '_>, backup: Backup, format: &Fo
         .with("Content-Type", content_type);
     // The lineage (the ancestry of the database) is read after the backup was taken, so it covers
     // everything in the backup.
-    let lineage = if call.params.has_moment() {
+    let lineage = if call.params.fetched.is_some() {
+        lineage::Lineage::default()
+    } else if call.params.has_moment() {
         call.node.sources_at(id.index).unwrap_or_default().for_header()
     } else {
         call.node.lineage().1.for_header()

@@ -4,6 +4,9 @@
 //! cluster. The body is streamed. This module peeks at its first bytes to reject obvious errors
 //! early. The node then validates the upload before loading it, so an invalid file changes nothing.
 //!
+//! SQL text runs in the live database. With `replace`, it is a dump instead: it runs in an empty
+//! database, which is then loaded like a file, as in `quorlite restore --replace`.
+//!
 //! A load that fails or has nothing to load gets an error status, unlike in rqlite, so that
 //! `curl -f` fails. Its body keeps rqlite's format.
 //!
@@ -14,19 +17,24 @@
 use std::io::{self, Read, sink};
 use std::time::Instant;
 
+use super::inspect;
 use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply::{self, SQL_FAILED};
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
+use crate::api::temp_db;
 use crate::common::encrypt::is_encrypted;
 use crate::common::http::{Reply, Request};
+use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 use crate::common::text::Utf8;
 use crate::common::util::error_code::{ErrorCode, NOTHING_LOADED, WARNING_HEADER};
 use crate::common::util::streams;
-use crate::engine::check::upload::{judge_length, may_be_file};
+use crate::engine::check::dump;
+use crate::engine::check::upload::{Kind, judge_length, may_be_file};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::running;
@@ -57,7 +65,8 @@ const NO_LINE_BREAK: &str = "nothing was loaded: the SQL text was sent as a form
 pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
-    let start = peek(call.request)?;
+    let replaces = call.has(QueryFlag::Replace);
+    let start = peek(call.request, if replaces { dump::START_BYTES } else { PEEK_BYTES as u64 })?;
     if has_type(call.request, "multipart/") && start.starts_with(b"--") {
         let text = format!("nothing was loaded: the body is a multipart form. {SEND_FILE}");
         return Ok(reply::text(400, &text));
@@ -69,11 +78,28 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Ok(refusal(call, NOTHING_LOADED));
     }
     call.protect_load()?;
-    let answer = load_upload(call, &start, Accept::FileOrText)?;
+    let answer = if replaces && dump::classify(&start)? == Kind::Script {
+        load_dump(call, &start)?
+    } else {
+        load_upload(call, &start, Accept::FileOrText)?
+    };
     if was_empty(&answer) {
         return Ok(refusal(call, NOTHING_LOADED));
     }
     Ok(load_reply(call, &answer, started))
+}
+
+/// Runs a dump in an empty database, and replaces the live database with the result.
+fn load_dump(call: &mut RouteCall<'_, '_>, start: &[u8]) -> Result<Answer, ApiError> {
+    if has_type(call.request, FORM) && !may_be_file(start) && !has_break(start) {
+        return Err(ApiError::Text(400, NO_LINE_BREAK.to_owned()));
+    }
+    let staged = inspect::stage(call, start)?;
+    let mut file = File::open(&staged.database).map_err(temp_db::failed)?;
+    // A dump may hold only some tables, so it descends from no state.
+    let (origin, wait_max) = (Lineage::default(), call.api.settings.apply_timeout);
+    let origin = call.api.backups().map(|_| &origin);
+    Ok(call.node.load_from(&mut file, Accept::File, wait_max, origin, &upload_options(call))?)
 }
 
 /// Builds the response to an upload that was not run.
@@ -144,7 +170,7 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.node.cluster().members.len() > 1 {
         return Ok(reply::text(503, "not single-node"));
     }
-    let start = peek(call.request)?;
+    let start = peek(call.request, PEEK_BYTES as u64)?;
     if start.len() < BOOT_BYTES_MIN {
         return Ok(reply::text(503, "EOF"));
     }
@@ -245,8 +271,8 @@ fn has_only_refused_pragmas(start: &[u8]) -> bool {
     is_whole && !statements.is_empty() && statements.into_iter().all(disallowed_pragma)
 }
 
-/// Consumes and returns up to `PEEK_BYTES` of the body. The caller must put them before the rest.
-fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
-    let start = streams::read_prefix(running::receiving(&mut request.body), PEEK_BYTES as u64);
+/// Consumes and returns up to `count` bytes of the body. The caller must put them before the rest.
+pub(super) fn peek(request: &mut Request<'_>, count: u64) -> Result<Vec<u8>, Reply> {
+    let start = streams::read_prefix(running::receiving(&mut request.body), count);
     start.map_err(|error| reply::text(400, &format!("cannot read the request body: {error}")))
 }

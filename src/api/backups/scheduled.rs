@@ -108,7 +108,7 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(Reply { status, ..call.json(&json!(response)) }))
 }
 
-fn no_target(call: &RouteCall<'_, '_>) -> Reply {
+pub(super) fn no_target(call: &RouteCall<'_, '_>) -> Reply {
     let unusable = call
         .api
         .settings

@@ -17,7 +17,7 @@ use crate::api::archive::{source, states};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::api::sql::sender::upload_options;
+use crate::api::sql::sender::{upload_options, with_file_name};
 use crate::common::http::Method;
 use crate::common::util::stop::Stop;
 use crate::engine::export::previous::Previous;
@@ -55,6 +55,10 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let restore = Restore::find(call, log, previous)?;
     let (entry, tag, mut described) = (restore.entry, restore.tag(), restore.describe());
+    let (changes, ..) = call.node.history_page(entry).unwrap_or_default();
+    let logged = changes.into_iter().find(|change| change.entry == entry);
+    described["unix_ms"] = json!(logged.as_ref().map(|change| change.unix_ms));
+    described["restored"] = json!(logged.and_then(|change| change.restored));
     if !conditions::passes_if_match(call.request, &tag) {
         return Err(ApiError::Text(412, OTHER_RESTORE.to_owned()).into());
     }
@@ -70,6 +74,7 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
         let basis = if is_named { log.if_no_other_restore() } else { log.if_unchanged() };
         let options = WriteOptions { undo_basis: Some(basis), ..upload_options(call) };
+        let options = with_file_name(options, format!("the database from before entry {entry}"));
         let undo_entry = restore.reverse(call, &options)?;
         if is_named {
             // Writes continue while the file is checked and sent.

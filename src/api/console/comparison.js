@@ -2,13 +2,13 @@
 
 import { explain, may } from "./api.js";
 import { countSql, isTable, readNumbers, readSchema, readTexts, SHADOWS } from "./catalog.js";
-import { badge, el, notice, table } from "./dom.js";
+import { badge, el, table } from "./dom.js";
 import { bytes, count, number } from "./format.js";
 
 /**
  * @import { Item } from "./catalog.js"
  * @typedef {{ elements: Item[], user_version: number | null, application_id: number | null }} Contents
- * @typedef {Contents & { kind?: string, pages: number, page_bytes: number }} Description
+ * @typedef {Contents & { pages: number, page_bytes: number }} Description
  * @typedef {{ item: Item, other?: Item, live?: Item }} Pair
  */
 
@@ -62,7 +62,6 @@ const rowsCell = (item) =>
 
 /** @type {(described: Description, title: string, live?: Contents) => import("./dom.js").Child[]} */
 function report(described, title, live) {
-  const isSql = described.kind === "sql";
   const all = pairs(described.elements, live?.elements ?? []);
   const marked = all.map((pair) => ({ ...pair, change: live && effect(pair) }));
   const changed = marked.filter((it) => it.change);
@@ -77,10 +76,7 @@ function report(described, title, live) {
   ];
   if (live) heads.push(el("th", "number", "Rows now"));
   const versions = PRAGMAS.filter((name) => live && live[name] !== described[name]);
-  const remedy = `The console restores SQL text only into a database without tables. To make the
-    changes below, run: quorlite restore --replace FILE`;
   return [
-    isSql && live?.elements.some(isTable) && notice("warn", "The database has tables", remedy),
     lines.length > 0 && table("Comparison", heads, el("tbody", {}, ...lines), "comparison"),
     ...versions.map((name) =>
       el("p", {}, `${name} changes from ${live?.[name]} to ${described[name]}.`),

@@ -1,6 +1,6 @@
-// Saves rows as a CSV file. The browser gets a file only if it is complete.
+// Saves rows or a backup as a file. A partial file never appears to be complete.
 
-import { attempt, call, Failure } from "./api.js";
+import { address, attempt, call, Failure } from "./api.js";
 import { button, el, notice, row, waiting } from "./dom.js";
 import { bytes } from "./format.js";
 
@@ -18,6 +18,24 @@ export function save(file, name) {
   el("a", { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), KEPT_MS);
   return notice("", "Your browser has the file", `${name}, ${bytes(file.size)}`);
+}
+
+/** @type {(time: number, ending: string) => string} */
+export const backupName = (time, ending) =>
+  `quorlite-${new Date(time).toISOString().replace(/[-:]|\.\d+/g, "")}.${ending}`;
+
+/**
+ * The browser writes this download directly to disk, and marks an interrupted transfer as failed.
+ * @type {(path: string, name: string, size: number) => HTMLElement}
+ */
+export function handOver(path, name, size) {
+  el("a", { href: address(path), download: name }).click();
+  return notice(
+    "",
+    "Your browser has taken over the download",
+    size ? `${name}, about ${bytes(size)}` : name,
+    "You have a backup only when the browser's list of downloads shows it as complete.",
+  );
 }
 
 /**

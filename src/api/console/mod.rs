@@ -53,6 +53,7 @@ static FILES: &[(&str, PackedText)] = files![
     "dom.js",
     "download.js",
     "editor.js",
+    "fetched.js",
     "format.js",
     "health.js",
     "main.js",

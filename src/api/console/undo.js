@@ -1,17 +1,18 @@
 // Undoes the last restore.
 
 import { attempt, call } from "./api.js";
-import { ask, button, notice, row, stack } from "./dom.js";
-import { bytes } from "./format.js";
+import { ask, button, notice, outcomePlace, row, stack } from "./dom.js";
+import { moment } from "./format.js";
 
 /** @param {() => void} [onUndone] */
 export function undoControl(onUndone) {
-  const outcome = stack();
+  const place = outcomePlace();
   const undo = async () => {
     const response = await call("db/undo");
-    const { entry, kind, later_writes, warning, ...previous } = await response.json();
-    const restore = kind === "sql" ? "which ran SQL text" : bytes(previous.bytes);
-    const question = `The database from just before the last restore (entry ${entry}, ${restore})
+    const { entry, kind, restored, unix_ms, later_writes, warning } = await response.json();
+    const source = restored ?? (kind === "sql" ? "SQL text" : "a SQLite file");
+    const restore = `the restore of ${source}${unix_ms ? ` on ${moment(unix_ms)}` : ""}`;
+    const question = `This undoes ${restore} (entry ${entry}). The database from just before it
       replaces the current one on every node. ${warning}`;
     if (!(await ask("Undo the last restore?", question, "Undo"))) return [];
     // The ETag ensures that the node reverses the restore that the confirmation dialog described.
@@ -21,8 +22,10 @@ export function undoControl(onUndone) {
     const path = isUnchanged ? "db/undo" : `db/undo?index=${entry}`;
     const done = await (await call(path, { method: "POST", headers, writes: true })).json();
     onUndone?.();
-    return [notice("good", "The previous database is back", done.warning)];
+    return [
+      notice("good", "The previous database is back", `You have undone ${restore}.`, done.warning),
+    ];
   };
   const words = { doing: "Waiting for the leader", failed: "Cannot undo" };
-  return stack(row(button("Undo the last restore", () => attempt(outcome, words, undo))), outcome);
+  return stack(row(button("Undo the last restore", () => attempt(place, words, undo))), place);
 }

@@ -105,7 +105,8 @@ impl BatchSender {
         let client = WorkClient { user, ..WorkClient::default() };
         let mut payload = Cow::Borrowed(payload);
         if client.user.is_some() {
-            WriteSender { name: client.user.clone(), caller_ids: None }.append_to(payload.to_mut());
+            WriteSender { name: client.user.clone(), ..WriteSender::default() }
+                .append_to(payload.to_mut());
         }
         let work = node.running().begin(WorkKind::Write, client);
         QUEUED.clone_into(&mut work.facts().detail);

@@ -193,7 +193,7 @@ impl QueuedBatch {
     pub(super) fn close(&mut self) {
         self.payload.push(b']');
         let caller_ids = self.has_caller_id.then(|| self.caller_ids.clone());
-        WriteSender { name: None, caller_ids }.append_to(&mut self.payload);
+        WriteSender { caller_ids, ..WriteSender::default() }.append_to(&mut self.payload);
     }
 
     /// Passes each request to `flush` as a separate batch.

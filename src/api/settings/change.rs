@@ -146,7 +146,7 @@ impl RouteCall<'_, '_> {
     }
 
     /// Describes the caller for the log line of a change.
-    pub(super) fn author(&self) -> String {
+    pub(in crate::api) fn author(&self) -> String {
         let audit = self.audit.expect("only administrative routes change the cluster state");
         audit.author()
     }

@@ -33,14 +33,29 @@ pub(in crate::api) fn recorded_sender(
 ) -> Option<WriteSender> {
     let is_client = is_own_client(call);
     let (name, ids) = (user.or(is_client.then(String::new)), remembered_caller_ids(call));
-    (name.is_some() || ids.is_some()).then_some(WriteSender { name, caller_ids: ids })
+    (name.is_some() || ids.is_some()).then_some(WriteSender {
+        name,
+        caller_ids: ids,
+        file_name: None,
+    })
 }
 
 /// Returns the write options that record who has sent an upload, or has requested a restore or an
 /// undo.
 pub(in crate::api) fn upload_options(call: &RouteCall<'_, '_>) -> WriteOptions {
     let user = writing_user(call);
-    WriteOptions { upload_sender: recorded_sender(call, user), ..WriteOptions::default() }
+    let mut options =
+        WriteOptions { upload_sender: recorded_sender(call, user), ..WriteOptions::default() };
+    if let Some(name) = &call.params.file_name {
+        options = with_file_name(options, name.clone());
+    }
+    options
+}
+
+/// Makes the history record `name` as the source of a load.
+pub(in crate::api) fn with_file_name(mut options: WriteOptions, name: String) -> WriteOptions {
+    options.upload_sender.get_or_insert_default().file_name = Some(name);
+    options
 }
 
 /// Returns the verified user of an authorised write.

@@ -13,6 +13,7 @@ use crate::client::input::inspect::{self, VerifiedFile};
 use crate::client::session::Session;
 use crate::common::util::advice::{absolute, advice};
 use crate::common::util::sql_cause::SqlCause;
+use crate::engine::check::dump;
 use crate::engine::check::inventory::Element;
 use crate::engine::check::upload::Kind;
 use crate::engine::files::lineage::Lineage;
@@ -33,13 +34,11 @@ pub(super) fn as_database(
 
 /// Refuses to replace the database with the result of a blank or truncated dump.
 pub(super) fn check_has_schema(name: &str, elements: &[Element]) -> Result<(), Failure> {
-    if !elements.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::bad_file(format!(
-        "{name}: the SQL text creates no table, so --replace would delete all data; nothing was \
-         loaded"
-    )))
+    dump::check_has_schema(elements).map_err(|error| {
+        Failure::bad_file(format!(
+            "{name}: {error}, so --replace would delete all data; nothing was loaded"
+        ))
+    })
 }
 
 /// The refusal to restore the SQL text in `source` into a database that has tables.

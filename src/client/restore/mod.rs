@@ -302,7 +302,7 @@ impl RestoreCommand {
         let sent = if self.delta {
             delta::send_delta(session, &source)?
         } else {
-            upload::send(session, upload::RESTORE_ROUTE, &source)?
+            upload::send(session, &upload::named_restore_route(&source), &source)?
         };
         let bytes = sent.bytes;
         let written = parse_upload_response(sent, &source, kind).map_err(|failure| {

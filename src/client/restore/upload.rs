@@ -8,6 +8,8 @@ use std::io::{self, Read as _};
 use std::rc::Rc;
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
 use super::dump;
 use crate::client::connection::{
     CallBody, ClientCall, OpenedBody, ServerResponse, SideEffect, TimeoutPolicy,
@@ -26,6 +28,12 @@ pub(in crate::client) const LOAD_TIMEOUT: Duration = Duration::from_secs(24 * 60
 /// The route for a restore. The leader refuses SQL text if the database has tables when the text is
 /// about to run.
 pub(in crate::client) const RESTORE_ROUTE: &str = "db/load?no_append";
+
+/// Like [`RESTORE_ROUTE`], but makes the history record the file name of `source`.
+pub(super) fn named_restore_route(source: &CheckedInput) -> String {
+    let name = source.name.rsplit('/').next().unwrap_or_default();
+    format!("{RESTORE_ROUTE}&name={}", utf8_percent_encode(name, NON_ALPHANUMERIC))
+}
 
 /// An upload to which the server has responded.
 pub(in crate::client) struct SentUpload {

@@ -70,6 +70,11 @@ pub enum KeyError {
         path.display()
     )]
     BadIdentity { path: PathBuf, line: usize },
+    #[error(
+        "the key is missing, truncated or mistyped. Use the file that quorlite keygen or \
+         age-keygen wrote, with a line that begins with {SECRET_PREFIX}"
+    )]
+    BadText,
 }
 
 /// The public keys that a file is encrypted to. There is at least one.
@@ -197,6 +202,14 @@ impl Identities {
                 return Err(KeyError::NoIdentity(path.to_owned()));
             }
         }
+        Ok(Self(keys.into()))
+    }
+
+    /// Reads the secret keys in the text of an identity file.
+    pub(crate) fn from_text(text: &str) -> Result<Self, KeyError> {
+        let keys = lines(text).filter(|(_, key)| key.starts_with(SECRET_PREFIX));
+        let keys: Option<Vec<_>> = keys.map(|(_, key)| identity(key)).collect();
+        let keys = keys.filter(|keys| !keys.is_empty()).ok_or(KeyError::BadText)?;
         Ok(Self(keys.into()))
     }
 

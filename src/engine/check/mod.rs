@@ -11,11 +11,13 @@
 //! | `schema` | checks the rows of `sqlite_schema` |
 //! | `untrusted` | opens a file without running its triggers and views |
 //! | `inventory` | lists a file's header fields, schema and row counts |
+//! | `dump` | whether a file can replace the whole database |
 //! | `rehearse` | runs SQL text in a temporary database to test it |
 //! | `scrub` | checks the live database |
 //! | `error` | the reasons for rejecting a file |
 
 mod archive;
+pub(crate) mod dump;
 pub(super) mod error;
 pub(crate) mod index_scan;
 mod integrity;

@@ -99,6 +99,7 @@ fn load(common: LoggedStatement, sender: WriteSender) -> LoggedStatement {
         is_by_client: sender.name.as_deref() == Some(""),
         user: sender.name.filter(|name| !name.is_empty()),
         sender: sender.caller_ids,
+        restored: sender.file_name,
         ..common
     }
 }

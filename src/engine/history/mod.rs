@@ -103,6 +103,9 @@ pub(crate) struct LoggedStatement {
     /// Whether the entry is a restore of SQL text. See [`is_sql_restore`].
     #[serde(skip)]
     pub(crate) is_sql_restore: bool,
+    /// The name of the file, backup or state that has replaced the database, if it was recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) restored: Option<String>,
     /// JSON keys added by a newer release, which `--json` passes through.
     #[serde(flatten)]
     pub(crate) unknown: Map<String, Value>,

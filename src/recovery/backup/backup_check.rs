@@ -23,12 +23,15 @@ impl BackupRunner {
         is_old(last.unwrap_or(oldest.taken_at))
     }
 
-    /// Checks the newest backups and those already flagged as broken. If the newest backup is
+    /// Checks the newest backups and those already seen to be damaged. If the newest backup is
     /// damaged, a new one becomes due.
     pub(super) fn check_backups(&mut self) -> Result<(), BackupError> {
         let (mut catalogue, mut damaged) = (self.load()?, Vec::new());
         for (newer_count, backup) in catalogue.taken().rev().enumerate() {
-            if newer_count >= BACKUPS_READ_MAX && !backup.is_broken {
+            if newer_count >= BACKUPS_READ_MAX
+                && !backup.is_broken
+                && !self.status.has_missed(backup)
+            {
                 continue;
             }
             let is_intact = self.matches_record(backup)? && self.has_same_digest(backup)?;

@@ -89,8 +89,10 @@ impl BackupRunner {
         let is_pausing = self.status.with(|state| {
             state.check_failure.as_ref().is_some_and(|(at, _)| os::since(*at) < CHECK_RETRY)
         });
+        let is_asked = self.status.with(|state| state.wants_check);
         if self.plan.log.is_none() {
-            return !is_pausing && self.status.gauges().failures == 0 && self.is_backup_check_due();
+            let is_wanted = is_asked || self.is_backup_check_due();
+            return is_wanted && !is_pausing && self.status.gauges().failures == 0;
         }
         let oldest = self.cached_catalogue.as_ref().and_then(|catalogue| catalogue.taken().next());
         let lost = self.status.lost();
@@ -100,13 +102,14 @@ impl BackupRunner {
             let is_new = lost.is_some_and(|name| !log.has_lost(&name)) && !log.has_backup_failed;
             let suspects_loss = is_new || log.former_timeline.is_some();
             let is_wanted = last.is_some_and(is_old) || suspects_loss && self.plan.span().is_some();
-            is_wanted && !is_pausing && !log.is_closed() && log.error.is_none()
+            (is_wanted || is_asked) && !is_pausing && !log.is_closed() && log.error.is_none()
         })
     }
 
     /// Checks the target and passes the result to the archive, which makes a backup due if a file
     /// is lost.
     pub(super) fn check_target(&mut self) {
+        self.status.with(|state| state.wants_check = false);
         let checked = match LogCheck::new(&self.status.archive, &self.stop) {
             Some(mut check) => self.find_losses(&mut check).map(|result| {
                 self.status.archive(|log| log.record_check(&check.index.timeline, result));

@@ -19,6 +19,7 @@ use super::host::live_state;
 use super::shared::summary::TargetSummary;
 use super::spec::TargetSpec;
 use super::target_status::{Gauges, TargetStatus};
+use crate::common::encrypt::Identities;
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::os;
 use crate::common::util::stop::Stop;
@@ -26,7 +27,9 @@ use crate::engine::files::verdict::DataVersion;
 use crate::recovery::archive::{
     ArchiveReport, ArchiveReportRequest, ArchiveStatus, DrainState, SharedArchiveStatus,
 };
-use crate::recovery::restore::{Archive, ArchiveError, BackupInventory, LiveState, inventory};
+use crate::recovery::restore::{
+    Archive, ArchiveError, BackupInventory, ClusterTargets, LiveState, inventory,
+};
 
 /// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -410,7 +413,27 @@ impl BackupHandle {
         status
     }
 
-    /// Reads the targets, and lists what they can restore.
+    /// The targets for reading, with `identities` instead of the node's keys if there are any.
+    pub(crate) fn readable_targets(
+        &self,
+        node: &crate::node::Handle,
+        identities: Option<&Identities>,
+        stop: &Stop,
+    ) -> ClusterTargets {
+        let readable = |target: &TargetStatus| {
+            let (mut location, known) = target.location();
+            if let Some(identities) = identities {
+                location.given_identities = identities.clone();
+            }
+            (location.folding(), known)
+        };
+        let mut own_clusters = node.monitor().replaced_timelines();
+        own_clusters.push(node.cluster_name());
+        let targets = self.targets().iter().map(readable).collect();
+        ClusterTargets { targets, own_clusters, stop: stop.clone() }
+    }
+
+    /// Reads the targets, and lists what they can restore. The status learns of any damage.
     pub(crate) fn inventory(
         &self,
         node: &crate::node::Handle,
@@ -418,11 +441,16 @@ impl BackupHandle {
     ) -> BackupInventory {
         let targets = self.targets();
         let locations = targets.iter().map(TargetStatus::location);
-        inventory(
+        let listed = inventory(
             locations.map(|(location, known)| (location.folding(), known)),
             || version().map(|version| LiveState { version, ..live_state(node) }),
             &Stop::default(),
-        )
+        );
+        for found in &listed.targets {
+            let target = targets.iter().find(|target| target.plan.label == found.label);
+            target.inspect(|target| target.record_listing(found));
+        }
+        listed
     }
 
     /// The status of each target with its backups, for `/overview`.

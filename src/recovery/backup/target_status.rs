@@ -19,8 +19,8 @@ use crate::common::{duration, os};
 use crate::engine::files::lineage::Lineage;
 use crate::recovery::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::recovery::backends::BackupDisk;
-use crate::recovery::restore::TargetLocation;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, UNFOLDED, rfc3339};
+use crate::recovery::restore::{ListedTarget, TargetLocation};
 
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -127,6 +127,8 @@ pub(super) struct TargetState {
     pub(super) shrunk: Option<String>,
     /// The result of the last lookup of the newest backup.
     pub(super) lookup_failure: Option<LookupFailure>,
+    /// Makes the daily check due, because a listing has shown damage that it has not seen.
+    pub(super) wants_check: bool,
     /// When and why the last daily check failed.
     pub(super) check_failure: Option<(Instant, String)>,
 }
@@ -250,6 +252,23 @@ impl TargetStatus {
                 state.missed.insert(key(backup))
             }
         });
+    }
+
+    /// Notes the backups that a listing shows as damaged, so that the status does not contradict
+    /// that listing until the next day.
+    pub(super) fn record_listing(&self, listing: &ListedTarget) {
+        let backups = listing.timelines.iter().flat_map(|timeline| &timeline.backups);
+        for damaged in backups.filter(|backup| backup.is_damaged()) {
+            self.with(|state| {
+                let known = state.listed.iter().find(|backup| {
+                    backup.name == damaged.name
+                        && damaged.taken_at == Some(rfc3339(backup.taken_at))
+                });
+                if let Some(backup) = known.filter(|backup| !backup.is_broken) {
+                    state.wants_check |= state.missed.insert(key(backup));
+                }
+            });
+        }
     }
 
     pub(super) fn has_missed(&self, backup: &BackupRecord) -> bool {

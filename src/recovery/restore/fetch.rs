@@ -252,6 +252,18 @@ impl BackupCandidates {
         Ok((best.backup, FetchedBackup { bytes, location, ancestry, taken_at: None }))
     }
 
+    /// Fetches the backup `state` into `path`, and no other one.
+    pub(super) fn fetch_exactly(
+        mut self,
+        state: StoredState,
+        path: &Path,
+    ) -> Result<(), FetchError> {
+        let opened = self.listings[state.target].open(&state.backup.name)?;
+        self.chosen = Some(state);
+        let missing = || ArchiveError::Damaged(format!("{} is missing", self.describe()));
+        self.check(opened.ok_or_else(missing)?, path).map(drop)
+    }
+
     /// Unpacks the chosen backup into `path` and checks it. Returns the size of the database.
     fn check(&self, stream: BoxedReader, path: &Path) -> Result<u64, FetchError> {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);

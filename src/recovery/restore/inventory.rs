@@ -88,6 +88,12 @@ pub(crate) struct ListedBackup {
     pub(crate) health: String,
 }
 
+impl ListedBackup {
+    pub(crate) fn is_damaged(&self) -> bool {
+        matches!(&*self.health, "missing" | "broken")
+    }
+}
+
 /// A range of log entries, each of which can be restored.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListedSpan {
@@ -153,7 +159,7 @@ pub(crate) fn inventory(
             let backups: Vec<_> = backups.collect();
             let mut log = Vec::new();
             for end in timeline.logs().filter(is_own) {
-                match spans(end, &contents, &folded) {
+                match spans(end, &contents, &folded, &backups) {
                     Ok(spans) => log.extend(spans),
                     Err(failure) => error = Some(failure.to_string()),
                 }
@@ -247,9 +253,10 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
     let size = if state.is_missing { None } else { listing.size(&backup.name) };
     let is_changed =
         size.zip(known(backup.stored_bytes)).is_some_and(|(actual, stored)| actual != stored);
-    let is_blamed = archives
-        .iter()
-        .any(|archive| ArchiveDamage::has_failed_verification(&archive.index, &backup.name));
+    let is_blamed = archives.iter().any(|Archive { index, .. }| {
+        ArchiveDamage::has_failed_verification(index, &backup.name)
+            || index.check.as_ref().is_some_and(|check| check.has_lost(&backup.name))
+    });
     let health = if state.is_missing {
         "missing"
     } else if backup.is_broken || is_changed || is_blamed {
@@ -273,11 +280,13 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
     }
 }
 
-/// Returns the restorable spans of the archive whose last state is `end`, newest first.
+/// Returns the restorable spans of the archive whose last state is `end`, newest first. No span
+/// begins at one of `backups` that is listed as damaged.
 fn spans(
     end: &StoredState,
     contents: &TargetContents,
     folded: &FoldedBackups<'_>,
+    backups: &[ListedBackup],
 ) -> Result<Vec<ListedSpan>, ArchiveError> {
     let mut archives = contents.archives[end.target].iter();
     let archive =
@@ -289,6 +298,9 @@ fn spans(
         folded.stored.contains(name)
             || contents.states.iter().any(|state| is_there(state) && state.backup.name == name)
     };
+    let damaged = backups.iter().filter(|backup| backup.is_damaged());
+    let damaged: BTreeSet<&str> = damaged.map(|backup| &*backup.name).collect();
+    let has_backup = |name: &str| has_backup(name) && !damaged.contains(name);
     let spans =
         archive.spans(Point { entry: end.backup.index, time: end.backup.taken_at }, has_backup)?;
     let describe = |[first, last]: [Point; 2]| ListedSpan {

@@ -8,7 +8,7 @@
 //! 3. The backup's *label*: a copy of its catalogue record in its compression header.
 //! 4. The timestamp in its file name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::catalogue::{BackupRecord, Catalogue, CatalogueError};
@@ -43,6 +43,8 @@ pub struct BackupListing {
     pub(super) is_single: bool,
     /// The catalogue, if it is stored on the nodes.
     pub(super) node_catalogue: Option<Catalogue>,
+    /// The listed size of each backup for which another size is recorded. Set by [`Self::backups`].
+    pub(super) resized: BTreeMap<String, u64>,
 }
 
 impl BackupListing {
@@ -54,7 +56,13 @@ impl BackupListing {
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
         let backend = location.address.open(BackendPurpose::Restore(timeout), stop)?;
-        Ok(Self { location, backend, is_single: false, node_catalogue: None })
+        Ok(Self {
+            location,
+            backend,
+            is_single: false,
+            node_catalogue: None,
+            resized: BTreeMap::new(),
+        })
     }
 
     /// Opens a target that is configured for writing backups. Its `command`, if it has one, stores
@@ -128,8 +136,8 @@ impl BackupListing {
         has_others: bool,
     ) -> Vec<StoredState> {
         let (plain, files) = (self.backend.name().to_owned(), self.list());
-        let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
-        let is_shown = |name: &str| names.is_empty() || names.contains(name);
+        let sizes: BTreeMap<&str, _> = files.iter().map(|file| (&*file.name, file.bytes)).collect();
+        let is_shown = |name: &str| sizes.is_empty() || sizes.contains_key(name);
         let (mut backups, folded) = (catalogue.files(), catalogue.folded_names());
         backups.retain(|backup| backup.is_taken || is_shown(&backup.name));
         let is_new =
@@ -197,10 +205,22 @@ impl BackupListing {
             }
             all.push(last);
         }
-        for state in &mut all {
-            state.is_missing = !is_shown(&state.backup.name);
-        }
+        self.compare_with_files(&mut all, &sizes);
         all
+    }
+
+    /// Notes which backups are missing or have changed their size. `sizes` is empty if the target
+    /// cannot be listed.
+    fn compare_with_files(&mut self, all: &mut [StoredState], sizes: &BTreeMap<&str, Option<u64>>) {
+        for state in all {
+            let BackupRecord { name, stored_bytes, .. } = &state.backup;
+            state.is_missing = !sizes.is_empty() && !sizes.contains_key(name.as_str());
+            if let Some(&Some(bytes)) = sizes.get(name.as_str())
+                && ![0, bytes].contains(stored_bytes)
+            {
+                self.resized.insert(name.clone(), bytes);
+            }
+        }
     }
 
     /// Whether the backend confirms that the file exists.
@@ -211,7 +231,7 @@ impl BackupListing {
     /// The size of a file, if the backend reports it without a download.
     pub(super) fn size(&self, name: &str) -> Option<u64> {
         if self.backend.kind() != BackendKind::Folder {
-            return None;
+            return self.resized.get(name).copied();
         }
         self.backend.stat(name).ok()?.bytes
     }

@@ -64,6 +64,7 @@
 //! | `history`, `verify` | the commands of these names |
 //! | `history_answers` | the responses of the routes that list writes |
 //! | `inventory` | the list that `quorlite backups` prints |
+//! | `selection` | fetching one item of that list |
 //! | `fleet` | finding all databases below a prefix, from listings alone |
 //! | `following` | polling a target for its newest entries, for a mirror |
 //! | `presence` | what a target holds, and whether it was read |
@@ -106,6 +107,7 @@ mod presence;
 mod reader;
 mod rebuild;
 mod replaying;
+mod selection;
 mod settings_file;
 pub(crate) mod sidecar;
 pub(crate) mod store;
@@ -149,6 +151,7 @@ pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub(crate) use presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
 pub use reader::Archive;
 pub use rebuild::Step;
+pub(crate) use selection::{ClusterTargets, Selection};
 pub(crate) use settings_file::{
     FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSecrets, StoredSettings,
 };

@@ -184,16 +184,16 @@ impl Command {
     pub(crate) fn load_sender(bytes: &[u8]) -> WriteSender {
         let fields = load_fields(bytes);
         let text = |key: &str| fields[key].as_str().map(str::to_owned);
-        WriteSender { name: text("user"), caller_ids: text("sender") }
+        WriteSender { name: text("user"), caller_ids: text("sender"), file_name: text("name") }
     }
 
     /// Adds the sender to an encoded load. Older releases ignore these keys.
     pub(crate) fn set_load_sender(
         bytes: &mut Vec<u8>,
-        WriteSender { name, caller_ids: marks }: &WriteSender,
+        WriteSender { name, caller_ids: marks, file_name }: &WriteSender,
     ) {
         let mut fields = load_fields(bytes);
-        for (key, value) in [("user", name), ("sender", marks)] {
+        for (key, value) in [("user", name), ("sender", marks), ("name", file_name)] {
             if let Some(value) = value {
                 fields[key] = json!(value);
             }

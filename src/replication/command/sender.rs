@@ -48,6 +48,8 @@ pub(crate) struct WriteSender {
     pub(crate) name: Option<String>,
     /// The comma-separated caller ids, as received in `SENDER_HEADER`.
     pub(crate) caller_ids: Option<String>,
+    /// What the sender calls the database that it loads. Only the entry of a load records it.
+    pub(crate) file_name: Option<String>,
 }
 
 impl WriteSender {
@@ -179,8 +181,12 @@ mod tests {
                 [(None, Some("a.1,")), (Some("\u{1}@"), None), (Some(""), Some("a"))]
             {
                 let mut payload = request.to_vec();
-                WriteSender { name: name.map(From::from), caller_ids: caller_ids.map(From::from) }
-                    .append_with(name.and(Some(7)), &mut payload);
+                WriteSender {
+                    name: name.map(From::from),
+                    caller_ids: caller_ids.map(From::from),
+                    file_name: None,
+                }
+                .append_with(name.and(Some(7)), &mut payload);
                 assert_eq!(find_record(&payload), None);
                 insert_record(&mut payload, &RequestRecord::parse("v1q 0:u").unwrap());
                 assert_eq!(find_record(&payload), Some("v1q 0:u"));

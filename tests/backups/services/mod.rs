@@ -5,7 +5,7 @@
 
 #[cfg(test)]
 mod cold_storage;
-mod model;
+pub(crate) mod model;
 #[cfg(test)]
 mod providers;
 

@@ -16,13 +16,13 @@ use crate::backups::gcs::mock::{encode, receive};
 
 const DAY_SECONDS: i64 = 86_400;
 
-pub(super) struct ModelBucket {
-    pub(super) url: String,
+pub(crate) struct ModelBucket {
+    pub(crate) url: String,
     service: Arc<Mutex<Service>>,
 }
 
 #[derive(Default)]
-pub(super) struct Service {
+pub(crate) struct Service {
     pub(super) seconds_ahead: i64,
     /// Whether to refuse conditional writes and keep old versions, as Backblaze B2 does.
     pub(super) is_b2: bool,
@@ -38,7 +38,7 @@ pub(super) struct Service {
     pub(super) expires_versions: bool,
     /// Until this time, requests get a 503 with `Retry-After`.
     pub(super) busy_until: Option<Instant>,
-    pub(super) objects: BTreeMap<String, Vec<u8>>,
+    pub(crate) objects: BTreeMap<String, Vec<u8>>,
     /// The storage class of an object, and whether the service refuses to read it.
     pub(super) classes: BTreeMap<String, (&'static str, bool)>,
     parts: Vec<Vec<u8>>,
@@ -47,7 +47,7 @@ pub(super) struct Service {
 }
 
 impl ModelBucket {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("there is a port");
         let address = listener.local_addr().expect("it is bound");
         let service = Arc::new(Mutex::default());
@@ -61,7 +61,7 @@ impl ModelBucket {
         Self { url: format!("s3://copies/app?endpoint=http://{address}"), service }
     }
 
-    pub(super) fn service(&self) -> MutexGuard<'_, Service> {
+    pub(crate) fn service(&self) -> MutexGuard<'_, Service> {
         os::lock(&self.service)
     }
 

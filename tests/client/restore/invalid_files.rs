@@ -206,7 +206,7 @@ fn a_refusal_comes_before_the_upload() {
         let call = [&to[..], &["restore", "--no-verify", "large"]].concat();
         quorlite_alone(home.path(), &call).run().fails(status, words);
         let head = fake.heads()[0].to_ascii_lowercase();
-        assert!(head.starts_with("post /db/load?no_append http/1.1\r\n"), "{head}");
+        assert!(head.starts_with("post /db/load?no_append&name=large http/1.1\r\n"), "{head}");
         assert!(head.contains("\r\nexpect: 100-continue\r\n"), "{head}");
         assert!(head.contains("\r\ncontent-length: 1073741824\r\n"), "{head}");
     }

@@ -125,6 +125,10 @@ impl NodeInUse {
             let verdict = self.server.get("/doctor").json();
             call = call.replace("$FINDING", verdict[list][0]["id"].as_str().unwrap());
         }
+        if call.contains("$LABEL") {
+            let list = self.server.get("/backups/targets").json();
+            call = call.replace("$LABEL", list["targets"][0]["label"].as_str().unwrap());
+        }
         if call.contains("$RESTORE") {
             call =
                 call.replace("$RESTORE", &self.server.get("/db/undo").json()["entry"].to_string());

@@ -185,6 +185,15 @@ fn post_db_archive_restore() {
 }
 
 #[test]
+fn post_backups_fetch() {
+    check_intact_and_corrupt(archive, |server, _| {
+        let list = server.get("/backups").json();
+        let name = &list["targets"][0]["histories"][0]["copies"][0]["name"];
+        server.post("/backups/fetch", &json!({"label": "1", "copy": name})).status() == 200
+    });
+}
+
+#[test]
 fn post_db_archive_preview() {
     route(archive, "/db/archive/preview?index=ENTRY", "");
 }

@@ -34,7 +34,7 @@ const BY_STATEMENT: &str = "query or execute";
 const OWN_WORK: &str = "query or execute or backup or load or kill";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 95] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 96] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -64,6 +64,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 95] = [
     ("GET", "/backups", &["backup"]),
     ("POST", "/backups", &["backup"]),
     ("POST", "/backups/claim", &["backup", "load"]),
+    ("POST", "/backups/fetch", &["backup"]),
     ("POST", "/backups/pins", &["backup"]),
     ("DELETE", "/backups/pins", &["settings"]),
     ("GET", "/backups/sync", &["backup or settings"]),
@@ -133,7 +134,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 95] = [
 ];
 
 /// Routes that a node serves on its Raft port when another node forwards them.
-pub(super) const FORWARDED: [&str; 44] = [
+pub(super) const FORWARDED: [&str; 45] = [
     "/db/history",
     "/db/execute",
     "/db/query",
@@ -162,6 +163,7 @@ pub(super) const FORWARDED: [&str; 44] = [
     "/leader",
     "/clock",
     "/backups/claim",
+    "/backups/fetch",
     "/backups/pins",
     "/backups/sync",
     "/backups/targets",

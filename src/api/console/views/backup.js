@@ -1,13 +1,22 @@
-// Lists the scheduled backups, and downloads a new backup.
-//
-// The browser writes the download directly to disk, and marks an interrupted transfer as failed.
+// Downloads a new backup, and lists the scheduled backups for a restore or a download.
 
-import { address, attempt, call, Failure, may } from "../api.js";
+import { attempt, call, Failure, may } from "../api.js";
 import { readSchema } from "../catalog.js";
-import { button, card, checkbox, el, heading, notice, row, stack } from "../dom.js";
-import { bytes } from "../format.js";
+import {
+  button,
+  card,
+  checkbox,
+  clearOutcomes,
+  el,
+  heading,
+  outcomePlace,
+  row,
+  stack,
+} from "../dom.js";
+import { backupName, handOver } from "../download.js";
+import { fetchedView } from "../fetched.js";
 import { restorable } from "../restorable.js";
-import { backUpNow, scheduledBackups, targetList } from "../scheduled.js";
+import { backUpNow, targetList } from "../scheduled.js";
 
 const FORMATS = [
   ["binary", "SQLite file", "An exact copy in WAL mode. The usual choice."],
@@ -37,19 +46,30 @@ async function download(parameters) {
   // The page cannot observe the download, so probe first. Only a GET returns the error message.
   const probe = await call(path, { method: "HEAD" }).catch(() => call(path));
   await probe.body?.cancel();
-  const time = new Date().toISOString().replace(/[-:]|\.\d+/g, "");
   const ending = parameters.get("fmt") === "sql" ? "sql" : "db";
-  const name = `quorlite-${time}.${ending}${parameters.has("compress") ? ".gz" : ""}`;
-  el("a", { href: address(path), download: name }).click();
-  const size = Number(probe.headers.get("Content-Length"));
-  return [
-    notice(
-      "",
-      "Your browser has taken over the download",
-      size ? `${name}, about ${bytes(size)}` : name,
-      "You have a backup only when the browser's list of downloads shows it as complete.",
-    ),
-  ];
+  const name = backupName(Date.now(), `${ending}${parameters.has("compress") ? ".gz" : ""}`);
+  return [handOver(path, name, Number(probe.headers.get("Content-Length")))];
+}
+
+/** @returns {import("../main.js").View} */
+function scheduled() {
+  const [taken, targets, list] = [outcomePlace(), stack(), stack()];
+  const picker = fetchedView(() => reload());
+  const reload = () => {
+    attempt(targets, { doing: "Asking the node", failed: "The targets are unknown" }, targetList);
+    const words = { doing: "Reading the targets", failed: "The backups cannot be listed" };
+    attempt(list, words, () => restorable(picker));
+  };
+  const now = button("Back up now", async () => {
+    await attempt(taken, { doing: "Backing up", failed: "No backup is confirmed" }, backUpNow);
+    reload();
+  });
+  const refresh = button("Refresh", () => {
+    clearOutcomes();
+    reload();
+  });
+  const title = row(el("h2", "grow", "Scheduled backups"), row(now, refresh));
+  return { element: stack(title, taken, targets, picker.element, list), onShow: reload };
 }
 
 /** @returns {import("../main.js").View} */
@@ -75,14 +95,14 @@ export function backupView() {
     tablesLabel.hidden = format() !== "sql";
     switches.vacuum.label.hidden = format() !== "binary";
   };
-  const outcome = stack();
+  const started = outcomePlace();
   const start = () => {
     const parameters = new URLSearchParams({ fmt: format() });
     if (!tablesLabel.hidden && tables.value.trim()) parameters.set("tables", tables.value);
     for (const [name, { input, label }] of Object.entries(switches)) {
       if (input.checked && !label.hidden) parameters.set(name, "");
     }
-    return attempt(outcome, { doing: "Asking the node", failed: "No backup was made" }, () =>
+    return attempt(started, { doing: "Asking the node", failed: "No backup was made" }, () =>
       download(parameters),
     );
   };
@@ -100,28 +120,6 @@ export function backupView() {
       el("small", {}, "The backup is a consistent snapshot. Writes continue meanwhile."),
     ),
   );
-  const element = stack(heading("Backup"), form, outcome);
-  const [taken, targets, list, found] = [stack(), stack(), stack(), stack()];
-  const reload = () => {
-    attempt(targets, { doing: "Asking the node", failed: "The targets are unknown" }, targetList);
-    if (!may("status")) return;
-    attempt(list, { doing: "Asking the leader", failed: "The list is unknown" }, scheduledBackups);
-    attempt(
-      found,
-      { doing: "Reading the targets", failed: "Their content is unknown" },
-      restorable,
-    );
-  };
-  const now = button("Back up now", async () => {
-    await attempt(taken, { doing: "Backing up", failed: "No backup is confirmed" }, backUpNow);
-    reload();
-  });
-  element.append(
-    row(el("h2", "grow", "Scheduled backups"), row(now, button("Refresh", reload))),
-    taken,
-    targets,
-    list,
-    found,
-  );
-  return { element, onShow: reload };
+  const { element, onShow } = scheduled();
+  return { element: stack(heading("Backup"), form, started, element), onShow };
 }

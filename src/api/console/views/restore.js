@@ -1,6 +1,6 @@
-// Checks a file and loads it. The page itself reads only the first bytes.
+// Checks a file and loads it. The node decides what kind of file it is.
 
-import { attempt, Failure, json, succeeded, upload } from "../api.js";
+import { attempt, Failure, json, may, succeeded, upload } from "../api.js";
 import { comparison, totals } from "../comparison.js";
 import {
   ask,
@@ -11,6 +11,7 @@ import {
   fill,
   heading,
   notice,
+  outcomePlace,
   row,
   stack,
   waiting,
@@ -20,28 +21,26 @@ import { undoControl } from "../undo.js";
 
 /** @typedef {keyof typeof KINDS} Kind */
 
-const REPLACES = "A SQLite file replaces the whole database on every node. Undo can reverse that.";
-const RUNS = "SQL text runs as a whole or not at all, and only in a database without tables.";
 const KINDS = {
-  database: { name: "SQLite file", effect: REPLACES },
-  sql: { name: "SQL text", effect: RUNS },
-  packed: {
-    name: "compressed file",
-    effect: "It holds a SQLite file or SQL text. A dry run tells which it is.",
+  database: {
+    name: "SQLite file",
+    effect: "A SQLite file replaces the whole database on every node. Undo can reverse that.",
+  },
+  sql: {
+    name: "SQL dump",
+    effect: `A SQL dump replaces the whole database on every node, which also removes the tables
+      that it lacks. Undo can reverse that.`,
   },
 };
 
+/** The node classifies a file by this many leading bytes. */
+const START_BYTES = 160 << 10;
+
 /** @type {(file: File) => Promise<Kind>} */
-async function sniff(file) {
-  const start = String.fromCharCode(...new Uint8Array(await file.slice(0, 100).arrayBuffer()));
-  /** @param {string[]} marks */
-  const begins = (...marks) => marks.some((mark) => start.startsWith(mark));
-  if (start === "") throw new Failure("The file is empty");
-  if (begins("SQLite format 3\0")) return "database";
-  if (begins("\x1f\x8b", "\x28\xb5\x2f\xfd")) return "packed";
-  // Only text in UTF-16 has zero bytes.
-  if (!start.includes("\0") || begins("\xff\xfe", "\xfe\xff")) return "sql";
-  throw new Failure("It is not a SQLite file or SQL text, plain or compressed with gzip or zstd");
+async function classify(file) {
+  const headers = { "Content-Type": "application/octet-stream" };
+  const body = file.slice(0, START_BYTES);
+  return (await json("db/inspect?start", { method: "POST", headers, body })).kind;
 }
 
 /**
@@ -72,12 +71,11 @@ function transfer(file, writes) {
   return { send, doing: stack(row(step, amount, stop), bar) };
 }
 
-/** @type {(file: File, output: HTMLElement, learn: (kind: Kind) => void) => Promise<void>} */
-function dryRun(file, output, learn) {
+/** @type {(file: File, output: HTMLElement) => Promise<void>} */
+function dryRun(file, output) {
   const { send, doing } = transfer(file, false);
   return attempt(output, { doing, failed: "The dry run failed. Nothing was changed" }, async () => {
-    const found = await send("db/inspect");
-    learn(found.kind);
+    const found = await send("db/inspect?replace");
     const writer = found.sqlite_version ? `, written by SQLite ${found.sqlite_version}` : "";
     const form =
       found.kind === "sql"
@@ -98,16 +96,15 @@ function dryRun(file, output, learn) {
 
 /** @type {(file: File, kind: Kind, output: HTMLElement) => Promise<void>} */
 async function restore(file, kind, output) {
-  const verb = kind === "sql" ? "Run the SQL" : "Replace the data";
-  if (!(await ask(`Restore ${file.name}?`, KINDS[kind].effect, verb))) return;
+  if (!(await ask(`Restore ${file.name}?`, KINDS[kind].effect, "Replace the data"))) return;
   const { send, doing } = transfer(file, true);
   await attempt(output, { doing, failed: "The restore failed" }, async () => {
-    // A node may have joined since the page was loaded.
-    const { is_alone, has_leader } = await json("console/session");
+    const { has_leader } = await json("console/session");
     // Check first, because a browser misses an error response during a large upload.
     if (!has_leader) throw new Failure("The cluster has no leader. Nothing was sent");
-    const boots = is_alone && (await sniff(file)) === "database";
-    succeeded((await send(boots ? "boot" : "db/load?no_append")).results);
+    // A leader of an older release ignores `replace`, and must not add the dump to the tables.
+    const path = `db/load?replace&no_append&name=${encodeURIComponent(file.name)}`;
+    succeeded((await send(path)).results);
     return [
       notice("good", `Restored ${file.name}`, `The cluster loaded it on ${moment(Date.now())}.`),
     ];
@@ -116,14 +113,8 @@ async function restore(file, kind, output) {
 
 /** @type {(file: File, zone: HTMLElement) => Promise<HTMLElement[]>} */
 async function offer(file, zone) {
-  let kind = await sniff(file);
-  const effect = el("p", {}, KINDS[kind].effect);
-  /** @param {Kind} found */
-  const learn = (found) => {
-    kind = found;
-    fill(effect, KINDS[kind].effect);
-  };
-  const output = stack();
+  const kind = await classify(file);
+  const output = outcomePlace();
   /** @param {() => Promise<void>} work Another upload must not hide its outcome. */
   const alone = (work) => async () => {
     if (zone.inert) return;
@@ -133,10 +124,10 @@ async function offer(file, zone) {
   };
   const about = el("small", {}, `${bytes(file.size)}, modified on ${moment(file.lastModified)}`);
   const title = el("div", "grow", row(el("h2", {}, file.name), badge("", KINDS[kind].name)), about);
-  const check = alone(() => dryRun(file, output, learn));
+  const check = alone(() => dryRun(file, output));
   const load = alone(() => restore(file, kind, output));
   const tools = row(button("Dry run", check, "primary"), button("Restore", load, "danger"));
-  return [card(row(title, tools), effect, output)];
+  return [card(row(title, tools), el("p", {}, KINDS[kind].effect), output)];
 }
 
 /** @returns {import("../main.js").View} */
@@ -150,16 +141,22 @@ export function restoreView() {
     el(
       "small",
       {},
-      "A SQLite file or SQL text, plain or compressed. Nothing changes before you confirm.",
+      "A SQLite file or SQL dump, plain or compressed. Nothing changes before you confirm.",
     ),
   );
-  const chosen = stack();
+  const [chosen, refusal] = [stack(), outcomePlace()];
   /** @param {File | undefined} file */
   const choose = (file) => {
-    if (file)
-      attempt(chosen, { doing: "Reading", failed: `Cannot use ${file.name}` }, () =>
-        offer(file, zone),
-      );
+    if (file) {
+      fill(chosen);
+      attempt(refusal, { doing: "Reading", failed: `Cannot use ${file.name}` }, async () => {
+        const sign = refusal.firstChild;
+        const offered = await offer(file, zone);
+        // Another file may have been chosen meanwhile.
+        if (sign?.parentNode) fill(chosen, ...offered);
+        return [];
+      });
+    }
     // Otherwise the same file could not be chosen again.
     input.value = "";
   };
@@ -174,14 +171,12 @@ export function restoreView() {
     zone.classList.remove("over");
     choose(event.dataTransfer?.files[0]);
   };
-  const about = el(
-    "p",
-    "quiet",
-    "The nodes keep the database that the last SQLite file or past state replaced.",
-  );
+  const link = el("a", { href: "#backup" }, "Backup");
+  const stored = may("backup") && el("small", {}, "Scheduled backups are restored in ", link, ".");
+  const about = el("p", "quiet", "The nodes keep the database that the last restore replaced.");
   const undo = card(
     el("div", {}, el("h2", {}, "Restored the wrong thing?"), about),
     undoControl(() => zone.inert || fill(chosen)),
   );
-  return { element: stack(heading("Restore"), zone, chosen, undo) };
+  return { element: stack(heading("Restore"), zone, stored, refusal, chosen, undo) };
 }

@@ -1,0 +1,191 @@
+//! Fetches one item of the list that `inventory` makes: a backup, a pin, or a point in time.
+//!
+//! The user has chosen the item, so no other one replaces it if it is damaged. Its name is only
+//! compared with what the target holds, and therefore cannot select any other file.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::ancestry::{ancestry, for_state};
+use super::archive_set::ArchiveSet;
+use super::catalogue::Catalogue;
+use super::choices::TimelineOptions;
+use super::contents::TargetContents;
+use super::descent::{StoredState, TimelineStates};
+use super::fetch::BackupCandidates;
+use super::listing::BackupListing;
+use super::location::TargetLocation;
+use super::moment::{Moment, Point};
+use super::pins::{PinName, fetch_pin};
+use super::rebuild::Step;
+use super::settings_file::StoredSettings;
+use super::store::ArchiveError;
+use crate::common::util::stop::Stop;
+use crate::engine::check::upload::Room;
+use crate::engine::files::lineage::Lineage;
+use crate::replication::storage::checked_file::CheckedFile;
+
+/// The name of a downloaded backup in the temporary directory.
+const BACKUP_FILE: &str = "backup.db";
+
+/// An item at a target.
+pub(crate) enum Selection {
+    Backup(String),
+    Pin(PinName),
+    State { timeline: String, moment: Moment },
+}
+
+/// The targets of a running cluster, as a source of selections.
+pub(crate) struct ClusterTargets {
+    /// Each target, with its catalogue if only the nodes have that.
+    pub(crate) targets: Vec<(TargetLocation, Option<Catalogue>)>,
+    /// The cluster's name, and the names that it had before its takeovers.
+    pub(crate) own_clusters: Vec<String>,
+    pub(crate) stop: Stop,
+}
+
+/// A checked database in a temporary directory.
+pub(crate) struct FetchedSelection {
+    path: PathBuf,
+    /// The name for messages and for the history.
+    pub(crate) name: String,
+    /// The last entry and its time. Either is 0 if the target has not recorded it.
+    pub(crate) point: Point,
+    pub(crate) ancestry: Lineage,
+    /// Whether the data is not known to be from the running cluster.
+    pub(crate) is_foreign: bool,
+}
+
+impl FetchedSelection {
+    /// Opens the database so that later damage by the disk is noticed.
+    pub(crate) fn open(&self) -> io::Result<CheckedFile> {
+        CheckedFile::adopt(&self.path)
+    }
+}
+
+impl ClusterTargets {
+    pub(crate) fn locations(&self) -> Vec<TargetLocation> {
+        self.targets.iter().map(|(location, _)| location.clone()).collect()
+    }
+
+    /// Fetches `selection` from the target `label` into the empty directory of `space`.
+    pub(crate) fn fetch(
+        &self,
+        label: &str,
+        selection: &Selection,
+        space: &Room,
+    ) -> Result<FetchedSelection, ArchiveError> {
+        let mut locations = self.targets.iter().map(|(location, _)| location);
+        let location = locations.find(|location| location.label == label).ok_or_else(|| {
+            ArchiveError::Usage(format!("the leader has no target with the label {label}"))
+        })?;
+        match selection {
+            Selection::Backup(name) => self.backup(location, name, space.folder.join(BACKUP_FILE)),
+            Selection::Pin(pin) => self.pin(location, pin, &space.folder),
+            Selection::State { timeline, moment } => self.state(location, timeline, *moment, space),
+        }
+    }
+
+    /// Choosing another cluster's data has the effect of `--timeline`: it abandons the timelines
+    /// that diverge from it. Going back within the cluster's own timeline does not.
+    fn is_foreign(&self, cluster: Option<&str>) -> bool {
+        self.own_clusters.iter().all(|own| Some(own.as_str()) != cluster)
+    }
+
+    fn backup(
+        &self,
+        location: &TargetLocation,
+        name: &str,
+        path: PathBuf,
+    ) -> Result<FetchedSelection, ArchiveError> {
+        // The chosen target comes first. The others only add to the ancestry.
+        let mut targets: Vec<_> = self.targets.iter().collect();
+        targets.sort_by_key(|(other, _)| other.label != location.label);
+        let mut listings = Vec::new();
+        for (other, known) in targets {
+            match BackupListing::for_location(other, &self.stop) {
+                Ok(listing) => {
+                    listings.push(BackupListing { node_catalogue: known.clone(), ..listing });
+                }
+                Err(error) if listings.is_empty() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        let mut contents = TargetContents::with_logs(&mut listings, &self.stop);
+        if let Some((0, error)) = contents.failures.drain(..).next() {
+            return Err(error.into());
+        }
+        let (timeline, state) = find_backup(&contents, name).ok_or_else(|| {
+            ArchiveError::Usage(format!("the target lists no backup with the name {name}"))
+        })?;
+        let is_foreign = self.is_foreign(Some(&state.data_version.cluster));
+        let ancestry = for_state(&contents.states, &timeline, &state, is_foreign);
+        let entry = if state.backup.tag.is_empty() { 0 } else { state.backup.index };
+        let point = Point { entry, time: state.backup.taken_at };
+        BackupCandidates::new(listings, TimelineOptions::default(), &self.stop)
+            .fetch_exactly(state, &path)?;
+        Ok(FetchedSelection { path, name: name.to_owned(), point, ancestry, is_foreign })
+    }
+
+    fn pin(
+        &self,
+        location: &TargetLocation,
+        pin: &PinName,
+        dir: &Path,
+    ) -> Result<FetchedSelection, ArchiveError> {
+        let path = dir.join(BACKUP_FILE);
+        let fetched = fetch_pin(std::slice::from_ref(location), pin, &path, &self.stop)?;
+        Ok(FetchedSelection {
+            path,
+            name: format!("the pin {pin}"),
+            point: Point { entry: 0, time: fetched.taken_at.unwrap_or(0) },
+            is_foreign: self.is_foreign(StoredSettings::cluster_of(&fetched.ancestry)),
+            ancestry: fetched.ancestry,
+        })
+    }
+
+    fn state(
+        &self,
+        location: &TargetLocation,
+        timeline: &str,
+        moment: Moment,
+        space: &Room,
+    ) -> Result<FetchedSelection, ArchiveError> {
+        let options = TimelineOptions {
+            timeline: Some(timeline.to_owned()),
+            is_exact: true,
+            ..TimelineOptions::default()
+        };
+        let warn = &mut |text: String| log::warn!("{text}");
+        let archives = ArchiveSet::open(std::slice::from_ref(location), options, &self.stop, warn)?;
+        let archive = archives.pick(moment, warn)?.leaving(space.reserve);
+        let (point, _) = archive.locate_confirmed(moment, |_, _| false)?;
+        let is_foreign = self.is_foreign(archive.cluster());
+        let ancestry =
+            ancestry(&self.locations(), archive.timeline(), point.entry, is_foreign, &self.stop);
+        let path = archive.build(point.entry, &space.folder, &mut |step| {
+            if let Step::Skipped(reason) = step {
+                log::warn!("{reason}; an older one is tried");
+            }
+        })?;
+        let name = format!("the state after entry {}", point.entry);
+        Ok(FetchedSelection { path, name, point, ancestry, is_foreign })
+    }
+}
+
+/// Returns the backup `name` of the first target, and the name of its timeline. If backups have
+/// overwritten each other under that name, the file is the last of them.
+fn find_backup(contents: &TargetContents, name: &str) -> Option<(String, StoredState)> {
+    let mut found = Vec::new();
+    for timeline in TimelineStates::all(&contents.states) {
+        for state in timeline.backups().filter(|state| state.target == 0) {
+            let folded = contents.folded.get(&0).into_iter();
+            let earlier = folded.flat_map(|catalogue| catalogue.folded_before(&state.backup));
+            let earlier = earlier.filter(|backup| backup.name == name);
+            let own = (state.backup.name == name).then(|| state.clone());
+            let states = earlier.map(|backup| StoredState::new(0, backup)).chain(own);
+            found.extend(states.map(|state| (timeline.name(), state)));
+        }
+    }
+    found.into_iter().max_by_key(|(_, state)| (state.backup.sequence, state.backup.taken_at))
+}
