@@ -236,6 +236,7 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "derive_more",
     "encoding_rs",
     "flate2",
+    "foldhash",
     "httparse",
     "idna_adapter",
     "if-addrs",
