@@ -14,7 +14,7 @@ use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::common::encrypt::Recipients;
 
-// Options shared by backup and dump.
+/// Options shared by backup and dump.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct SharedBackupOptions {
     /// Compress the backup with gzip
@@ -97,6 +97,7 @@ With -o FILE, this is the same as \"quorlite backup --fmt sql FILE\". See that c
 
 Example: quorlite dump users orders -o shop.sql";
 
+/// Copies the live database into a file and verifies the copy.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BACKUP_HELP)]
 pub(in crate::client) struct BackupCommand {
@@ -123,6 +124,7 @@ pub(in crate::client) struct BackupCommand {
     options: SharedBackupOptions,
 }
 
+/// Writes the database as SQL text.
 #[derive(Debug, clap::Args)]
 #[command(after_help = DUMP_HELP)]
 pub(in crate::client) struct DumpCommand {

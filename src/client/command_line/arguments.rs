@@ -4,10 +4,9 @@
 //! defines its own options in its module. A new command needs an example, and must be added to a
 //! group in `client::help`.
 //!
-//! Defining the options of all commands would take half of a short command's time. The options are
-//! therefore deferred until `clap` needs them, and a line is first parsed with only the commands
-//! that it names. A doc comment on a deferred struct of options would replace the summary of its
-//! command, so those structs have plain comments.
+//! Parsing is much of a short command's time, because `clap` copies the shared options into every
+//! command. A line is therefore first parsed with only the commands that it names. The options are
+//! not deferred, because the help would then list the shared options before a command's own.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -50,7 +49,6 @@ pub(crate) struct Arguments {
 }
 
 #[derive(Debug, Subcommand)]
-#[command(defer = true)]
 pub(crate) enum Command {
     /// Run a read-only SQL statement and print its rows
     Query(sql::QueryCommand),
@@ -213,17 +211,6 @@ impl Completions {
 /// Returns the `clap` definition of the whole command line.
 pub(crate) fn definition() -> clap::Command {
     help::with_overview(Command::augment_subcommands(Arguments::command()))
-}
-
-/// Returns each command with its own options, but without the shared ones.
-#[cfg(test)]
-pub(crate) fn commands() -> Vec<clap::Command> {
-    let built = |command: &clap::Command| {
-        let mut command = command.clone().disable_help_flag(true);
-        command.build();
-        command
-    };
-    definition().get_subcommands().map(built).collect()
 }
 
 /// Returns a definition that lacks the commands whose names are not among `words`. It accepts the

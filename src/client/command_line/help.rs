@@ -96,7 +96,7 @@ fn statuses_and_manual(heading: &Style) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::command_line::arguments::{commands, definition};
+    use crate::client::command_line::arguments::definition;
 
     /// Extracts the examples from a command's help: the lines that mention `quorlite` and are indented
     /// or begin with `Example:`.
@@ -149,14 +149,6 @@ mod tests {
     }
 
     #[test]
-    fn no_doc_comment_of_the_options_replaces_the_summary_of_a_command() {
-        for (deferred, built) in definition().get_subcommands().zip(commands()) {
-            assert_eq!(built.get_about(), deferred.get_about(), "{built}");
-            assert_eq!(built.get_long_about(), None, "{built}");
-        }
-    }
-
-    #[test]
     fn the_examples_of_the_man_page_parse() {
         for (line, _) in crate::client::command_line::manual::EXAMPLES {
             let words = shell_words(&line[line.find("quorlite ").unwrap()..]);
@@ -166,7 +158,7 @@ mod tests {
 
     #[test]
     fn every_command_has_an_example_and_all_examples_parse() {
-        for command in &commands() {
+        for command in definition().get_subcommands() {
             let mut has_example = false;
             for words in calls(command) {
                 let parsed = definition().try_get_matches_from(&words);

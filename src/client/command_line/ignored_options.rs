@@ -18,8 +18,8 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-/// Checks `words`, which `definition` has already accepted. That has defined the options of their
-/// command, and given it a copy of the global ones.
+/// Checks `words`, which `definition` has already accepted. That has given their command a copy of
+/// the global options.
 pub(crate) fn check(definition: &Command, words: &[OsString]) -> Result<(), clap::Error> {
     let lossless = lossless(definition.clone()).mut_subcommands(lossless);
     let top = lossless.try_get_matches_from(words)?;
@@ -130,8 +130,8 @@ mod tests {
 
     #[test]
     fn no_option_of_any_command_loses_a_value() {
-        let mut checked = 0;
-        for command in &arguments::commands() {
+        let (definition, mut checked) = (arguments::definition(), 0);
+        for command in definition.get_subcommands() {
             for arg in options(command).filter(|arg| has_one_value(arg)) {
                 let spellings = spellings(arg);
                 let mut line = line_with(command, &[&spellings[0]]).expect(&spellings[0]);
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn no_global_option_loses_a_value_at_any_command() {
         let definition = arguments::definition();
-        for command in &arguments::commands() {
+        for command in definition.get_subcommands() {
             let plain = line_with(command, &[]).unwrap_or_else(|| panic!("{command}"));
             let globals = options(&definition).filter(|arg| arg.is_global_set());
             for spellings in globals.map(spellings).filter(|all| all.len() > 1) {
@@ -166,8 +166,8 @@ mod tests {
     /// whichever other option accompanies it.
     #[test]
     fn an_option_for_a_flag_is_never_accepted_without_it() {
-        let mut checked = 0;
-        for command in &arguments::commands() {
+        let (definition, mut checked) = (arguments::definition(), 0);
+        for command in definition.get_subcommands() {
             for arg in options(command) {
                 let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
                 let needed = help.strip_prefix("With --").and_then(|rest| rest.split_once(':'));

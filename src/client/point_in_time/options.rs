@@ -26,7 +26,7 @@ use crate::recovery::restore::{
 };
 use crate::replication::storage::copies;
 
-// The options that name a moment.
+/// The options that name a moment.
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct PointInTimeOptions {
     #[command(flatten)]

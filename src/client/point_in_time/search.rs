@@ -36,7 +36,7 @@ pub(in crate::client) const WAIT_MAX: Duration = Duration::from_mins(1);
 /// How often the archive is polled during that wait. Each poll is a few requests to the target.
 pub(in crate::client) const POLL_EVERY: Duration = Duration::from_millis(250);
 
-// The options that name an archive.
+/// The options that name an archive.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(in crate::client) struct ArchiveOptions {
     /// Read the archive at this URL or in this file of targets, instead of the cluster's undo log

@@ -21,6 +21,7 @@ restore, boot checks the file first, and asks for confirmation on a terminal.
 
 Example: quorlite boot app.db";
 
+/// Replaces the database of a single node with a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BOOT_HELP)]
 pub(in crate::client) struct BootCommand {

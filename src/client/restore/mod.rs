@@ -85,6 +85,7 @@ the archived log at that target. See: quorlite help restore
 
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
+/// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
 pub(super) struct RestoreCommand {
@@ -150,7 +151,7 @@ pub(super) struct RestoreCommand {
     common: UploadOptions,
 }
 
-// Options shared by restore and boot.
+/// Options shared by restore and boot.
 #[derive(Debug, clap::Args)]
 struct UploadOptions {
     /// Skip the local check; the server still checks the file
