@@ -11,10 +11,10 @@ impl Executor<'_> {
     /// Runs an INSERT, UPDATE or DELETE with each of `sets` until it fails, and passes the number
     /// of changed rows to `after_each`. The statement must just have succeeded with as many values.
     /// Takes no set if the statement cannot be cached.
-    pub(in crate::engine) fn repeat<'v>(
+    pub(in crate::engine) fn repeat(
         &self,
         (sql, class): (&str, StatementClass),
-        sets: &mut dyn Iterator<Item = &'v [Value]>,
+        sets: &mut dyn Iterator<Item = &[Value]>,
         after_each: &mut dyn FnMut(u64),
     ) -> Result<(), ExecError> {
         if !compile::is_cacheable(sql) {

@@ -60,10 +60,10 @@ impl Applier {
 
     /// Runs the statement of `done` with each of `sets`, unless they must be ordinary steps.
     /// Returns how many rows each successful run has changed, and the error that ended them.
-    fn run_again<'v>(
+    fn run_again(
         &mut self,
         done: &SessionStep,
-        sets: &mut dyn Iterator<Item = &'v [Value]>,
+        sets: &mut dyn Iterator<Item = &[Value]>,
         limit: u64,
         context: &mut SessionContext,
     ) -> (Vec<u64>, Option<ExecError>) {
