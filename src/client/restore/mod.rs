@@ -331,9 +331,8 @@ impl RestoreCommand {
         source: &CheckedInput,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        // The time of a fetched file is that of the download.
-        let is_users_file = self.file.is_some() && file.is_file() && !source.is_stdin;
-        let modified = if is_users_file { describe::modified(file) } else { None };
+        let modified =
+            if file.is_file() && !source.is_stdin { describe::modified(file) } else { None };
         let (name, verified) = (&source.name, self.verify_whole(source, session)?);
         let elements = verified.elements()?;
         let is_text = verified.kind == Kind::Script;
