@@ -11,7 +11,7 @@
 //! Note that age does not authenticate the sender: anyone who can write to the target and knows the
 //! public key can create such a file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -212,6 +212,9 @@ impl StoredSettings {
                     .or_else(|error| if error.is_locked() { Ok(None) } else { Err(error) })?;
             }
         }
+        if newest.is_none() && !is_name(cluster) {
+            return Self::strictest_login(locations, stop);
+        }
         if is_named || !is_name(cluster) {
             return Ok(newest);
         }
@@ -230,6 +233,26 @@ impl StoredSettings {
             newest = Some(earlier.followed_by(later));
         }
         Ok(newest)
+    }
+
+    /// The settings for a backup that does not record its cluster, such as a pin whose record is
+    /// lost. It may be from any cluster with backups at the targets, so it needs a login if one of
+    /// them did. No users or other settings are guessed.
+    fn strictest_login(
+        locations: &[TargetLocation],
+        stop: &Stop,
+    ) -> Result<Option<Self>, ArchiveError> {
+        let catalogues = locations.iter().filter_map(|location| {
+            location.without_identity_files().folding().store(stop).ok()?.catalogue()
+        });
+        let records = catalogues.flat_map(|catalogue| catalogue.records);
+        let clusters: BTreeSet<_> = records.map(|record| record.cluster().to_owned()).collect();
+        let mut anonymous = AnonymousAccess::All;
+        for cluster in clusters {
+            let settings = Self::read(locations, &cluster, stop)?;
+            anonymous = anonymous.min(settings.unwrap_or_default().anonymous);
+        }
+        Ok((anonymous != AnonymousAccess::All).then(|| Self { anonymous, ..Self::default() }))
     }
 
     fn read_at(
