@@ -205,6 +205,8 @@ pub(crate) enum BadParam {
     Integer(String),
     #[error("freshness_strict requires freshness")]
     StrictWithoutFreshness,
+    #[error("replace takes no value: leave it out to keep the tables")]
+    ReplaceValue,
     #[error("query parameter not set")]
     EmptySql,
 }
@@ -222,6 +224,10 @@ impl Params {
             let name = decode(name)?;
             let value = decode(value)?;
             if let Some(flag) = flag(&name) {
+                // As in rqlite, a flag's value is ignored, but `replace=false` would delete tables.
+                if matches!(flag, QueryFlag::Replace) && !["", "true"].contains(&&*value) {
+                    return Err(BadParam::ReplaceValue);
+                }
                 params.flags |= 1 << flag as u32;
             } else if !seen[..count].contains(&name) && params.set(&name, value)? {
                 seen[count] = name;

@@ -190,9 +190,16 @@ impl TempGuard {
         self.find_by(|state| state.timeline == timeline && state.point.entry == entry)
     }
 
-    /// Like [`Self::find`], for the database that was fetched with this ticket.
-    pub(super) fn find_fetched(&mut self, ticket: &str) -> Option<RebuiltState> {
-        self.find_by(|state| state.fetched.is_some() && state.timeline == ticket)
+    /// Like [`Self::find`], for the database that `user` has fetched with this ticket.
+    pub(super) fn find_fetched(
+        &mut self,
+        ticket: &str,
+        user: Option<&str>,
+    ) -> Option<RebuiltState> {
+        self.find_by(|state| {
+            state.timeline == ticket
+                && state.fetched.as_ref().is_some_and(|origin| origin.user.as_deref() == user)
+        })
     }
 
     fn find_by(&mut self, is_wanted: impl Fn(&RebuiltState) -> bool) -> Option<RebuiltState> {

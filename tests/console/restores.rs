@@ -431,7 +431,30 @@ fn data_of_another_cluster_keeps_its_protection() {
     let refusal = new.request("POST", "/backups/fetch", &keeper, body.to_string().as_bytes());
     assert!(refusal.status() == 403 && refusal.text().contains("permission settings"));
     let ticket = post(&new, "/backups/fetch", &body)["ticket"].take();
+    let download = format!("/db/backup?fetched={}", ticket.as_str().unwrap());
+    assert_eq!(new.request("GET", &download, &keeper, b"").status(), 412, "it is root's ticket");
     post(&new, &format!("/db/archive/restore?fetched={}", ticket.as_str().unwrap()), &json!({}));
+    assert_eq!(new.value(COUNT), 1);
+}
+
+#[test]
+fn a_pin_without_its_record_keeps_the_protection_of_the_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = url_of(dir.path(), "&log=100ms");
+    let mut lost = node(&url, true);
+    add_row_and_back_up(&lost);
+    post(&lost, "/backups/pins", &json!({"name": "q"}));
+    post(&lost, "/backups/sync", &json!({}));
+    lost.kill9();
+    fs::remove_file(dir.path().join("quorlite.db.gz.pin-q.json")).unwrap();
+
+    let new = node(&url, false);
+    let refusal = new.post("/backups/fetch", &json!({"label": "nas", "pin": "q"}));
+    assert!(refusal.status() == 403 && refusal.text().contains("required a login"));
+    let line = format!("quorlite restore --yes --from '{url}' --pin q");
+    assert!(enter(&new, &line).stderr.contains("--allow-anonymous"));
+    assert_eq!(new.value("SELECT count(*) FROM sqlite_schema"), 0);
+    enter(&new, &format!("{line} --allow-anonymous")).expect();
     assert_eq!(new.value(COUNT), 1);
 }
 
@@ -479,6 +502,7 @@ fn a_dump_replaces_the_database_only_if_it_builds_one() {
         assert!(reply.status() == 400 && reply.text().contains(words), "{text}: {}", reply.text());
         assert_eq!(server.value(COUNT), 1);
     }
+    assert_eq!(server.post_bytes("/db/load?replace=false", &dumps[0]).status(), 400);
     for dump in dumps {
         server.execute(&["INSERT INTO t VALUES (2)"]);
         assert_eq!(load(&dump).status(), 200);

@@ -20,7 +20,8 @@ fn after_a_revert() -> (Server, u64) {
 }
 
 fn restore_own_backup(server: &Server) {
-    assert_eq!(server.post_bytes("/db/load", &server.get("/db/backup").body).status(), 200);
+    let backup = server.get("/db/backup").body;
+    assert_eq!(server.post_bytes("/db/load?name=monday.db", &backup).status(), 200);
 }
 
 #[test]
@@ -36,6 +37,7 @@ fn a_search_finds_a_revert_or_a_restore_by_its_summary() {
     for (words, count) in [("nothing", 0), ("delete", 1), ("revert+stock", 1), ("restore", 2)] {
         assert_eq!(search(words)["changes"].as_array().unwrap().len(), count, "{words}");
     }
+    assert_eq!(summaries("monday"), vec![json!("restore of the whole database from monday.db"); 2]);
     assert_eq!(summaries("revert"), [json!(format!("revert of entry {entry} (stock)"))]);
 
     let load = search("restore")["changes"][0]["entry"].clone();

@@ -161,7 +161,8 @@ fn summarize(change: &LoggedStatement) -> Option<String> {
     if !change.is_load() {
         return describe_script(change);
     }
-    Some("restore of the whole database".to_owned())
+    let source = change.restored.as_ref().map(|name| format!(" from {name}"));
+    Some(format!("restore of the whole database{}", source.unwrap_or_default()))
 }
 
 /// `/db/history`: returns one page of writes, going backwards from the entry `index`, or from the

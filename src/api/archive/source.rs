@@ -166,7 +166,9 @@ pub(super) fn open_fetched(call: &RouteCall<'_, '_>, ticket: &str) -> Result<Ope
         return Err(ApiError::NotLeader);
     }
     let mut guard = call.api.temp_db.lock(call.params.timeout())?;
-    let state = guard.find_fetched(ticket).ok_or_else(|| ApiError::Text(412, EXPIRED.into()))?;
+    let state = guard
+        .find_fetched(ticket, call.api.verified_user(call.request).as_deref())
+        .ok_or_else(|| ApiError::Text(412, EXPIRED.into()))?;
     Ok(OpenState::rebuilt(state, guard))
 }
 

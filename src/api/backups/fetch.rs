@@ -78,7 +78,8 @@ pub(in crate::api) fn fetch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let SettingsEffect { changes, notes, is_exposed } = effect.unwrap_or_default();
     let database = fetched.open().and_then(VirtualDatabase::from_file);
     let (ticket, name) = (os::random_name(), fetched.name);
-    let origin = FetchedOrigin { name: name.clone(), ancestry: fetched.ancestry, foreign };
+    let user = call.api.verified_user(call.request);
+    let origin = FetchedOrigin { name: name.clone(), ancestry: fetched.ancestry, user, foreign };
     let state = RebuiltState {
         timeline: ticket.clone(),
         point: fetched.point,

@@ -28,6 +28,9 @@ const NO_KEY_FOR_USERS: &str = "users are not restored, because no key opens the
 pub(in crate::api) struct FetchedOrigin {
     pub(in crate::api) name: String,
     pub(in crate::api) ancestry: Lineage,
+    /// The user who has fetched it. The checks of the fetch hold for nobody else, and a ticket may
+    /// be seen by others because it is part of a URL.
+    pub(in crate::api) user: Option<String>,
     /// Set if the data is not known to be from this cluster.
     pub(super) foreign: Option<ForeignSettings>,
 }

@@ -74,7 +74,7 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
         }
         let basis = if is_named { log.if_no_other_restore() } else { log.if_unchanged() };
         let options = WriteOptions { undo_basis: Some(basis), ..upload_options(call) };
-        let options = with_file_name(options, format!("the database from before entry {entry}"));
+        let options = with_file_name(options, format!("the state before entry {entry}"));
         let undo_entry = restore.reverse(call, &options)?;
         if is_named {
             // Writes continue while the file is checked and sent.

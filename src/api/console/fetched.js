@@ -144,7 +144,7 @@ export function fetchedView(onChange) {
     return [
       notice(
         "good",
-        "It is intact. Nothing was changed",
+        "It is intact, and is not restored yet",
         `The data${ofTime(fetched)}: ${totals(fetched)}.`,
       ),
       choice.warnings.some(Boolean) && notice("warn", "Before you restore it", ...choice.warnings),

@@ -29,7 +29,7 @@ import { undoControl } from "../undo.js";
 /**
  * @typedef {{ entry: number, unix_ms: number }} Point
  * @typedef {{ sql: string, parameters: string, user?: string, rows: number | null }} Statement
- * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean, cut?: boolean, origin?: string, restored?: string }} Change
+ * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean, unchanged?: boolean, cut?: boolean, origin?: string }} Change
  * @typedef {{ why: string } | null} Locked
  * @typedef {{ changes: Change[], summaries: Record<number, string> }} Listing
  * @typedef {Listing & { next: number | null, gaps: string[], oldest: Point | null, locked?: Locked }} Page
@@ -44,6 +44,9 @@ const SQL_MAX = 300;
 
 /** How often the page polls for a state that is not in the archive yet. */
 const ASK_EVERY_MS = 2000;
+
+const AFTER_RESTORE = `To reverse it, choose "Data before", and then "Go back to this point". An
+  earlier write cannot be reverted while this restore is in effect.`;
 
 /** Matches a state that the leader's error suggests instead of an unavailable one. */
 const OFFER = /: get it with before=(\d+)/g;
@@ -66,8 +69,8 @@ function statement({ sql, parameters, rows, failed, rolled_back, unchanged, cut 
 
 /** @type {(changes: Change[], page: Page, open: Open) => HTMLElement} */
 function entryLine(changes, { oldest, summaries }, open) {
-  const { entry, unix_ms, origin, restored } = changes[0];
-  const summary = restored ? `${summaries[entry] ?? "restore"} from ${restored}` : summaries[entry];
+  const { entry, unix_ms, origin } = changes[0];
+  const summary = summaries[entry];
   const users = [...new Set(changes.flatMap((it) => it.user ?? []))].join(", ");
   const about = el("span", "quiet", ` entry ${entry}`, users && ` by ${users}`);
   const kept = changes.filter((it) => !it.failed && !it.rolled_back && !it.unchanged);
@@ -89,12 +92,7 @@ function entryLine(changes, { oldest, summaries }, open) {
     ...(summary
       ? [el("p", {}, sentence(summary))]
       : changes.slice(0, STATEMENTS_MAX).map(statement)),
-    origin === "file" &&
-      el(
-        "small",
-        {},
-        'To reverse it, use "Data before". Until then, earlier entries cannot be reverted.',
-      ),
+    origin === "file" && el("small", {}, AFTER_RESTORE),
     rest.length > 0 && folded([count(rest.length, "more statement")], () => rest.map(statement)),
   );
   return el("li", removes ? "removes" : {}, content);
