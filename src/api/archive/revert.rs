@@ -78,8 +78,9 @@ pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     if entries == Some("newest") {
-        let newest =
-            newest_commands(call).map_err(|error| to_api_error(error, &RevertReport::default()))?;
+        // Only the client asks for this, so a refusal may name its commands.
+        let refuse = |error| to_api_error(error, &RevertReport::default(), ToString::to_string);
+        let newest = newest_commands(call).map_err(refuse)?;
         return Ok(call.served(call.json(&json!(newest))));
     }
     if call.has(QueryFlag::Progress) {
@@ -118,7 +119,7 @@ fn build_response(
             });
         }
         result if !call.has(QueryFlag::Report) => {
-            return result.map_err(|error| to_api_error(error, &report));
+            return result.map_err(|error| to_api_error(error, &report, without_commands));
         }
         Ok(_) => {}
         Err(RevertFailure::Refused(refusal)) => report.refuse(&refusal),
@@ -231,7 +232,7 @@ fn description(
         "changes": report.differences.iter().map(describe).collect::<Value>(),
         "pragmas": pragmas.cloned().collect::<Value>(),
         "remedies": report.remedies,
-        "refusal": refusal.map(|error| explain(&RevertRefusal::Script(error), report)),
+        "refusal": refusal.map(|error| with_remedies(without_commands(&RevertRefusal::Script(error)), report)),
     })
 }
 
@@ -418,9 +419,8 @@ fn describe(difference: &Difference) -> Value {
     json!({ "type": difference.kind, "name": difference.name, "change": change, "rows": rows })
 }
 
-/// Returns the message for a refusal, followed by the options that would let the revert proceed.
-fn explain(refusal: &RevertRefusal, report: &RevertReport) -> String {
-    let mut message = without_commands(refusal);
+/// Appends to the message of a refusal the options that would let the revert proceed.
+fn with_remedies(mut message: String, report: &RevertReport) -> String {
     for remedy in &report.remedies {
         let parameters: Vec<_> = remedy.iter().map(|option| option.parameter()).collect();
         message += &format!(
@@ -455,7 +455,11 @@ fn without_commands(refusal: &RevertRefusal) -> String {
     }
 }
 
-fn to_api_error(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiError {
+fn to_api_error(
+    failure: RevertFailure<ApiError>,
+    report: &RevertReport,
+    describe: fn(&RevertRefusal) -> String,
+) -> ApiError {
     let refusal = match failure {
         RevertFailure::Refused(refusal) => refusal,
         RevertFailure::Host(error) => return error,
@@ -463,7 +467,7 @@ fn to_api_error(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiE
     let message = match refusal {
         RevertRefusal::Shared(_) => SHARED_ENTRY.to_owned(),
         RevertRefusal::Mixed { .. } => refusal.to_string().replace("--whole-range", "force"),
-        _ => explain(&refusal, report),
+        _ => with_remedies(describe(&refusal), report),
     };
     match refusal.kind() {
         RefusalKind::Usage | RefusalKind::Behind => {
