@@ -36,7 +36,12 @@ fn node(url: &str, has_users: bool) -> Server {
         ])
     });
     let users = server.temp_dir().join("config.json");
-    server.change_flags(&["-auth", users.to_str().unwrap(), "-auto-backup", url]);
+    server.change_flags(&[
+        "-auth",
+        users.to_str().expect("the path is UTF-8"),
+        "-auto-backup",
+        url,
+    ]);
     server.restart();
     server
 }
@@ -50,7 +55,10 @@ fn post(server: &Server, route: &str, body: &Value) -> Value {
 /// Adds a row and takes a backup. Returns the name of the backup.
 fn add_row_and_back_up(server: &Server) -> String {
     server.execute(&["CREATE TABLE IF NOT EXISTS t (a)", "INSERT INTO t VALUES (random())"]);
-    post(server, "/backups", &json!({}))["targets"][0]["copy"].as_str().unwrap().to_owned()
+    post(server, "/backups", &json!({}))["targets"][0]["copy"]
+        .as_str()
+        .expect("a backup has a name")
+        .to_owned()
 }
 
 /// Returns the file with a new secret key, and its public key.
@@ -65,11 +73,15 @@ fn open(server: &Server, login: &str, view: &str) -> Option<Browser> {
 }
 
 fn page_text(browser: &Browser) -> String {
-    browser.script("return document.body.innerText", &[]).as_str().unwrap().to_owned()
+    browser
+        .script("return document.body.innerText", &[])
+        .as_str()
+        .expect("the page has text")
+        .to_owned()
 }
 
 fn choose_file(browser: &Browser, file: &Path) {
-    browser.type_into("[type=file]", "", file.to_str().unwrap());
+    browser.type_into("[type=file]", "", file.to_str().expect("the path is UTF-8"));
 }
 
 /// Waits for a download with this extension, and moves it out of the browser's directory.
@@ -81,8 +93,8 @@ fn downloaded(browser: &Browser, extension: &str) -> PathBuf {
                 && path.metadata().is_ok_and(|metadata| metadata.len() > 0)
         })
     });
-    let moved = browser.downloads().with_file_name(file.file_name().unwrap());
-    fs::rename(file, &moved).unwrap();
+    let moved = browser.downloads().with_file_name(file.file_name().expect("a file has a name"));
+    fs::rename(file, &moved).expect("the download can be moved");
     moved
 }
 
@@ -98,7 +110,7 @@ fn confirm_restore(browser: &Browser, name: &str) {
 }
 
 fn restore_file(browser: &Browser, file: &Path) {
-    let name = file.file_name().unwrap().to_str().unwrap();
+    let name = file.file_name().expect("a file has a name").to_string_lossy();
     choose_file(browser, file);
     browser.await_text(&format!("{name}\n"));
     browser.press("Restore");

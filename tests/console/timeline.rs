@@ -15,13 +15,14 @@ fn after_a_revert() -> (Server, u64) {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE stock (n)", "INSERT INTO stock VALUES (1)"]);
     let entry = write(&server, "DELETE FROM stock");
-    assert_eq!(server.post_bytes(&format!("/db/archive/revert?index={entry}"), b"").status(), 200);
+    let reply = server.post_bytes(&format!("/db/archive/revert?index={entry}"), b"");
+    assert_eq!(reply.status(), 200, "{}", reply.text());
     (server, entry)
 }
 
 fn restore_own_backup(server: &Server) {
-    let backup = server.get("/db/backup").body;
-    assert_eq!(server.post_bytes("/db/load?name=monday.db", &backup).status(), 200);
+    let reply = server.post_bytes("/db/load?name=monday.db", &server.get("/db/backup").body);
+    assert_eq!(reply.status(), 200, "{}", reply.text());
 }
 
 #[test]

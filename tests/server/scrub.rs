@@ -277,7 +277,8 @@ fn assert_malformed_page_found(mut server: Server) {
     // Rewrite the checkpoint record (`Mark`) as an older release wrote it, without the sum over the
     // page checksums.
     let dir = server.directory().join("db");
-    quorlite::engine::files::mark::Mark::read(&dir).unwrap().write(&dir).unwrap();
+    let mark = quorlite::engine::files::mark::Mark::read(&dir).expect("the record is intact");
+    mark.write(&dir).expect("the record can be written");
     server.start();
     let report = scrub(&server);
     let findings = report["findings"].as_array().expect("a list");
