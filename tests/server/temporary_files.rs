@@ -20,19 +20,21 @@ fn damage_is_refused_and_a_second_attempt_works() {
         "CREATE INDEX i ON t(v)",
         "UPDATE t SET v = v || 'x'",
         "SELECT count(DISTINCT v || (id * 7919 % 12007)) FROM t",
-        "/db/backup?vacuum",
     ] {
-        let send = || match request.as_bytes()[0] {
-            b'/' => server.get(request),
-            _ => server.post("/db/request", &json!([request])),
-        };
+        let send = || server.post("/db/request", &json!([request]));
         faults.begin("node", Fault::FlipTemporary);
         let response = send().text();
         assert!(response.contains("damaged a temporary file"), "{request}: {response:.300}");
         faults.end("node");
-        let again = send();
-        assert!(again.is_success() || again.text().starts_with("SQLite format 3"), "{request}");
+        assert!(send().is_success(), "{request}");
     }
+    // If the damage is found only while the backup is sent, the download breaks off.
+    faults.begin("node", Fault::FlipTemporary);
+    if let Ok(reply) = server.client().request("GET", "/db/backup?vacuum", &[], b"") {
+        assert!(reply.text().contains("damaged a temporary file"), "{:.300}", reply.text());
+    }
+    faults.end("node");
+    assert!(server.get("/db/backup?vacuum").body.starts_with(b"SQLite format 3"));
     let intact = "SELECT count(*) FROM t WHERE v = printf('%.1001c', 'x')";
     assert_eq!(server.value(intact), 12000);
     assert_eq!(server.value("PRAGMA integrity_check"), "ok");

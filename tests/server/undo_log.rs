@@ -147,9 +147,12 @@ fn the_undo_log_is_trimmed_for_writes_but_not_for_a_vacuumed_backup() {
         overwrite(&server, 1_000_000);
         checkpoint(&server);
     }
-    // The vacuum needs twice the database, and a sixteenth of the disk.
+    // The vacuum needs the size of the database, and a sixteenth of the disk.
     let (before, oldest) = (bytes(), status(&server)["oldest_entry"].take());
     disk.fill(2 << 20);
+    assert_eq!(server.get("/db/backup?vacuum").status(), 200, "the WAL and the log are shrunk");
+    // Now only the undo log could free enough.
+    disk.fill(12 << 20);
     let reply = server.get("/db/backup?vacuum");
     assert!(reply.status() == 507 && reply.text().contains("Free some space"), "{}", reply.text());
     assert_eq!(status(&server)["oldest_entry"], oldest);

@@ -9,7 +9,7 @@
  *   fail        syncs fail with EIO
  *   bad-block   the second block of the file with this inode number cannot be read: EIO
  *   clock       the wall clock is shifted by the number of seconds in the file
- *   flip        reads behind the first MiB of a spilled or copied file give one wrong bit
+ *   flip        reads behind the first MiB of a spilled or vacuumed file give one wrong bit
  *   journal     the same, but only for a rollback journal
  *   fill        the disk of the link `balloon` is filled before the write with this number, counted
  *               from the start of the fault, and again before each later write; creates `filled`
@@ -190,7 +190,7 @@ static int flips(int fd)
     fault("flip", &is_there);
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     return is_there && readlink(link, name, sizeof name - 1) > 0 &&
-           (strstr(name, "/spill-") || strstr(name, "-copy.tmp"));
+           (strstr(name, "/spill-") || strstr(name, "-vacuumed.tmp"));
 }
 
 ssize_t pread64(int fd, void *bytes, size_t count, off64_t offset)

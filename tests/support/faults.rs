@@ -38,7 +38,7 @@ pub(crate) enum Fault {
     Fill(u32),
     /// The file system refuses shared writable memory maps.
     Maps,
-    /// Each read past the first MiB of a spilled or copied file returns one flipped bit.
+    /// Each read past the first MiB of a spilled or vacuumed file returns one flipped bit.
     FlipTemporary,
     /// Like `FlipTemporary`, but only for a rollback journal.
     FlipJournal,
