@@ -442,7 +442,9 @@ mod tests {
     #[test]
     fn all_parameters_fit_into_one_query_twice() {
         let arms = include_str!("params.rs").lines().map(str::trim);
-        let names: Vec<_> = arms.filter_map(|arm| arm.strip_prefix('"')?.split_once('"')).collect();
+        let names = arms.filter_map(|arm| arm.strip_prefix('"')?.split_once('"'));
+        // This flag refuses a value.
+        let names: Vec<_> = names.filter(|name| name.0 != "replace").collect();
         let query =
             |value| names.iter().flat_map(|name| [name.0, "=", value, "&"]).collect::<String>();
         let once = Params::parse(&query("0")).unwrap();
