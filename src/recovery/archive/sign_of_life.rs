@@ -4,6 +4,7 @@
 //! life* is the small file `NAME.log/alive`. It states that the source was running at a certain
 //! time, and that the target had all of its writes then. Only `quorlite verify` reads it. A restore
 //! never depends on it, and it is unrelated to the `alive_at` with which timelines are ranked.
+//! For a protected file, the archiver also saves the last sighting in the index with each sign.
 
 use std::time::{Duration, Instant};
 

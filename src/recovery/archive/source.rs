@@ -9,6 +9,7 @@ use super::cluster::NotLeading;
 use crate::engine::files::lineage::Lineage;
 use crate::node::Fork;
 use crate::recovery::backends::BoxedReader;
+use crate::recovery::restore::sightings::{Approach, Sighting};
 use crate::replication::storage::Entry;
 
 pub(crate) trait LogSource: Send + Sync {
@@ -58,6 +59,17 @@ pub(crate) trait LogSource: Send + Sync {
     /// Whether the log follows the database. That is not so while the database is damaged or
     /// unreadable.
     fn is_current(&self) -> bool;
+
+    /// When a protected file was last seen, and whether its timeline began with an unwritten
+    /// restored file. A cluster has no sightings, because its log has every write.
+    fn sighting(&self) -> Option<(Sighting, bool)> {
+        None
+    }
+
+    /// How the source has come to this entry from the one before.
+    fn approach(&self, _entry: u64) -> Approach {
+        Approach::Followed
+    }
 
     /// Whether the database is known to have no tables.
     fn is_empty(&self) -> bool {

@@ -392,7 +392,7 @@ impl Archiver {
         if self.status.with(|status| status.is_awaited || status.is_stopping)
             && self.node.is_ready_leader()
         {
-            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save)?;
+            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save_with_sighting)?;
         }
         self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
         Ok(())
@@ -401,11 +401,14 @@ impl Archiver {
     /// Stores a sign of life, if the uploaded entries can be restored. The checks of the target
     /// keep it off the mount point of a missing disk, and off a disk that has been exchanged.
     fn send_sign_of_life(&mut self) {
-        let Some(writer) = &self.writer else { return };
+        let Some(writer) = &mut self.writer else { return };
         if !self.status.with(|status| status.can_restore(0)) || !self.node.is_current() {
             return;
         }
-        if self.target.check().is_ok() && self.store.has_index(&writer.saved) == Ok(true) {
+        if self.target.check().is_ok()
+            && self.store.has_index(&writer.saved) == Ok(true)
+            && (self.node.sighting().is_none() || writer.save_with_sighting().is_ok())
+        {
             self.sign_of_life.send_if_due(&self.store);
         } else {
             self.sign_of_life.postpone();

@@ -12,8 +12,9 @@
 //!
 //! * A detached body (the content of a large entry) is stored before its entry.
 //! * A run is in the index before its first file is stored.
-//! * A *break* (a load or a gap, across which the log cannot be replayed) or a backward step of the
-//!   clock is in the index before the entries after it are stored.
+//! * A *break* (a load or a gap, across which the log cannot be replayed), a backward step of the
+//!   clock, or a period in which a protected file was not watched is in the index before the entries
+//!   after it are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -32,10 +33,12 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::CopyVerdict;
 use crate::node::{Fork, body_of};
 use crate::recovery::backends::hashing::MeteredReader;
+use crate::recovery::restore::Point;
 use crate::recovery::restore::index::{
     ArchiveIndex, BaseBackup, LogBreak, LogRun, ReplayCheck, SMALL_FILES_MAX, TakeoverRecord,
 };
 use crate::recovery::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load};
+use crate::recovery::restore::sightings::Approach;
 use crate::recovery::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::replication::storage::Entry;
 
@@ -219,10 +222,28 @@ impl ArchiveWriter {
             return Err(ArchiveWriteError::NewTerm);
         }
         self.index.record_applied(self.node.applied());
+        self.record_sighting();
         let newest = |index: &ArchiveIndex| index.bases.last().map(|base| base.name.clone());
         self.store.put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
         self.saved = self.index.clone();
         Ok(())
+    }
+
+    /// Puts the last sighting of a protected file into the index, once the target has that state.
+    fn record_sighting(&mut self) {
+        if let Some((sighting, has_unwritten_start)) = self.node.sighting()
+            && sighting.entry <= self.archived
+        {
+            let sightings = self.index.sightings.get_or_insert_default();
+            sightings.last = Some(sighting);
+            sightings.has_unwritten_start |= has_unwritten_start;
+        }
+    }
+
+    /// Like [`Self::save`], and also stores the index if only the last sighting is new.
+    pub(super) fn save_with_sighting(&mut self) -> Result<(), ArchiveWriteError> {
+        self.record_sighting();
+        self.save()
     }
 
     /// Stores one file with the next entries up to `last`, or records a gap if the node no longer
@@ -377,11 +398,20 @@ impl ArchiveWriter {
         self.save()
     }
 
-    /// Records a step of the clock in the index, so that readers learn of it without reading the
-    /// whole log.
+    /// Records a step of the clock or a blind period before this entry in the index, so that readers
+    /// learn of it without reading the whole log.
     fn record_time(&mut self, entry: &Entry) -> Result<(), ArchiveWriteError> {
+        let DatedEntry { entry: before, time } = self.last_dated;
         log_file::record_time(&mut self.index.clock, &mut self.last_dated, entry);
-        if self.index.clock == self.saved.clock { Ok(()) } else { self.save() }
+        let approach = self.node.approach(entry.id.index);
+        if approach != Approach::Followed && self.last_dated.entry > before {
+            let state = Point { entry: entry.id.index - 1, time };
+            let sightings = self.index.sightings.get_or_insert_default();
+            sightings.record_approach(state, self.last_dated.time, approach);
+        }
+        let is_saved =
+            self.index.clock == self.saved.clock && self.index.sightings == self.saved.sightings;
+        if is_saved { Ok(()) } else { self.save() }
     }
 
     /// Records the lineage (the ancestry of the data) of an archived state in the index, if it has

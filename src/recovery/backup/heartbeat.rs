@@ -58,8 +58,20 @@ impl MonitorHeartbeat {
         self,
         report: impl Fn(Option<String>) + Send + 'static,
     ) -> io::Result<Worker> {
+        self.start_guarded(|| true, report)
+    }
+
+    /// Like [`Self::start`], but the thread skips a call unless `is_good` returns true.
+    pub(super) fn start_guarded(
+        self,
+        mut is_good: impl FnMut() -> bool + Send + 'static,
+        report: impl Fn(Option<String>) + Send + 'static,
+    ) -> io::Result<Worker> {
         Worker::spawn("heartbeat", STOP_MAX, move |sleeper: &Sleeper| {
             while sleeper.0.recv().is_ok() {
+                if !is_good() {
+                    continue;
+                }
                 let (mut called, mut pauses) = (self.call(), PAUSES.into_iter());
                 while called.is_err() && pauses.next().is_some_and(|pause| sleeper.sleep(pause)) {
                     called = self.call();

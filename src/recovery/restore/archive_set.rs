@@ -283,6 +283,11 @@ impl ReadArchives<'_> {
             self.archives[plan.source].clone()
         };
         source.is_complete = plan.is_complete;
+        if let Moment::At(time) = self.input.moment {
+            let later = self.archives.iter().filter(|archive| archive.first().time > time);
+            let next = later.min_by_key(|archive| archive.first().time);
+            source.next_timeline = next.map(|next| (next.timeline().to_owned(), next.first()));
+        }
         for (id, state) in plan.fallbacks {
             source.fallbacks.push((state, self.archives[id].clone()));
         }

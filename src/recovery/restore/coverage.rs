@@ -164,7 +164,8 @@ impl Archive {
             let last = later.map(|hole| hole.start().saturating_sub(1).max(base.entry())).min();
             spans.push([point_of(base), last.map_or(end, |last| self.point_at(last, base))]);
         }
-        Ok(spans)
+        let Some(sightings) = &self.index.sightings else { return Ok(spans) };
+        Ok(spans.into_iter().flat_map(|span| sightings.divide(span)).collect())
     }
 
     /// Returns the ranges of entries in the log files that the target's listing does not show.

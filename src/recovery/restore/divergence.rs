@@ -9,13 +9,14 @@
 //! may not have the key to decrypt the logs. Any entry of another log then counts as a write,
 //! unless a *claim* (a record that one timeline replaces another up to some entry) covers it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalogue::Catalogue;
 use super::choices::describe_end;
 use super::closed::{LogEnds, closed_logs};
 use super::contents::TargetContents;
 use super::descent::{self, StoredState, TimelineStates};
+use super::index::is_run_of;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::reader::Archive;
@@ -24,6 +25,7 @@ use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
+use crate::recovery::backends::{self, CATALOGUE};
 use crate::replication::raft::EntryId;
 
 /// What a leader knows about its own cluster.
@@ -51,6 +53,31 @@ pub(crate) struct TimelineDivergence {
     /// A backup with these `claims` and this `alive_at` would rank as the newest.
     pub(crate) claims: Lineage,
     pub(crate) alive_at: Option<u64>,
+}
+
+/// A summary of what other writers have stored at a target, which costs a few small requests. While
+/// it stays equal, so does the result of [`find_divergence`].
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct ForeignActivity {
+    catalogue_version: String,
+    timelines: Vec<String>,
+    /// The last file of each run of the other timelines.
+    log_ends: BTreeMap<String, u32>,
+}
+
+impl ForeignActivity {
+    /// Returns `None` if the target cannot report it. `own` is the caller's timeline.
+    pub(crate) fn read(store: &ArchiveStore, own: &str) -> Result<Option<Self>, ArchiveError> {
+        let catalogue = format!("{}{CATALOGUE}", store.backend().name());
+        let file = backends::optional(store.backend().stat(&catalogue)).ok().flatten();
+        let Some(catalogue_version) = file.and_then(|file| file.version) else { return Ok(None) };
+        let timelines = store.timelines()?;
+        let ends = if timelines == [own] { Some(BTreeMap::new()) } else { store.run_ends()? };
+        Ok(ends.map(|mut log_ends| {
+            log_ends.retain(|run, _| !is_run_of(run, own));
+            Self { catalogue_version, timelines, log_ends }
+        }))
+    }
 }
 
 impl LiveState {

@@ -24,6 +24,7 @@ use serde_json::json;
 
 use super::backup_list;
 use super::loss::ArchiveCheck;
+use super::sightings::Sightings;
 use crate::common::fields::lenient;
 use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 use crate::common::util::compact_bytes::CompactBytes;
@@ -75,6 +76,9 @@ pub(crate) struct ArchiveIndex {
     /// Records that the newest backup contains all entries of the log.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) covered: Option<CoveredLog>,
+    /// Set only for a protected file.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(crate) sightings: Option<Sightings>,
 }
 
 /// Records that the newest backup contains all entries of the log. Without this record, a reader
@@ -355,6 +359,9 @@ impl ArchiveIndex {
         }
         self.expired = self.expired.max(self.bases.get(position).map_or(0, BaseBackup::entry));
         self.breaks.retain(|gap| gap.last > self.expired);
+        if let Some(sightings) = &mut self.sightings {
+            sightings.blind.retain(|period| period.entry >= self.expired);
+        }
         if let Some(oldest) = self.bases.first() {
             self.clock.forget_before(DatedEntry { entry: oldest.entry(), time: oldest.time });
         }

@@ -41,6 +41,7 @@
 //! | `timelines`, `lost_index` | which timelines exist; rebuilding a lost index |
 //! | `catalogue_sum` | the catalogue's checksum |
 //! | `coverage` | the end of an archive, and the spans of time that it can restore |
+//! | `sightings` | when a protected file was seen unchanged, and when it was not watched |
 //! | `contents` | the backups and the ends of the archives at all targets |
 //! | `descent` | which of these states descends from which; no I/O |
 //! | `choices` | asking the user to choose among diverged timelines |
@@ -113,6 +114,7 @@ mod replaying;
 mod selection;
 mod settings_file;
 pub(crate) mod sidecar;
+pub(crate) mod sightings;
 mod source_settings;
 pub(crate) mod store;
 mod stored_files;
@@ -133,7 +135,7 @@ pub(crate) use closed::closed_logs;
 pub(crate) use contents::may_be_ahead_of;
 pub(crate) use descent::next_alive_at;
 pub(crate) use divergence::{
-    LiveState, TimelineDivergence, find_divergence, find_divergence_at_start,
+    ForeignActivity, LiveState, TimelineDivergence, find_divergence, find_divergence_at_start,
 };
 pub(crate) use downloads::Downloads;
 pub(crate) use error::FetchError;

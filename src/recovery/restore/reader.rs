@@ -48,6 +48,8 @@ pub struct Archive {
     /// Whether the planner knows that nothing was written between the archive's end and the
     /// requested time.
     pub(super) is_complete: bool,
+    /// The name and the first state of the timeline that begins next after the requested time.
+    pub(super) next_timeline: Option<(String, Point)>,
     /// The archives at the other targets, each with its state for the requested point in time.
     pub(super) fallbacks: Vec<(Point, Archive)>,
     /// Set if this archive is used in place of a later timeline that began with a takeover (a
@@ -68,6 +70,7 @@ impl Archive {
             has_other_targets: false,
             abandons_others: false,
             is_complete: false,
+            next_timeline: None,
             fallbacks,
             successor,
         }
@@ -151,18 +154,17 @@ impl Archive {
     /// Returns the state at `moment`, and whether the archive ends there. Fails for a time after
     /// that end, because later writes may be missing from the archive, unless the cluster confirms
     /// that there were none. `was_idle(entry, time)` returns whether nothing was written after that
-    /// entry up to that time.
+    /// entry up to that time. For a protected file, its `sightings` decide instead.
     pub(crate) fn locate_confirmed(
         &self,
         moment: Moment,
         was_idle: impl FnOnce(u64, i64) -> bool,
     ) -> Result<(Point, bool), ArchiveError> {
         let (point, is_end) = self.search(moment)?;
-        if is_end
-            && let Moment::At(at) = moment
-            && !self.is_complete
-            && !was_idle(point.entry, at)
-        {
+        let Moment::At(at) = moment else { return Ok((point, is_end)) };
+        if let Some(sightings) = &self.index.sightings {
+            self.check_seen(sightings, (point, is_end), at)?;
+        } else if is_end && !self.is_complete && !was_idle(point.entry, at) {
             return Err(ArchiveError::Usage(format!(
                 "the archive ends before {}, and the cluster has not confirmed that nothing was \
                  written in between. If it still runs, try again after the interval of \"log\". \

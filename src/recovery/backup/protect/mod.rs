@@ -11,11 +11,14 @@
 //! |---|---|
 //! | `start` | whether the file may continue the backups at the target |
 //! | `running` | the threads, the schedule of rounds, alarms and the heartbeat |
+//! | `confirmation` | whether a restore would give the file, before a heartbeat or an exit |
+//! | `vigil` | when the file was seen, and when it was out of sight |
 //! | `source` | presents the file to those threads |
 //! | `recorder` | captures changes, and keeps a corrupt file out of the backups |
 //! | `entries`, `journal` | builds the log entries; stores them until they are uploaded |
 //! | `error` | why a file is not protected |
 
+mod confirmation;
 mod entries;
 mod error;
 mod journal;
@@ -23,7 +26,9 @@ mod recorder;
 mod running;
 mod source;
 mod start;
+mod vigil;
 
+use std::cell::Cell;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -225,44 +230,48 @@ impl Protection {
         self.options.restore_advice()
     }
 
-    /// Protects the file until `finish` is set, or until its present state is at the target.
+    /// Protects the file until `finish` is set, or until its present state is at the target. Succeeds
+    /// only if a restore then gives the file, or if the application has not created it yet.
     pub(crate) fn run(mut self) -> Result<(), ProtectError> {
         let _lock = self.lock.take();
+        let has_existed = Cell::new(false);
         let start = || {
             // A file that appears later may be a restored one, so the decision waits for it.
             if !fs::is_present(&self.options.file) {
                 return Err(self.options.unreadable(FollowError::Missing));
             }
-            self.settle_timeline().and_then(|()| self.source.record())
+            has_existed.set(true);
+            self.begin()
         };
-        if self.patiently(start)?.is_none() {
-            return Ok(());
+        match self.patiently(start) {
+            Err(_) if self.options.awaits_file && !has_existed.get() => {
+                log::info!("there is no file to protect yet");
+                return Ok(());
+            }
+            started => started?,
         }
         let (is_once, finish) = (self.options.is_once, self.finish.clone());
         let mut running = RunningProtection::start(self)?;
         if is_once { running.finish_once() } else { running.run(&finish) }
     }
 
-    /// Repeats `work` while its failure may pass, except with `--once`. Returns `None` if the process
-    /// is asked to stop meanwhile.
-    fn patiently<T>(
-        &self,
-        work: impl Fn() -> Result<T, ProtectError>,
-    ) -> Result<Option<T>, ProtectError> {
+    /// Repeats `work` while its failure may pass, except with `--once`. If the process is asked to
+    /// stop meanwhile, the next attempt begins at once and is the last one.
+    fn patiently<T>(&self, work: impl Fn() -> Result<T, ProtectError>) -> Result<T, ProtectError> {
         let mut reporter = Reporter::default();
-        while !self.finish.is_set() {
+        loop {
+            let is_last = self.options.is_once || self.finish.is_set();
             match work() {
-                Err(error) if error.may_pass() && !self.options.is_once => {
+                Err(error) if error.may_pass() && !is_last => {
                     reporter.report(Some(format!("{error}. Trying again")));
                 }
-                result => return result.map(Some),
+                result => return result,
             }
             let (began, pause) = (os::now(), self.every.min(RETRY_MAX));
             while os::since(began) < pause && !self.finish.is_set() {
                 std::thread::sleep(pause / 20);
             }
         }
-        Ok(None)
     }
 
     fn store(&self) -> Result<ArchiveStore, ProtectError> {

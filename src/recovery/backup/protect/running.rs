@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
+use super::confirmation::Confirmation;
 use super::error::ProtectError;
 use super::source::ProtectedFile;
 use super::{Protection, Reporter};
 use crate::common::duration;
-use crate::common::findings::{FindingKind, Probe};
+use crate::common::findings::Probe;
 use crate::common::os::{self, Gate, Worker};
 use crate::common::util::stop::Stop;
 use crate::recovery::archive::{self, Acceptance, ArchiveProgress, LogSource, NoPeers, SignOfLife};
 use crate::recovery::backup::heartbeat::MonitorHeartbeat;
-use crate::recovery::backup::on_demand::send_log;
+use crate::recovery::backup::on_demand::{OnDemandError, send_log};
 use crate::recovery::backup::run::BackupRunner;
 use crate::recovery::backup::sync::{await_lookup, sync_and_check};
 use crate::recovery::backup::target_status::TargetStatus;
@@ -45,11 +46,18 @@ const CHECK_RETRY: Duration = Duration::from_hours(1);
 /// The heartbeat URL is called after this many intervals: each minute by default.
 const HEARTBEAT_INTERVALS: u32 = 6;
 
+/// A round that is later than this and than the interval has missed its turn.
+const LATE_MIN: Duration = Duration::from_secs(10);
+
+/// How long a stopping process waits for the last check of its files, unless a backup is running.
+const LAST_CHECK_MAX: Duration = Duration::from_mins(1);
+
 /// A protection whose threads are running.
 pub(super) struct RunningProtection {
     source: Arc<ProtectedFile>,
     status: TargetStatus,
     store: ArchiveStore,
+    confirmation: Confirmation,
     threads: Thread,
     every: Duration,
     heartbeat: Option<MonitorHeartbeat>,
@@ -89,11 +97,12 @@ impl RunningProtection {
             archive::start(&status.archive, dir, &log, Arc::new(NoPeers), &progress, probed)?;
         let runner = BackupRunner::new(plan, target, Box::new(Arc::clone(&source)), status.clone());
         let threads = Thread(vec![TargetThreads::start(runner, archiving, None, probing)?]);
-        Ok(Self { source, status, store, threads, every, heartbeat })
+        let confirmation = Confirmation::new(Arc::clone(&source), status.clone(), store.clone());
+        Ok(Self { source, status, store, confirmation, threads, every, heartbeat })
     }
 
     /// Waits until the target can restore the recorded state, and has any full backup that is due.
-    pub(super) fn finish_once(&self) -> Result<(), ProtectError> {
+    pub(super) fn finish_once(&mut self) -> Result<(), ProtectError> {
         let status = &self.status;
         let keep_waiting = &|| status.long_outage().is_none();
         let sync = || {
@@ -116,11 +125,9 @@ impl RunningProtection {
         }
         os::lock(&self.source.recorder).judge.check_accepted()?;
         self.source.compact()?;
-        if let Some(problem) = self.target_problem(Probe::Sync) {
-            return Err(ProtectError::target(problem));
-        }
+        self.confirmation.confirm(Probe::Sync)?;
         self.send_sign_of_life()?;
-        if self.target_problem(Probe::Heartbeat).is_none() {
+        if self.confirmation.known_problem(Probe::Heartbeat).is_none() {
             self.heartbeat.iter().for_each(MonitorHeartbeat::call_now);
         }
         Ok(())
@@ -128,7 +135,7 @@ impl RunningProtection {
 
     /// Records the file's changes until `finish` is set, and then uploads the last ones.
     pub(super) fn run(&mut self, finish: &Stop) -> Result<(), ProtectError> {
-        let heartbeat = self.heartbeat.take().map(|heartbeat| heartbeat.start(drop)).transpose()?;
+        let heartbeat = self.start_heartbeat()?;
         let now = os::now();
         let mut schedule = RoundSchedule {
             round: now + self.round_period(),
@@ -140,9 +147,10 @@ impl RunningProtection {
             has_sent_sign: false,
         };
         let (mut reporter, mut check) = (Reporter::default(), None::<JoinHandle<()>>);
+        self.announce_round(&schedule);
         while !finish.is_set() {
             let pause = self.poll();
-            if os::now() >= schedule.round && self.source.is_archived() {
+            if os::now() >= schedule.round && self.may_begin_round() {
                 self.round(&mut schedule);
                 if check.as_ref().is_none_or(JoinHandle::is_finished) {
                     check = self.start_check(&mut schedule)?;
@@ -157,15 +165,65 @@ impl RunningProtection {
             }
             sleep(pause.min(self.round_period()));
         }
+        drop(heartbeat);
+        self.finish_running()
+    }
+
+    /// Uploads the last changes. Succeeds only if a restore then gives the file.
+    fn finish_running(&mut self) -> Result<(), ProtectError> {
         let recorded = self.source.record();
         self.threads.drain(&mut || false);
         recorded?;
-        if self.status.archive(|log| log.can_restore(self.source.applied())) {
-            return Ok(());
+        let (status, began) = (&self.status, os::now());
+        if !status.archive(|log| log.can_restore(self.source.applied())) {
+            return Err(ProtectError::target(
+                "the newest changes are not at the target: start again to upload them",
+            ));
         }
-        Err(ProtectError::target(
-            "the newest changes are not at the target: start again to upload them",
-        ))
+        let keep_waiting = &|| {
+            status.long_outage().is_none()
+                && (status.is_running() || os::since(began) < LAST_CHECK_MAX)
+        };
+        sync_and_check(status, self.source.applied(), false, keep_waiting).map_err(|error| {
+            let reason = match error {
+                OnDemandError::Ended => "it does not respond".to_owned(),
+                error => error.to_string(),
+            };
+            ProtectError::target(format!("cannot confirm that the target has the file: {reason}"))
+        })?;
+        os::lock(&self.source.recorder).judge.check_accepted()?;
+        self.confirmation.confirm(Probe::Sync)?;
+        Ok(self.send_sign_of_life()?)
+    }
+
+    /// Starts the thread that calls the heartbeat URL, each time after it has asked the target.
+    fn start_heartbeat(&mut self) -> std::io::Result<Option<Worker>> {
+        let (mut confirmation, mut had_failed) = (self.confirmation.clone(), false);
+        let is_good = move || {
+            let failure = confirmation.confirm(Probe::Heartbeat).err();
+            if let Some(error) = failure.as_ref().filter(|_| !had_failed) {
+                log::warn!("the heartbeat is left out: {error}");
+            }
+            had_failed = failure.is_some();
+            !had_failed
+        };
+        self.heartbeat.take().map(|heartbeat| heartbeat.start_guarded(is_good, drop)).transpose()
+    }
+
+    /// Whether the target has all entries. If it fails instead, the file goes unwatched.
+    fn may_begin_round(&self) -> bool {
+        let is_archived = self.source.is_archived();
+        if !is_archived && self.status.archive(|log| log.error.is_some()) {
+            os::lock(&self.source.vigil).is_interrupted = true;
+        }
+        is_archived
+    }
+
+    /// Sets the time after which the next round counts as missed, for example because the target
+    /// hangs or the process is frozen.
+    fn announce_round(&self, schedule: &RoundSchedule) {
+        let deadline = schedule.round.max(os::now()) + self.every.max(LATE_MIN);
+        os::lock(&self.source.vigil).deadline = Some(deadline);
     }
 
     /// The archiver sends its first sign only after a period, which a process may not outlive.
@@ -219,6 +277,7 @@ impl RunningProtection {
             );
         }
         schedule.round = began + pause.max(self.round_period());
+        self.announce_round(schedule);
         os::return_memory();
     }
 
@@ -241,23 +300,11 @@ impl RunningProtection {
     /// Logs a new problem or the end of one. Returns whether the target can restore the file.
     fn report(&self, reporter: &mut Reporter) -> bool {
         let failure = os::lock(&self.source.failure).clone();
-        let problem = failure.or_else(|| self.target_problem(Probe::Heartbeat));
+        let problem = failure.or_else(|| self.confirmation.known_problem(Probe::Heartbeat));
         let is_protected = problem.is_none() && self.status.archive(|log| log.can_restore(0));
         if problem.is_some() || is_protected {
             reporter.report(problem);
         }
         is_protected
-    }
-
-    fn target_problem(&self, probe: Probe) -> Option<String> {
-        if self.status.archive(|log| std::mem::take(&mut log.has_started_over)) {
-            log::warn!("the earlier backups are not at the target, so a new archive has begun");
-        }
-        // The finding's own fix is meant for a cluster.
-        let diverged = self.status.finding(FindingKind::NotRestorable).map(|finding| {
-            format!("{}. Stop the other writer, and start again to choose", finding.text)
-        });
-        let failed = || self.status.with(|state| state.last_error.clone());
-        diverged.or_else(|| self.status.failure(probe)).or_else(failed)
     }
 }

@@ -9,6 +9,7 @@ use super::entries::EntryWriter;
 use super::error::ProtectError;
 use super::journal::{Journal, SavedState};
 use super::recorder::{ChangeJudge, RecordedCopy, Recorder};
+use super::vigil::Vigil;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
@@ -21,6 +22,7 @@ use crate::recovery::backends::BoxedReader;
 use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::host::BackupHost;
 use crate::recovery::backup::stage::{BackupSource, CheckedCopy};
+use crate::recovery::restore::sightings::{Approach, Sighting};
 use crate::replication::storage::Entry;
 
 /// A changed database is checked after this many milliseconds, unless a full backup has done so.
@@ -34,6 +36,7 @@ pub(super) struct ProtectedFile {
     archived: AtomicU64,
     /// Why the last attempt to record the file has failed, if it has.
     pub(super) failure: Mutex<Option<String>>,
+    pub(super) vigil: Mutex<Vigil>,
     pub(super) stop: Stop,
 }
 
@@ -56,6 +59,7 @@ impl ProtectedFile {
         let journal = Arc::new(Mutex::new(journal));
         let (dir, tables) = (dir.to_owned(), TableRoots::default());
         let entries = EntryWriter { journal: Arc::clone(&journal), dir, term, tables };
+        let vigil = Mutex::new(Vigil::new(!judge.options.is_once));
         let watcher = FileWatcher::new(&judge.options.file);
         let recorder = Mutex::new(Recorder { watcher, sums, entries, judge, loaded: None });
         Ok(Self {
@@ -64,6 +68,7 @@ impl ProtectedFile {
             term,
             archived: AtomicU64::new(0),
             failure: Mutex::default(),
+            vigil,
             stop,
         })
     }
@@ -85,8 +90,28 @@ impl ProtectedFile {
 
     /// Records the present state of the file, and returns the time spent on reading its pages.
     pub(super) fn record(&self) -> Result<Duration, ProtectError> {
-        let result = self.compact().and_then(|()| os::lock(&self.recorder).record());
+        let result = self
+            .compact()
+            .and_then(|()| self.look(&mut os::lock(&self.recorder), Recorder::record));
         *os::lock(&self.failure) = result.as_ref().err().map(ProtectError::to_string);
+        result
+    }
+
+    /// Runs `record`, which must fail unless the last entry then describes the file, and notes when
+    /// the file was seen.
+    fn look<T>(
+        &self,
+        recorder: &mut Recorder,
+        record: impl FnOnce(&mut Recorder) -> Result<T, ProtectError>,
+    ) -> Result<T, ProtectError> {
+        let before = self.applied();
+        let time = os::lock(&self.vigil).begin_look(before);
+        let (result, applied) = (record(recorder), self.applied());
+        let mut vigil = os::lock(&self.vigil);
+        match result {
+            Ok(_) => vigil.record_sighting(applied, time),
+            Err(_) => vigil.is_interrupted = true,
+        }
         result
     }
 
@@ -110,7 +135,7 @@ impl ProtectedFile {
         recorder.judge.check_accepted()?;
         let mut recorded = match recorder.loaded.take() {
             Some(loaded) => loaded,
-            None => recorder.record_copy(false)?.0,
+            None => self.look(&mut recorder, |recorder| recorder.record_copy(false))?.0,
         };
         // Later changes are recorded during the check.
         drop(recorder);
@@ -160,6 +185,15 @@ impl LogSource for ProtectedFile {
         os::lock(&self.failure).is_none()
     }
 
+    fn sighting(&self) -> Option<(Sighting, bool)> {
+        let vigil = os::lock(&self.vigil);
+        Some((vigil.last?, vigil.has_unwritten_start))
+    }
+
+    fn approach(&self, entry: u64) -> Approach {
+        os::lock(&self.vigil).approach(entry)
+    }
+
     fn applied_entries(&self, from: u64, _: usize) -> Result<Vec<Entry>, String> {
         let entry = os::lock(&self.journal).entry_from(from);
         entry.map(Vec::from_iter).map_err(|error| error.to_string())
@@ -176,6 +210,7 @@ impl LogSource for ProtectedFile {
     }
 
     fn keep_log_after(&self, archived: u64) {
+        os::lock(&self.vigil).forget_before(archived);
         self.archived.store(archived, Ordering::Release);
     }
 }

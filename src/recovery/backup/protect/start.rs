@@ -11,6 +11,8 @@
 //!
 //! Except in the first case, the file begins a timeline under a new name.
 
+use std::path::Path;
+
 use serde_json::json;
 
 use super::Protection;
@@ -22,6 +24,7 @@ use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::archive::{self, LogSource as _};
 use crate::recovery::backends::check_disk;
+use crate::recovery::restore::sidecar::Sidecar;
 use crate::recovery::restore::{self, ArchiveError, LiveState, TimelineDivergence};
 use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
@@ -32,15 +35,35 @@ impl Protection {
     pub(crate) fn has_backups(&self) -> Result<bool, ProtectError> {
         let find =
             || self.probe().and_then(|()| self.divergence(&new_state(&Lineage::default()), None));
-        Ok(self.patiently(find)?.flatten().is_some())
+        Ok(self.patiently(find)?.is_some())
     }
 
-    /// Fails unless the file may be backed up to the target. Replaces the local state if necessary.
-    pub(super) fn settle_timeline(&self) -> Result<(), ProtectError> {
+    /// Records the first state of this run, if the file may be backed up to the target.
+    pub(super) fn begin(&self) -> Result<(), ProtectError> {
         self.probe()?;
         if self.source.applied() > 0 && self.continues_target()? {
-            return Ok(());
+            return self.source.record().map(drop);
         }
+        self.begin_timeline()?;
+        self.source.record()?;
+        let is_unwritten = self.is_unwritten_since_restore();
+        os::lock(&self.source.vigil).has_unwritten_start = is_unwritten;
+        Ok(())
+    }
+
+    /// Whether the file was restored in place, and no program has written to it or to its WAL.
+    fn is_unwritten_since_restore(&self) -> bool {
+        let Ok(file) = fs::canonicalize(&self.options.file) else { return false };
+        let mut wal = file.clone().into_os_string();
+        wal.push("-wal");
+        // A checkpoint moves a commit from the WAL to the file, so the WAL is examined first.
+        !fs::metadata(Path::new(&wal)).is_ok_and(|wal| wal.len() > 0)
+            && (Sidecar::read(&file).zip(fs::metadata(&file).ok()))
+                .is_some_and(|(sidecar, now)| sidecar.is_written(&now) == Some(false))
+    }
+
+    /// Replaces the local state, unless the target has writes that the file may lack.
+    fn begin_timeline(&self) -> Result<(), ProtectError> {
         let mut origin = self.options.restored_from().unwrap_or_default();
         let diverged = match self.divergence(&new_state(&origin), None) {
             Err(ProtectError::Target(ArchiveError::Damaged(_))) if self.options.supersedes => None,

@@ -9,6 +9,7 @@ use super::{ArchiveFacts, PlanInput};
 use crate::common::os;
 use crate::node::SET_SINCE;
 use crate::recovery::restore::descent::{self, TimelineStates};
+use crate::recovery::restore::sightings::Sightings;
 
 /// The timelines of the planner's input. There are none if the catalogues were not read.
 pub(super) struct RankedTimelines<'a> {
@@ -97,6 +98,7 @@ impl<'a> RankedTimelines<'a> {
         {
             if archive.first_time() > time && same_data.iter().any(|old| new.continues(old)) {
                 return has_plausible_start(archive, all)
+                    && !may_follow_unseen_changes(archive, source)
                     && all.iter().all(|other| !other.belongs_to(new) || other.first_time() > time);
             }
             if same_data.iter().any(|old| new.is_idle_restore_of(old) && new.continues(old)) {
@@ -105,6 +107,16 @@ impl<'a> RankedTimelines<'a> {
         }
         false
     }
+}
+
+/// Whether a protected file may have changed between the end of `old` and the start of `new`. An
+/// application can write to a restored file long before `protect` runs. As within a timeline, that
+/// does not count between two runs of `protect --once`.
+fn may_follow_unseen_changes(new: &ArchiveFacts<'_>, old: &ArchiveFacts<'_>) -> bool {
+    new.index.sightings.as_ref().is_some_and(|sightings| {
+        let was_running = old.index.sightings.as_ref().is_some_and(Sightings::is_running);
+        !sightings.has_unwritten_start && (was_running || sightings.is_running())
+    })
 }
 
 /// Whether the archive's start time is plausible. A fast clock may have given a late date to a
