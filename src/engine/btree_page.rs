@@ -1,6 +1,6 @@
 //! Parses one page of a SQLite b-tree (SQLite: fileformat2.html, section 1.6).
 //!
-//! Four features read b-trees without SQLite: the check of indexes in `check::index_scan`, the
+//! Four features read b-trees without SQLite: the checks of a file in `check`, the
 //! search for changed rows in `compare`, `salvage`, and `write::wiping`. Each walks the trees in a
 //! different way, and all use this parser. The page may be damaged, so a bad offset results in an
 //! error, and never in a panic.
@@ -141,6 +141,44 @@ impl BtreePage {
             block = next;
         }
         Ok(wiped)
+    }
+
+    /// Checks that the cells and free blocks do not overlap, and that they fill the content area
+    /// apart from the fragments that the header counts.
+    pub(crate) fn check_space(&self) -> Result<(), BtreeError> {
+        let short = |at: usize| match self.bytes.get(at..) {
+            Some(&[high, low, ..]) => Ok(usize::from(u16::from_be_bytes([high, low]))),
+            _ => Err(Unusual),
+        };
+        let pointers = self.pointers()?;
+        let mut used = Vec::with_capacity(pointers.len());
+        for pointer in pointers {
+            let at = u16::from_be_bytes(*pointer).into();
+            // A cell is at least as large as the header of a free block.
+            used.push((at, self.cell_end(at).ok_or(Unusual)?.max(at + 4)));
+        }
+        let mut block = short(self.start + 1)?;
+        while block != 0 {
+            let (next, end) = (short(block)?, block + short(block + 2)?);
+            // SQLite merges blocks that have only a fragment between them.
+            if end < block + 4 || next != 0 && next < end + 4 {
+                return Err(Unusual);
+            }
+            used.push((block, end));
+            block = next;
+        }
+        used.sort_unstable_by_key(|(start, _)| *start);
+        // The offset 0 stands for 65,536.
+        let content = (short(self.start + 5)? + 0xffff) % 0x1_0000 + 1;
+        let (mut last_end, mut fragments) = (content, 0);
+        for (start, end) in used.into_iter().chain([(self.bytes.len(), 0)]) {
+            fragments += start.checked_sub(last_end).ok_or(Unusual)?;
+            last_end = end;
+        }
+        let pointers_end = self.start + if self.is_leaf() { 8 } else { 12 } + 2 * pointers.len();
+        let is_right =
+            pointers_end <= content && fragments == usize::from(self.bytes[self.start + 7]);
+        if is_right { Ok(()) } else { Err(Unusual) }
     }
 
     fn cell_end(&self, at: usize) -> Option<usize> {

@@ -62,6 +62,9 @@ const INDEX_MESSAGES: &[&str] = &[
     "wrong # of entries in index ",
 ];
 
+/// Prefix of the message about the order of a WITHOUT ROWID table.
+const KEY_ORDER_MESSAGE: &str = "row not in PRIMARY KEY order for ";
+
 /// The pragma that checks every page.
 pub(super) const QUICK_CHECK: &str = "quick_check";
 
@@ -99,6 +102,8 @@ struct IntegrityMessages {
     /// FTS4 tables that do not store their own content. The application maintains their index, so a
     /// stale index is not corruption.
     may_lag: Vec<String>,
+    /// Whether unknown collations have been replaced, so that the order of keys means nothing.
+    has_stub_collations: bool,
 }
 
 impl IntegrityMessages {
@@ -112,6 +117,9 @@ impl IntegrityMessages {
 
     /// Records a message, and returns whether it is about damage.
     fn add(&mut self, message: &str) -> bool {
+        if self.has_stub_collations && message.starts_with(KEY_ORDER_MESSAGE) {
+            return false;
+        }
         if let Some(advice) = self.virtual_table_advice(message) {
             self.faults.push(format!("{message}; {advice}"));
             return true;
@@ -229,14 +237,16 @@ fn check_each_table(
             Err(error) => return Err(error),
         }
     }
-    // The page check ignores index order, so any collation will do.
+    // The check of the pages does not depend on the order of keys, so any collation will do.
     raw::stub_collations(connection);
+    messages.has_stub_collations = true;
     for table in unknown {
         match run_check(connection, QUICK_CHECK, CheckScope::Table(&table), messages) {
             Err(error) if !needs_extension(&error) => return Err(error),
             _ => {}
         }
     }
+    messages.has_stub_collations = false;
     Ok(())
 }
 
@@ -411,7 +421,7 @@ fn run_check(
 }
 
 /// Whether the error indicates a missing function, collation or tokenizer.
-fn needs_extension(error: &rusqlite::Error) -> bool {
+pub(super) fn needs_extension(error: &rusqlite::Error) -> bool {
     match error {
         rusqlite::Error::SqlInputError { .. } => true,
         error => error.sqlite_error_code() == Some(ErrorCode::Unknown),

@@ -11,6 +11,7 @@ use super::load::{self, LoadError};
 use crate::common::os::fs::File;
 use crate::engine::export::dump::{ShadowTables, lossy};
 use crate::engine::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
+use crate::engine::run::raw;
 use crate::engine::sql::scan;
 use crate::engine::{keys, locks, virtual_file};
 
@@ -97,6 +98,8 @@ pub(crate) fn row_counts(
 /// Reads a database file's schema and counts all rows. The file must not change meanwhile.
 pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     let connection = load::open_untrusted(path)?;
+    // Counting compares nothing, but may open an index that has a collation of the application.
+    raw::stub_collations(&connection);
     let damaged = |error: rusqlite::Error| LoadError::Damaged(error.to_string());
     let mut statement = connection.prepare(SCHEMA_SQL).map_err(damaged)?;
     let rows = statement.query_map([], |row| {

@@ -3,14 +3,18 @@
 //!
 //! `engine::check::upload` checks the incoming stream first. The check here opens the file
 //! read-only and with its triggers and views disabled, so that a bad file changes nothing. Only
-//! `reindex` and `absorb_wal` write, and only to temporary files.
+//! the functions that rebuild indexes and `absorb_wal` write, and only to temporary files.
+//!
+//! There are two checks. [`check`] proves that our SQLite can write to a file. [`check_structure`]
+//! is for a file that another program writes, whose collations and functions we do not have.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::untrusted::{CheckCancellation, harden};
-use super::{integrity, schema};
+use super::{integrity, schema, structure};
 use crate::common::memory;
 use crate::common::os::fs;
 use crate::engine::run::authorizer;
@@ -80,11 +84,7 @@ pub(crate) fn reindex(
     should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> Result<(), LoadError> {
     let cancel = CheckCancellation::new(should_continue);
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = cancel.attach(harden(Connection::open_with_flags(path, flags)?)?)?;
-    connection.execute_batch(
-        "PRAGMA locking_mode=EXCLUSIVE; PRAGMA synchronous=OFF; PRAGMA journal_mode=OFF",
-    )?;
+    let connection = cancel.open_to_write(path)?;
     integrity::reindex(&connection).map_err(|error| match error.sqlite_error_code() {
         Some(ErrorCode::ConstraintViolation) => LoadError::Damaged(format!(
             "an index cannot be rebuilt, because rows repeat its key ({error}); in a copy of the \
@@ -97,6 +97,36 @@ pub(crate) fn reindex(
     let still_broken =
         |damage| Err(LoadError::Damaged(format!("with new indexes still: {damage}")));
     verify(path, &cancel)?.index_damage.map_or(Ok(()), still_broken)
+}
+
+/// Checks a file that another program writes, without evaluating any of its SQL, and returns the
+/// number of rows in each table. See `engine::check::structure`.
+pub(crate) fn check_structure(
+    path: &Path,
+    should_continue: impl FnMut() -> bool + Send + 'static,
+) -> Result<BTreeMap<String, u64>, LoadError> {
+    structure::examine(path, &CheckCancellation::new(should_continue))?.intact()
+}
+
+/// Like [`check_structure`] for a temporary file, but rebuilds broken indexes if that gives what
+/// the application would build. Returns whether the file has changed.
+pub(crate) fn repair_structure(
+    path: &Path,
+    should_continue: impl FnMut() -> bool + Send + 'static,
+) -> Result<bool, LoadError> {
+    let cancel = CheckCancellation::new(should_continue);
+    structure::rebuild::repair(path, &structure::examine(path, &cancel)?, &cancel)
+}
+
+/// Prepares a temporary file that has passed [`check_structure`] for queries with our SQLite, which
+/// could miss rows in an index that the application's collations or functions have built. The file
+/// is no longer valid for that application.
+pub(crate) fn adapt_indexes(
+    path: &Path,
+    should_continue: impl FnMut() -> bool + Send + 'static,
+) -> Result<(), LoadError> {
+    let connection = CheckCancellation::new(should_continue).open_to_write(path)?;
+    Ok(structure::rebuild::adapt(&connection)?)
 }
 
 /// Moves the committed content of a temporary file's WAL into the file, and removes the WAL.

@@ -7,6 +7,8 @@
 //! | `archive` | recognises formats, such as zip, that the user must extract first |
 //! | `load` | entry points for the check of a whole file |
 //! | `integrity`, `index_scan` | check the pages, and compare indexes with their tables |
+//! | `structure` | checks a file of another program, without evaluating anything |
+//! | `definitions` | reads the columns of a table and its indexes |
 //! | `ownership` | finds pages that are used twice or never |
 //! | `schema` | checks the rows of `sqlite_schema` |
 //! | `untrusted` | opens a file without running its triggers and views |
@@ -17,6 +19,7 @@
 //! | `error` | the reasons for rejecting a file |
 
 mod archive;
+mod definitions;
 pub(crate) mod dump;
 pub(super) mod error;
 pub(crate) mod index_scan;
@@ -27,5 +30,6 @@ mod ownership;
 pub mod rehearse;
 pub(super) mod schema;
 pub mod scrub;
+mod structure;
 pub(crate) mod untrusted;
 pub mod upload;

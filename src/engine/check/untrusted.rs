@@ -80,8 +80,18 @@ impl CheckCancellation {
         self.attach(open_untrusted(path)?)
     }
 
+    /// Opens a temporary file for changes that need not survive an error.
+    pub(super) fn open_to_write(&self, path: &Path) -> Result<Connection, LoadError> {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = self.attach(harden(Connection::open_with_flags(path, flags)?)?)?;
+        connection.execute_batch(
+            "PRAGMA locking_mode=EXCLUSIVE; PRAGMA synchronous=OFF; PRAGMA journal_mode=OFF",
+        )?;
+        Ok(connection)
+    }
+
     /// Interrupts the statements of `connection` when the check stops.
-    pub(super) fn attach(&self, mut connection: Connection) -> Result<Connection, LoadError> {
+    fn attach(&self, mut connection: Connection) -> Result<Connection, LoadError> {
         let cancel = self.clone();
         connection.progress_handler(CHECK_INSTRUCTIONS, Some(move || !cancel.should_continue()))?;
         Ok(connection)

@@ -22,7 +22,7 @@
 
 mod btree;
 mod plan;
-mod record;
+pub(super) mod record;
 #[cfg(test)]
 mod tests;
 
@@ -54,7 +54,7 @@ const EXACT_INTEGER_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
 
 /// The scans could not verify an index or the schema. This does not imply corruption.
 #[derive(Debug)]
-struct Unverified;
+pub(super) struct Unverified;
 
 impl From<rusqlite::Error> for Unverified {
     fn from(_: rusqlite::Error) -> Self {

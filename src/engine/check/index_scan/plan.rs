@@ -9,16 +9,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rusqlite::{Connection, Row};
+use rusqlite::Connection;
 
 use super::Unverified;
+use crate::engine::check::definitions::{
+    IndexDefinition, IndexPart, ROW_ID, TableColumn, TableDefinition,
+};
 use crate::engine::export::dump::literal::quote_name;
 use crate::engine::files::header::TextEncoding;
 use crate::engine::run::extensions;
 use crate::engine::sql::lexer::{Kind, Tokens};
-
-/// The column number that `PRAGMA index_xinfo` reports for the row id.
-const ROW_ID: i64 = -1;
 
 /// The indexes of a database.
 #[derive(Default)]
@@ -75,7 +75,7 @@ pub(super) struct StoredValues {
 struct QueryParts {
     /// The position of each distinct expression.
     values: BTreeMap<String, usize>,
-    /// For each position, the column's number as in [`IndexInfoRow`].
+    /// For each position, the column's number as in [`IndexPart`].
     numbers: Vec<i64>,
     entries: Vec<(u32, Vec<usize>)>,
 }
@@ -104,37 +104,10 @@ struct BtreeObject {
 /// The tables and indexes, keyed by lower-case name.
 type BtreeObjects = BTreeMap<String, BtreeObject>;
 
-/// A row of `PRAGMA index_list`.
-struct IndexListRow {
-    name: String,
-    is_unique: bool,
-    is_primary: bool,
-    is_partial: bool,
-}
-
-/// A row of `PRAGMA index_xinfo`.
-struct IndexInfoRow {
-    /// The column's number in the table. Negative for the row id and for an expression.
-    number: i64,
-    is_descending: bool,
-    collation: String,
-    is_key: bool,
-}
-
-/// A row of `PRAGMA table_xinfo`.
-struct TableColumn {
-    name: String,
-    is_not_null: bool,
-    is_in_key: bool,
-    is_generated: bool,
-}
-
 struct IndexedTable<'a> {
     /// The table's row in `sqlite_schema`.
     stored: &'a BtreeObject,
-    columns: Vec<TableColumn>,
-    /// Whether the primary key has an index. If not, it is another name for the row id.
-    has_key_index: bool,
+    definition: &'a TableDefinition,
     /// The index that holds the rows of a WITHOUT ROWID table.
     row_index: Option<&'a str>,
     encoding: TextEncoding,
@@ -193,75 +166,40 @@ fn indexes_of(
     stored: &BtreeObject,
     encoding: TextEncoding,
 ) -> Result<(Vec<IndexTree>, Vec<EntryQuery>), Unverified> {
-    let listed = pragma(connection, "index_list", &stored.name, |row| {
-        let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
-        Ok(IndexListRow {
-            name,
-            is_unique,
-            is_primary: row.get::<_, String>(3)? == "pk",
-            is_partial,
-        })
-    })?;
-    if listed.is_empty() {
+    let Some(definition) = &TableDefinition::read(connection, &stored.name)? else {
         return Ok((Vec::new(), Vec::new()));
-    }
-    let columns = pragma(connection, "table_xinfo", &stored.name, |row| {
-        let (name, is_not_null) = (row.get(1)?, row.get(3)?);
-        Ok(TableColumn { name, is_not_null, is_in_key: row.get(5)?, is_generated: row.get(6)? })
-    })?;
-    // Given a table name, this pragma returns rows only for a WITHOUT ROWID table.
-    let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
-    let primary = listed.iter().find(|index| index.is_primary);
-    let row_index = primary.filter(|_| !has_row_id).map(|index| &*index.name);
-    let (has_key_index, queries) = (primary.is_some(), BTreeMap::new());
-    let mut table = IndexedTable { stored, columns, has_key_index, row_index, encoding, queries };
-    let plan = |index: &IndexListRow| {
-        let parts = pragma(connection, "index_xinfo", &index.name, |row| {
-            let (number, is_descending) = (row.get(1)?, row.get(3)?);
-            Ok(IndexInfoRow { number, is_descending, collation: row.get(4)?, is_key: row.get(5)? })
-        })?;
-        table.index(index, parts, schema.get(&index.name.to_ascii_lowercase()))
     };
-    let indexes = listed.iter().map(plan).collect::<Result<_, _>>()?;
+    let row_index = definition.row_index().map(|index| &*index.name);
+    let mut table =
+        IndexedTable { stored, definition, row_index, encoding, queries: BTreeMap::new() };
+    let plan =
+        |index: &IndexDefinition| table.index(index, schema.get(&index.name.to_ascii_lowercase()));
+    let indexes = definition.indexes.iter().map(plan).collect::<Result<_, _>>()?;
     Ok((indexes, table.into_queries()))
 }
 
-/// Runs `PRAGMA pragma(name)` and maps its rows. The table-valued form of the pragma is not used,
-/// because a table with the same name could shadow it.
-fn pragma<T>(
-    connection: &Connection,
-    pragma: &str,
-    name: &str,
-    read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
-) -> rusqlite::Result<Vec<T>> {
-    let mut statement =
-        connection.prepare(&format!("PRAGMA main.{pragma}({})", quote_name(name)))?;
-    statement.query_map([], read)?.collect()
-}
-
 impl IndexedTable<'_> {
-    /// Plans the scan of one index. `parts` are its columns, and `stored` is its row in
-    /// `sqlite_schema`, if it has one.
+    /// Plans the scan of one index. `stored` is its row in `sqlite_schema`, if it has one.
     fn index(
         &mut self,
-        listed: &IndexListRow,
-        mut parts: Vec<IndexInfoRow>,
+        listed: &IndexDefinition,
         stored: Option<&BtreeObject>,
     ) -> Result<IndexTree, Unverified> {
+        let mut parts = &listed.parts[..];
         let keys = parts.iter().filter(|part| part.is_key).count();
         let (root, content) = if self.row_index == Some(&listed.name) {
             // The primary key of a WITHOUT ROWID table has no separate row in the schema.
             if stored.is_some() {
                 return Err(Unverified);
             }
-            parts.truncate(keys);
+            parts = &parts[..keys];
             (self.stored.root, TreeContent::TableRows)
         } else {
             let stored = stored.ok_or(Unverified)?;
-            self.add_to_query(listed, &parts, stored)?;
+            self.add_to_query(listed, stored)?;
             (stored.root, TreeContent::IndexEntries { ends_with_row_id: self.row_index.is_none() })
         };
-        let column = |part: &IndexInfoRow| {
+        let column = |part: &IndexPart| {
             Ok(SortColumn {
                 collation: Collation::from_name(&part.collation)?,
                 is_descending: part.is_descending,
@@ -273,19 +211,18 @@ impl IndexedTable<'_> {
         Ok(IndexTree { table: self.stored.name.clone(), root, columns, unique, content })
     }
 
-    fn column(&self, part: &IndexInfoRow) -> Option<&TableColumn> {
-        self.columns.get(usize::try_from(part.number).ok()?)
+    fn column(&self, part: &IndexPart) -> Option<&TableColumn> {
+        self.definition.column(part.number)
     }
 
     /// Makes one of the table's queries compute the entries of an index.
     fn add_to_query(
         &mut self,
-        listed: &IndexListRow,
-        parts: &[IndexInfoRow],
+        listed: &IndexDefinition,
         stored: &BtreeObject,
     ) -> Result<(), Unverified> {
         let (terms, condition) = split(&stored.sql);
-        let mut values = Vec::new();
+        let (parts, mut values) = (&listed.parts, Vec::new());
         for (at, part) in parts.iter().enumerate() {
             values.push(match self.column(part) {
                 Some(column) => quote_name(&column.name),
@@ -295,7 +232,7 @@ impl IndexedTable<'_> {
         }
         let filter = if listed.is_partial { filter(&condition) } else { String::new() };
         let query = self.queries.entry(filter).or_default();
-        let position = |(value, part): (String, &IndexInfoRow)| {
+        let position = |(value, part): (String, &IndexPart)| {
             *query.values.entry(value).or_insert_with(|| {
                 query.numbers.push(part.number);
                 query.numbers.len() - 1
@@ -333,19 +270,17 @@ impl IndexedTable<'_> {
     /// Locates the columns with these numbers in a row. Returns `None` for an expression, and if
     /// the fields of a record are not simply the table's columns.
     fn stored_values(&self, numbers: &[i64]) -> Option<StoredValues> {
-        if self.row_index.is_some() || self.columns.iter().any(|column| column.is_generated) {
+        if self.row_index.is_some()
+            || self.definition.columns.iter().any(|column| column.is_generated)
+        {
             return None;
         }
         let (mut fields, mut row_ids) = (Vec::new(), Vec::new());
         for (position, &number) in numbers.iter().enumerate() {
-            if number == ROW_ID {
-                row_ids.push(position);
-                continue;
-            }
-            let field = usize::try_from(number).ok()?;
-            if self.columns.get(field)?.is_in_key && !self.has_key_index {
+            if self.definition.is_row_id(number) {
                 row_ids.push(position);
             } else {
+                let field = usize::try_from(number).ok()?;
                 fields.resize(fields.len().max(field + 1), None);
                 fields[field] = Some(position);
             }
@@ -355,8 +290,9 @@ impl IndexedTable<'_> {
 
     /// Returns an alias of the row id that no column name shadows.
     fn row_id(&self) -> Result<&'static str, Unverified> {
-        let is_taken =
-            |name| self.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
+        let is_taken = |name| {
+            self.definition.columns.iter().any(|column| column.name.eq_ignore_ascii_case(name))
+        };
         ["rowid", "_rowid_", "oid"].into_iter().find(|name| !is_taken(name)).ok_or(Unverified)
     }
 }

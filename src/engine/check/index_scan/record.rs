@@ -1,5 +1,5 @@
 //! Decodes, compares and hashes index entries and rows, which are in SQLite's record format (SQLite:
-//! fileformat2.html, section 2). The index scans use this to check an index without SQLite.
+//! fileformat2.html, section 2). The index scans and `structure` use this in place of SQLite.
 //!
 //! Only encodings that SQLite itself writes are accepted, because SQLite's own decoders disagree
 //! about the meaning of other encodings.
@@ -21,7 +21,7 @@ use crate::engine::files::header::TextEncoding;
 const VARINT_BYTES_MAX: usize = 4;
 
 /// Reads the values of a record in order.
-pub(super) struct RecordReader<'a> {
+pub(in crate::engine::check) struct RecordReader<'a> {
     /// The serial types that have not been read yet, and the bytes of their values.
     types: &'a [u8],
     body: &'a [u8],
@@ -30,18 +30,31 @@ pub(super) struct RecordReader<'a> {
 impl<'a> RecordReader<'a> {
     /// `bytes` may be only the start of the record.
     #[inline(always)]
-    pub(super) fn new(bytes: &'a [u8]) -> Result<Self, Unverified> {
+    pub(in crate::engine::check) fn new(bytes: &'a [u8]) -> Result<Self, Unverified> {
         let mut rest = bytes;
         let (header, body) = bytes.split_at_checked(varint(&mut rest)?).ok_or(Unverified)?;
         Ok(Self { types: header.get(bytes.len() - rest.len()..).ok_or(Unverified)?, body })
     }
 
     #[inline(always)]
-    pub(super) fn value(&mut self) -> Result<ValueRef<'a>, Unverified> {
+    pub(in crate::engine::check) fn value(&mut self) -> Result<ValueRef<'a>, Unverified> {
         take_value(varint(&mut self.types)?, &mut self.body)
     }
 
-    fn is_at_end(&self) -> bool {
+    /// Passes over a value without decoding it.
+    #[inline(always)]
+    pub(in crate::engine::check) fn skip(&mut self) -> Result<(), Unverified> {
+        // An integer of the same size stands in for a float, which may then be any 8 bytes.
+        let serial_type = varint(&mut self.types)?;
+        take_value(if serial_type == 7 { 6 } else { serial_type }, &mut self.body).map(drop)
+    }
+
+    #[inline(always)]
+    pub(in crate::engine::check) fn has_value(&self) -> bool {
+        !self.types.is_empty()
+    }
+
+    pub(in crate::engine::check) fn is_at_end(&self) -> bool {
         self.types.is_empty() && self.body.is_empty()
     }
 }
@@ -174,7 +187,7 @@ fn take_integer<const N: usize>(body: &mut &[u8]) -> Result<i64, Unverified> {
 /// Hashes a value. A real without a fractional part is hashed as an integer, because SQLite may
 /// store either form in place of the other.
 #[inline(always)]
-pub(super) fn hash(value: ValueRef<'_>, key: &impl BuildHasher) -> u64 {
+pub(in crate::engine::check) fn hash(value: ValueRef<'_>, key: &impl BuildHasher) -> u64 {
     match value {
         ValueRef::Null => key.hash_one(0_u8),
         ValueRef::Integer(integer) => key.hash_one((1_u8, integer)),
@@ -208,6 +221,22 @@ fn compare(
     collation: Collation,
     encoding: TextEncoding,
 ) -> Result<Ordering, Unverified> {
+    let (ValueRef::Text(left), ValueRef::Text(right)) = (left, right) else {
+        return Ok(compare_binary(left, right));
+    };
+    // BINARY compares the stored bytes. The other collations exist for UTF-8 only.
+    if collation == Collation::Binary || encoding == TextEncoding::Utf8 {
+        return Ok(collate(left, right, collation));
+    }
+    let converted = |text| utf8(text, encoding).ok_or(Unverified);
+    Ok(collate(&converted(left)?, &converted(right)?, collation))
+}
+
+/// Orders two values under the collation BINARY.
+pub(in crate::engine::check) fn compare_binary(
+    left: ValueRef<'_>,
+    right: ValueRef<'_>,
+) -> Ordering {
     let reals = |left: f64, right: f64| left.partial_cmp(&right).unwrap_or(Ordering::Equal);
     let mixed = |integer: i64, real: f64| {
         i128::from(integer).cmp(&whole_part(real)).then(reals(0.0, real.fract()))
@@ -218,23 +247,15 @@ fn compare(
         ValueRef::Text(_) => 2,
         ValueRef::Blob(_) => 3,
     };
-    Ok(match (left, right) {
+    match (left, right) {
         (ValueRef::Integer(left), ValueRef::Integer(right)) => left.cmp(&right),
         (ValueRef::Real(left), ValueRef::Real(right)) => reals(left, right),
         (ValueRef::Integer(left), ValueRef::Real(right)) => mixed(left, right),
         (ValueRef::Real(left), ValueRef::Integer(right)) => mixed(right, left).reverse(),
-        (ValueRef::Blob(left), ValueRef::Blob(right)) => left.cmp(right),
-        (ValueRef::Text(left), ValueRef::Text(right)) => {
-            // BINARY compares the stored bytes. The other collations exist for UTF-8 only.
-            if collation == Collation::Binary || encoding == TextEncoding::Utf8 {
-                collate(left, right, collation)
-            } else {
-                let converted = |text| utf8(text, encoding).ok_or(Unverified);
-                collate(&converted(left)?, &converted(right)?, collation)
-            }
-        }
+        (ValueRef::Blob(left), ValueRef::Blob(right))
+        | (ValueRef::Text(left), ValueRef::Text(right)) => left.cmp(right),
         _ => rank(left).cmp(&rank(right)),
-    })
+    }
 }
 
 fn collate(left: &[u8], right: &[u8], collation: Collation) -> Ordering {
