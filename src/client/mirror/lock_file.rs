@@ -41,8 +41,7 @@ impl MirrorLockFile {
         if mirror.symlink_metadata().is_ok()
             && !path.metadata().is_ok_and(|metadata| metadata.len() > 0)
         {
-            let text =
-                format!("{name} exists, and is not a mirror: name another file, or remove it");
+            let text = format!("{name} exists, and is not a mirror: name a new file");
             return Err(Failure::refused(text));
         }
         let opened = OpenOptions::new().write(true).create(true).truncate(false).open(&path);

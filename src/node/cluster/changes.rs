@@ -85,8 +85,8 @@ pub(in crate::node) fn next_change(
         ChangeRequest::Join { member, cluster, may_replace } => {
             if let Some(other) = cluster.as_ref().filter(|name| **name != membership.cluster) {
                 return Err(ChangeRefused(format!(
-                    "node {} belongs to cluster {other}, and this is cluster {}: start it with an \
-                     empty data directory",
+                    "node {} belongs to cluster {other}, and this is cluster {}: to leave that \
+                     cluster, stop the node and run quorlited forget DIR, which moves its data aside",
                     member.id, membership.cluster
                 )));
             }

@@ -30,7 +30,7 @@ pub(in crate::client::sql) fn backup(
         && inspect::start_of(path, SQLITE_MAGIC.len() as u64)
             .is_ok_and(|start| start != SQLITE_MAGIC)
     {
-        let text = format!("{} is not a database: remove it, or use another name", path.display());
+        let text = format!("{} is not a database: use another name, or rename it", path.display());
         return Err(Failure::refused(text));
     }
     let copied = backup::to_file(path, None, context.session);
@@ -66,7 +66,7 @@ pub(in crate::client::sql) fn vacuum_into(
         return Err(unsupported(&format!("VACUUM INTO '{name}'")));
     }
     if fs::metadata(&*path).is_ok_and(|old| old.len() > 0) {
-        let text = format!("output file already exists: remove {path}, or use another name");
+        let text = format!("output file already exists: use another name than {path}");
         return Err(Failure::refused(text));
     }
     let copied = backup::vacuum_to_file(Path::new(&*path), context.session);

@@ -122,7 +122,8 @@ fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
         match start.map_err(|error| Failure::unreadable(placeholder.display(), &error))? {
             start if start == SQLITE_MAGIC => {
                 "is a database, whose data the cluster may lack: load it with `quorlite restore` \
-                 if you want that data, move it away, and write a line of text in its place"
+                 if you want that data, move it away together with any -wal and -journal file, and \
+                 write a line of text in its place"
             }
             start if start.len() < BYTES_MIN => {
                 "is empty, so other programs would use it as a database: write a line of text to it"

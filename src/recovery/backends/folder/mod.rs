@@ -117,8 +117,8 @@ impl DirectoryBackend {
             let path = self.path(&format!("{name}{ending}"));
             if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() > 0) {
                 return Err(BackendError::Permanent(format!(
-                    "{} belongs to the backup that is to be replaced: open that backup with \
-                     sqlite3 once, or remove the file",
+                    "{} belongs to the backup that is to be replaced, and may hold committed \
+                     rows: close the program that uses that backup, and open it with sqlite3 once",
                     path.display()
                 )));
             }
