@@ -85,7 +85,9 @@ pub(in crate::api) fn fetch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut guard = call.api.temp_db.lock(call.params.timeout())?;
     let fetched = guard.fill(TempSource::External, call.gone(), move || stop.set(), work)?;
     call.log_field("state", &fetched.name);
-    let foreign = fetched.is_foreign.then(|| ForeignSettings::read(&targets, &fetched.ancestry));
+    let foreign = fetched
+        .is_foreign
+        .then(|| ForeignSettings::read(&targets, &fetched.ancestry, fetched.settings));
     if let Some(foreign) = &foreign {
         foreign.check_reader(call, identities.is_some())?;
     }

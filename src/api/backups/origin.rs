@@ -10,7 +10,9 @@ use crate::common::auth::{AnonymousAccess, SETTINGS};
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
 use crate::engine::files::lineage::Lineage;
-use crate::recovery::restore::{ClusterTargets, NO_SETTINGS, StoredSecrets, StoredSettings};
+use crate::recovery::restore::{
+    ClusterTargets, NO_SETTINGS, SourceSettings, StoredSecrets, StoredSettings,
+};
 
 /// The status for data that no key opens (RFC 4918, section 11.3).
 pub(super) const LOCKED: u16 = 423;
@@ -18,9 +20,10 @@ pub(super) const LOCKED: u16 = 423;
 const NEEDS_SETTINGS: &str = "this data is not known to be from this cluster, so it needs the \
     permission settings too";
 
-pub(super) const NEEDS_LOGIN: &str = "the backup's cluster required a login, or its settings \
-    cannot be read, and this cluster would serve the data without one. Restrict the user *, and \
-    sign in. On a cluster without users, first run: quorlite users add admin --perms all";
+pub(super) const NEEDS_LOGIN: &str = "the backup is that of a protected file, its cluster required a \
+    login, or its settings cannot be read, and this cluster would serve the data without a login. \
+    Restrict the user *, and sign in. On a cluster without users, first run: quorlite users add \
+    admin --perms all";
 
 const NO_KEY_FOR_USERS: &str = "users are not restored, because no key opens the stored settings";
 
@@ -71,9 +74,13 @@ impl FetchedOrigin {
 }
 
 impl ForeignSettings {
-    pub(super) fn read(targets: &ClusterTargets, ancestry: &Lineage) -> Self {
+    pub(super) fn read(
+        targets: &ClusterTargets,
+        ancestry: &Lineage,
+        recorded: SourceSettings,
+    ) -> Self {
         let found = StoredSettings::find(&targets.locations(), ancestry, false, &targets.stop);
-        let (settings, omissions) = match found {
+        let (settings, omissions) = match found.map(|found| recorded.complete(found)) {
             Ok(Some(mut settings)) => {
                 let mut omissions = settings.take_outputs(&advice!("--identity KEY_FILE"));
                 let is_locked = matches!(settings.secrets, StoredSecrets::Locked(_));

@@ -24,7 +24,7 @@ use crate::client::input::local::{LocalDatabase, OnBrokenIndex};
 use crate::client::point_in_time::live_cluster;
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
-use crate::recovery::restore::{ArchiveAnswer, Moment, Point};
+use crate::recovery::restore::{ArchiveAnswer, Moment, Point, RestoredFile};
 
 /// A historical state that has been located, by its source.
 pub(in crate::client) enum FoundState {
@@ -128,17 +128,19 @@ impl FoundState {
         }
     }
 
-    /// Creates a verified database file in a temporary directory inside `dir`. Returns the file and
-    /// that temporary directory.
+    /// Creates a verified database file in a temporary directory inside `dir`. Returns the file,
+    /// that temporary directory, and the record of a protected file.
     pub(in crate::client) fn build(
         self,
         dir: &Path,
         on_broken_index: OnBrokenIndex,
         session: &mut Session,
-    ) -> Result<(PathBuf, TempPath), Failure> {
+    ) -> Result<(PathBuf, TempPath, Option<RestoredFile>), Failure> {
         match self {
-            Self::Node(state) => state.build(dir, on_broken_index, session),
-            Self::Archive(state) => state.on_broken_index(on_broken_index).build(dir),
+            Self::Node(state) => state
+                .build(dir, on_broken_index, session)
+                .map(|(file, temp_dir)| (file, temp_dir, None)),
+            Self::Archive(state) => state.on_broken_index(on_broken_index).build_with_record(dir),
         }
     }
 }

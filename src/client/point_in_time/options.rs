@@ -4,7 +4,7 @@
 //! This file also fetches a whole backup from the targets (the destinations of scheduled backups)
 //! for `restore --newest-copy` and `restore --pin`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::files::{OutputFile, temp_dir_in};
 use super::locate::FoundState;
@@ -27,7 +27,7 @@ use crate::recovery::restore::{
 use crate::replication::storage::copies;
 
 /// The options that name a moment.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(in crate::client) struct PointInTimeOptions {
     #[command(flatten)]
     pub(in crate::client) origin: ArchiveOptions,
@@ -41,6 +41,11 @@ pub(in crate::client) struct PointInTimeOptions {
 }
 
 impl PointInTimeOptions {
+    /// The options of a plain `--from`.
+    pub(in crate::client) fn newest_at(target: &Path) -> Self {
+        Self { origin: ArchiveOptions::with_from(Some(target)), ..Self::default() }
+    }
+
     /// Whether `--from` alone means a full backup, because its targets have no log.
     pub(in crate::client) fn means_backup(&self, session: &mut Session) -> Result<bool, Failure> {
         let from = self.origin.from.as_deref();

@@ -16,7 +16,11 @@
 //! | delta       | sends only the pages that differ                 |
 //! | describe    | the report of `--dry-run`                        |
 //! | dump        | `--replace`, and why a dump is refused           |
-//! | `replace_file` | `-o` with `--replace`                         |
+//! | `to_file`   | `-o`, and `protect --restore-if-missing`         |
+//! | `replace_file` | puts the file in the place of an application's |
+//! | destination | the links and missing directories of that place  |
+//! | `in_use`    | the programs that still have the old file open   |
+//! | access      | the owner, group and mode of a restored file     |
 //! | live        | a summary of the live database                   |
 //! | table       | `restore --table`                                |
 //! | `table_copy` | `restore --table --as`                          |
@@ -24,10 +28,13 @@
 //! | boot        | the `boot` command                               |
 //! | undo        | the `undo` command                               |
 
+mod access;
 mod boot;
 mod delta;
 mod describe;
+pub(super) mod destination;
 mod dump;
+mod in_use;
 mod live;
 mod output_sidecar;
 mod replace_file;
@@ -36,6 +43,7 @@ mod source;
 pub(super) mod stored_settings;
 mod table;
 mod table_copy;
+mod to_file;
 mod undo;
 pub(super) mod upload;
 
@@ -48,7 +56,7 @@ use serde_json::{Value, json};
 use self::describe::{DryRunReport, FileTime};
 use self::dump::{diagnose_refusal, hint};
 use self::live::LiveSummary;
-use self::replace_file::FileReplacement;
+use self::replace_file::OnExisting;
 use self::source::FetchedFile;
 use self::stored_settings::{SettingsOptions, SettingsPlan};
 use self::upload::SentUpload;
@@ -57,11 +65,11 @@ use super::failure::{Failure, Status};
 use super::input::CheckedInput;
 use super::input::inspect::{self, VerifiedFile};
 use super::input::local::{self, LocalDatabase, OnBrokenIndex};
-use super::input::sidecar::{self, Sidecar};
-use super::point_in_time::{OutputFile, PointInTimeOptions};
+use super::input::sidecar::Sidecar;
+use super::point_in_time::PointInTimeOptions;
 use super::sender::results::{ResponseBody, StatementReply};
 use super::session::Session;
-use super::terminal::{print_error, warn};
+use super::terminal::print_error;
 use crate::common::util::target_url::url_in;
 use crate::engine::check::upload::Kind;
 use crate::recovery::restore::PinName;
@@ -87,7 +95,7 @@ the archived log at that target. See: quorlite help restore
 Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
 /// Loads a database or SQL text from a file.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
 pub(super) struct RestoreCommand {
     /// The file, or `-` for standard input, which only the server checks unless it is encrypted
@@ -153,7 +161,7 @@ pub(super) struct RestoreCommand {
 }
 
 /// Options shared by restore and boot.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 struct UploadOptions {
     /// Skip the local check; the server still checks the file
     #[arg(long)]
@@ -194,7 +202,11 @@ impl RestoreCommand {
             return self.restore(file, None, session);
         }
         if let Some(name) = &self.output {
-            return self.restore_to_file(name, session);
+            return self.restore_to_file(
+                name,
+                self.replace.then_some(OnExisting::Replace),
+                session,
+            );
         }
         let fetched = self.fetch(None, session)?;
         let mut settings = SettingsPlan::default();
@@ -227,45 +239,6 @@ impl RestoreCommand {
             let plan = SettingsPlan::for_file(sidecar, self.settings_options(), session)?;
             session.load_parameters = Some(plan.load_parameters);
         }
-        Ok(())
-    }
-
-    /// Performs `-o`: fetches the file, moves it into place, writes its sidecar, and reports success.
-    fn restore_to_file(&self, name: &Path, session: &mut Session) -> Result<(), Failure> {
-        let replacement = self.replace.then(|| FileReplacement::prepare(name)).transpose()?;
-        let output = OutputFile::new(replacement.as_ref().map_or(name, |file| &file.new_path))?;
-        let fetched = self.fetch(Some(&output), session)?;
-        let mut settings = fetched.settings;
-        if fetched.is_from_target {
-            let backup = (&fetched.ancestry, settings);
-            settings = stored_settings::for_sidecar(&self.past.origin, backup, session)?;
-        }
-        output.publish(&fetched.path)?;
-        let mut report = fetched.json();
-        if let Some(kept) =
-            replacement.as_ref().map_or(Ok(None), |file| file.finish(fetched.is_wal))?
-        {
-            session
-                .terminal
-                .remark(format_args!("the previous file is kept as {}", kept.display()));
-            report["previous_file"] = json!(kept.to_string_lossy());
-        }
-        let file = replacement.as_ref().map_or(name, |file| &file.path);
-        let time = fetched.time.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
-        let facts = sidecar::BackupFacts {
-            taken_at: time.map(sidecar::format_time),
-            origin: fetched.ancestry,
-            settings,
-            ..sidecar::BackupFacts::default()
-        };
-        if let Err(error) = output_sidecar::write(file, facts, self.replace) {
-            warn(format_args!("cannot write the sidecar {}.json: {error}", file.display()));
-        }
-        if self.common.json {
-            report["file"] = json!(name.to_string_lossy());
-            writeln!(session.output, "{report}")?;
-        }
-        session.terminal.remark(format_args!("{}: written and verified", name.display()));
         Ok(())
     }
 

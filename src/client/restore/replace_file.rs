@@ -1,4 +1,5 @@
-//! `restore -o FILE --replace`, which puts a restored database in the place of an application's file.
+//! Puts a restored database in the place of an application's file: for `restore -o FILE --replace`,
+//! for `protect --restore-if-missing`, and for a protected file that returns to its recorded path.
 //!
 //! SQLite applies a WAL or a rollback journal to whichever file has the database's name. The new file
 //! must therefore not appear next to the old journals, and the old file must not lose them while it
@@ -12,84 +13,99 @@
 //! 4. Rename the new file over FILE.
 
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
-
-use super::output_sidecar;
+use super::destination::RestoreDestination;
+use super::in_use::{check_closed, in_use};
+use super::{access, output_sidecar};
 use crate::client::backup::aside::copy_with_journals;
 use crate::client::backup::{PreserveReason, PreservedFile};
 use crate::client::failure::Failure;
 use crate::client::point_in_time::{OutputFile, temp_dir_in};
 use crate::client::signals::interrupt::TempPath;
+use crate::client::terminal::warn;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::engine::files::header::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::engine::files::settle::settle;
 use crate::engine::files::wal::with_suffix;
+use crate::recovery::restore::RestoredFile;
 use crate::replication::storage::{copies, durable};
 
 /// The suffixes of the files that can hold a part of a database.
 const JOURNALS: [&str; 2] = ["-wal", "-journal"];
 
-/// The extended attributes that decide, together with the mode, who may open a file.
-const ACCESS_ATTRIBUTES: [&str; 2] = ["system.posix_acl_access", "security.selinux"];
-
-/// Enough for an access control list with 500 entries.
-const ATTRIBUTE_BYTES_MAX: usize = 4096;
-
 /// The resolution of modification times on FAT, which has the coarsest.
 const TIME_STEP: Duration = Duration::from_secs(2);
 
+/// What happens to a database that is in the place already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnExisting {
+    Replace,
+    /// Only the journals of a lost database are moved aside.
+    Refuse,
+}
+
 /// A replacement whose new file is yet to be written.
 pub(super) struct FileReplacement {
-    /// The file to replace, without symbolic links, because its journals are next to that path.
+    /// The file to replace, without symbolic links.
     pub(super) path: PathBuf,
     /// Where the caller must write the new file.
     pub(super) new_path: PathBuf,
-    _temp_dir: TempPath,
+    destination: RestoreDestination,
+    on_existing: OnExisting,
+    temp_dir: TempPath,
 }
 
 impl FileReplacement {
     /// Fails early, before anything is downloaded, if `file` cannot be replaced.
-    pub(super) fn prepare(file: &Path) -> Result<Self, Failure> {
-        OutputFile::check_name(file)?;
-        let exists = fs::symlink_metadata(file).is_ok();
-        let path = if exists { fs::canonicalize(file) } else { std::path::absolute(file) };
-        let path = path.map_err(|error| Failure::unwritable(file, &error))?;
-        if exists && !fs::is_file(&path) {
+    pub(super) fn prepare(file: &Path, on_existing: OnExisting) -> Result<Self, Failure> {
+        if on_existing == OnExisting::Replace {
+            OutputFile::check_name(file)?;
+        }
+        let destination = RestoreDestination::resolve(file)?;
+        destination.check_disk().map_err(|error| Failure::local_file(error.to_string()))?;
+        let path = destination.path.clone();
+        if fs::is_present(&path) && !fs::is_file(&path) {
             return Err(Failure::usage(format!("{} is not a regular file", file.display())));
         }
-        let (dir, temp_dir) = temp_dir_in(os::parent_dir(&path))?;
-        let replacement = Self { path, new_path: dir.join("restored.db"), _temp_dir: temp_dir };
+        let (dir, temp_dir) = temp_dir_in(&destination.existing_dir)?;
+        let new_path = dir.join("restored.db");
+        let replacement = Self { path, new_path, destination, on_existing, temp_dir };
         if let Some(old) = replacement.lock()? {
-            let trial = File::create_new(dir.join("trial")).and_then(|new| copy_access(&old, &new));
+            let trial =
+                File::create_new(dir.join("trial")).and_then(|new| access::copy(&old, &new));
             trial.map_err(|error| replacement.failure(&error))?;
         }
         Ok(replacement)
     }
 
     /// Puts the new file in place. Returns the name under which the previous one is kept.
-    /// `is_wal` is the journal mode that the backups record for their source.
-    pub(super) fn finish(&self, is_wal: bool) -> Result<Option<PathBuf>, Failure> {
-        let failed = |error| self.failure(&error);
+    pub(super) fn finish(
+        &self,
+        protected: Option<&RestoredFile>,
+    ) -> Result<Option<PathBuf>, Failure> {
+        let (failed, place) =
+            (|error| self.failure(&error), protected.and_then(|file| file.place.as_ref()));
+        self.destination.check_links(place)?;
         let old = self.lock()?;
-        self.adopt_properties(old.as_ref(), is_wal).map_err(failed)?;
+        self.destination.create_dirs(place, self.temp_dir.path())?.into_iter().for_each(warn);
+        self.set_properties(old.as_ref(), protected).map_err(failed)?;
         let Some(old) = old else {
             let kept = self.move_journals().map_err(failed)?;
             return copies::rename_new(&self.new_path, &self.path).map(|()| kept).map_err(failed);
         };
         let kept = self.keep(&old).map_err(failed)?;
         // A program that has started meanwhile is waiting for the lock.
-        self.check_closed(&old)?;
+        check_closed(&self.path, Some(&old))?;
         if self.journals().next().is_some() {
             settle(&self.path).map_err(|error| failed(io::Error::other(error)))?;
             durable::sync(&old, &self.path).map_err(failed)?;
         }
         self.remove_side_files().map_err(failed)?;
-        self.check_closed(&old)?;
+        check_closed(&self.path, Some(&old))?;
         copies::rename(&self.new_path, &self.path).map_err(failed)?;
         Ok(Some(kept))
     }
@@ -98,34 +114,44 @@ impl FileReplacement {
     fn lock(&self) -> Result<Option<File>, Failure> {
         let opened = File::options().read(true).write(true).open(&self.path);
         let opened = durable::optional(&self.path, opened).map_err(|error| self.failure(&error))?;
+        if opened.is_some() && self.on_existing == OnExisting::Refuse {
+            let text =
+                format!("{} has appeared meanwhile, so it was not restored", self.path.display());
+            return Err(Failure::refused(text));
+        }
+        check_closed(&self.path, opened.as_ref())?;
         let Some(file) = opened else { return Ok(None) };
-        self.check_closed(&file)?;
         os::lock_whole(&file).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock | io::ErrorKind::PermissionDenied => self.in_use("a program"),
+            io::ErrorKind::WouldBlock | io::ErrorKind::PermissionDenied => {
+                in_use("a program", &self.path)
+            }
             _ => self.failure(&error),
         })?;
         Ok(Some(file))
     }
 
-    /// Fails if a program has the file open, because it would go on using the previous file, but
-    /// with the new one's journals.
-    fn check_closed(&self, file: &File) -> Result<(), Failure> {
-        os::other_opener(file, &self.path).map_or(Ok(()), |program| Err(self.in_use(&program)))
-    }
-
-    /// Gives the new file the owner, the permissions and the WAL mode of the old one. An
-    /// application may have chosen that mode only once, because the file records it.
-    fn adopt_properties(&self, old: Option<&File>, is_wal: bool) -> io::Result<()> {
+    /// Gives the new file its owner and its permissions. Unless its header was recorded, it also gets
+    /// the WAL mode of the old one, which an application may have chosen only once.
+    fn set_properties(
+        &self,
+        old: Option<&File>,
+        protected: Option<&RestoredFile>,
+    ) -> io::Result<()> {
         let new = File::options().write(true).open(&self.new_path)?;
         let (mut mode, offset) = ([0; WAL_BYTES.len()], JOURNAL_BYTES_AT as u64);
         let is_read = old.is_some_and(|old| old.read_exact_at(&mut mode, offset).is_ok());
-        if is_wal || is_read && mode == WAL_BYTES {
+        if is_read && mode == WAL_BYTES && !protected.is_some_and(RestoredFile::has_header) {
             new.write_all_at(&WAL_BYTES, offset)?;
         }
         // The sidecar tells a write from damage by this time, so even an instant write must change it.
         // FAT and shares may refuse, if they show another user as the owner of all files.
         new.set_modified(new.metadata()?.modified()? - TIME_STEP).ok();
-        old.map_or(Ok(()), |old| copy_access(old, &new))?;
+        old.map_or(Ok(()), |old| access::copy(old, &new))?;
+        if let Some(place) = protected.and_then(|file| file.place.as_ref()) {
+            access::restore_file(&new, old, &self.path, place)?.into_iter().for_each(warn);
+        } else if old.is_none() {
+            access::make_private(&new, os::parent_dir(&self.path))?;
+        }
         durable::sync(&new, &self.new_path)
     }
 
@@ -165,36 +191,7 @@ impl FileReplacement {
         endings.try_for_each(|ending| copies::remove(&with_suffix(&self.path, ending)))
     }
 
-    fn in_use(&self, program: &str) -> Failure {
-        Failure::refused(format!(
-            "{program} has {} open, so it was not replaced. Stop that program, and try again",
-            self.path.display()
-        ))
-    }
-
     fn failure(&self, error: &io::Error) -> Failure {
         Failure::local(format!("cannot replace {}", self.path.display()), error)
     }
-}
-
-/// Gives `new` the owner and the permissions of `old`.
-fn copy_access(old: &File, new: &File) -> io::Result<()> {
-    let (wanted, actual) = (old.metadata()?, new.metadata()?);
-    if (wanted.uid(), wanted.gid()) != (actual.uid(), actual.gid()) {
-        fchown(new, Some(wanted.uid()), Some(wanted.gid())).map_err(|error| {
-            let text = format!("its owner and group cannot be kept ({error}): run this as root");
-            io::Error::new(error.kind(), text)
-        })?;
-    }
-    copies::set_mode(new, wanted.mode() & 0o7777)?;
-    for name in ACCESS_ATTRIBUTES {
-        let read = |file| {
-            let mut value = [0; ATTRIBUTE_BYTES_MAX];
-            fgetxattr(file, name, &mut value).ok().map(|bytes| value[..bytes].to_vec())
-        };
-        if let Some(value) = read(old).filter(|value| read(new).as_ref() != Some(value)) {
-            fsetxattr(new, name, &value, XattrFlags::empty())?;
-        }
-    }
-    Ok(())
 }

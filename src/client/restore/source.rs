@@ -15,7 +15,7 @@ use crate::client::point_in_time::{FoundState, OutputFile};
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::engine::files::lineage::Lineage;
-use crate::recovery::restore::{Point, SourceSettings};
+use crate::recovery::restore::{Point, RestoredFile, SourceSettings};
 
 /// A temporary file that was fetched from a backup target or from the cluster.
 pub(super) struct FetchedFile {
@@ -32,8 +32,8 @@ pub(super) struct FetchedFile {
     pub(super) is_from_target: bool,
     /// The settings that came with the file itself, from its sidecar or from the node.
     pub(super) settings: SourceSettings,
-    /// Whether it is the state of a protected file in WAL mode.
-    pub(super) is_wal: bool,
+    /// Set if it is the state of a protected file.
+    pub(super) protected: Option<RestoredFile>,
     _temp_dir: TempPath,
 }
 
@@ -84,7 +84,7 @@ impl RestoreCommand {
             time: backup.taken_at,
             is_from_target: true,
             settings: backup.settings,
-            is_wal: false,
+            protected: backup.protected,
             _temp_dir: temp_dir,
         })
     }
@@ -103,12 +103,12 @@ impl RestoreCommand {
         {
             state.require_cluster(session)?;
         }
-        let (is_from_target, settings, is_wal) = match &state {
-            FoundState::Node(state) => (false, state.settings, false),
-            FoundState::Archive(state) => (true, SourceSettings::default(), state.is_source_wal()),
+        let (is_from_target, settings) = match &state {
+            FoundState::Node(state) => (false, state.settings),
+            FoundState::Archive(_) => (true, SourceSettings::default()),
         };
         let dir = output.map_or_else(inspect::temp_file_dir, OutputFile::build_dir);
-        let (path, temp_dir) = state.build(&dir, self.on_broken_index(), session)?;
+        let (path, temp_dir, protected) = state.build(&dir, self.on_broken_index(), session)?;
         Ok(FetchedFile {
             path,
             name: format!("the state after entry {}", point.entry),
@@ -116,8 +116,8 @@ impl RestoreCommand {
             moment: Some(point),
             time: Some(point.time),
             is_from_target,
-            settings,
-            is_wal,
+            settings: settings.with_source(protected.as_ref()),
+            protected,
             _temp_dir: temp_dir,
         })
     }

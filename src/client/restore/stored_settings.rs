@@ -33,6 +33,13 @@ use crate::recovery::restore::{
     ArchiveError, NO_SETTINGS, SourceSettings, StoredSecrets, StoredSettings, local_time,
 };
 
+/// The refusal to load a protected file into a cluster that needs no login.
+const PRIVATE_FILE: &str = "nothing was loaded: this is the data of a protected file, and this \
+    cluster would serve it without a login. To restore it from its target to a file, use -o FILE. To \
+    serve it to everybody, use the command restore with --allow-anonymous. Otherwise restrict the \
+    user *, and repeat the restore with a login. On a cluster without users, first run: quorlite \
+    users add admin --perms all";
+
 /// The options of `restore` that concern the settings.
 #[derive(Clone, Copy)]
 pub(crate) struct SettingsOptions {
@@ -108,7 +115,8 @@ pub(super) fn for_sidecar(
     session: &mut Session,
 ) -> Result<SourceSettings, Failure> {
     let found = StoredSettings::find(&origin.locations(session)?, ancestry, true, &Stop::default());
-    Ok(essentials(&found.map(|found| recorded.complete(found))))
+    let settings = essentials(&found.map(|found| recorded.complete(found)));
+    Ok(SourceSettings { is_protected_file: recorded.is_protected_file, ..settings })
 }
 
 impl SettingsPlan {
@@ -131,7 +139,7 @@ impl SettingsPlan {
         show_logged_warnings();
         let found = StoredSettings::find(&locations, ancestry, origin.is_named(), &Stop::default());
         let found = found.map(|found| recorded.complete(found));
-        let anonymous_max = essentials(&found).anonymous;
+        let source_settings = essentials(&found);
         let is_restored = options.is_wanted && live_cluster::is_new(&mut session.client);
         match found {
             Ok(None) => plan.advice.extend(is_restored.then(|| NO_SETTINGS.to_owned())),
@@ -159,7 +167,7 @@ impl SettingsPlan {
             }
             Err(error) => warn(format_args!("the backup's settings cannot be read: {error}")),
         }
-        plan.protect(anonymous_max, outcome, options, session)
+        plan.protect(source_settings, outcome, options, session)
     }
 
     /// Like [`Self::for_target`], for a file with this sidecar. Nothing remains to be reported.
@@ -179,7 +187,7 @@ impl SettingsPlan {
         if options.is_wanted && !settings.is_empty() && live_cluster::is_new(&mut session.client) {
             outcome = plan.offer(&settings, options, true, session).or(outcome);
         }
-        plan.protect(settings.anonymous, outcome, options, session)
+        plan.protect(SourceSettings::from(&settings), outcome, options, session)
     }
 
     /// Sends the settings that the load will apply to a new cluster, and prints them.
@@ -196,10 +204,10 @@ impl SettingsPlan {
     }
 
     /// Sets the parameters of the load. Fails if the server's `outcome` already shows that it would
-    /// allow more than `anonymous_max` without a login.
+    /// allow more without a login than the source of the data did.
     fn protect(
         mut self,
-        anonymous_max: AnonymousAccess,
+        SourceSettings { anonymous: anonymous_max, is_protected_file, .. }: SourceSettings,
         outcome: Option<RestoredSettings>,
         options: SettingsOptions,
         session: &Session,
@@ -208,7 +216,8 @@ impl SettingsPlan {
             let anonymous = outcome.as_ref().map(|new| AnonymousAccess::from_name(&new.anonymous));
             if anonymous.is_some_and(|anonymous| anonymous > anonymous_max) {
                 self.failure.iter().for_each(warn);
-                return Err(Failure::refused(session.client.settings().aim_sentence(NEEDS_LOGIN)));
+                let text = if is_protected_file { PRIVATE_FILE } else { NEEDS_LOGIN };
+                return Err(Failure::refused(session.client.settings().aim_sentence(text)));
             }
             self.load_parameters.push(format!("anonymous={}", anonymous_max.name()));
         }

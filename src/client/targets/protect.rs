@@ -4,9 +4,8 @@
 //! makes the process behave like a service: it logs, notifies systemd, and uploads the last changes
 //! when it is told to stop.
 
-use std::ffi::OsString;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use log::LevelFilter;
 use sd_notify::NotifyState;
@@ -16,6 +15,7 @@ use signal_hook::iterator::Signals;
 use crate::client::failure::{Failure, Status};
 use crate::client::point_in_time::{ArchiveOptions, temp_dir_in};
 use crate::client::restore::RestoreCommand;
+use crate::client::restore::destination::RestoreDestination;
 use crate::client::session::Session;
 use crate::client::signals::interrupt;
 use crate::common::config::logging;
@@ -24,7 +24,7 @@ use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::engine::follow::error::FollowError;
 use crate::recovery::backup::protect::{ProtectError, ProtectOptions, Protection};
-use crate::recovery::restore::sidecar::{Sidecar, SidecarLocation};
+use crate::recovery::backup::{TargetSpec, is_first_start};
 use crate::recovery::restore::{Moment, Point};
 
 /// A heartbeat URL is a secret, so a service keeps it out of its command line.
@@ -36,6 +36,9 @@ const MEMORY_BYTES: u64 = 24 << 20;
 /// Larger blocks stay off the heap. Otherwise the compressors of a full backup fragment it until it
 /// is three times as large.
 const HEAP_BLOCK_BYTES_MAX: i32 = 128 << 10;
+
+/// The pause before a missing file's restore looks for its disk and its target again.
+const RESTORE_RETRY: Duration = Duration::from_secs(2);
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -76,13 +79,6 @@ pub(crate) struct ProtectCommand {
     heartbeat: Option<String>,
 }
 
-/// Parses the options of the restore of a missing file.
-#[derive(clap::Parser)]
-struct RestoreLine {
-    #[command(flatten)]
-    command: RestoreCommand,
-}
-
 impl ProtectCommand {
     pub(crate) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         os::limit_arenas_for(MEMORY_BYTES, &MachineMemory::read());
@@ -110,15 +106,14 @@ impl ProtectCommand {
             awaits_file: self.restore_if_missing,
             is_once: self.once,
         };
-        let (dir, finish) = (options.dir().to_owned(), Stop::default());
+        if self.restore_if_missing {
+            self.await_restore(&options, session)?;
+        }
+        let finish = Stop::default();
         let protection = Protection::open(options, finish.clone())?;
-        if !fs::is_present(&self.file) {
-            if protection.has_backups()? {
-                self.restore(&dir, &protection, session)?;
-            } else if self.once {
-                session.terminal.remark(format_args!("there is no file and no backup yet"));
-                return Ok(());
-            }
+        if self.once && !fs::is_present(&self.file) {
+            session.terminal.remark(format_args!("there is no file and no backup yet"));
+            return Ok(());
         }
         if !self.once {
             finish_on_signal(finish)
@@ -129,45 +124,49 @@ impl ProtectCommand {
         Ok(protection.run()?)
     }
 
-    /// Restores the file, which is in `dir`.
-    fn restore(
+    /// Restores the file if it is missing. Without `--once`, waits for its disk and its target,
+    /// because the application must not start before that.
+    fn await_restore(
         &self,
-        dir: &Path,
-        protection: &Protection,
+        options: &ProtectOptions,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        match self.run_restore(session) {
-            // Damage that only the integrity check finds may have been uploaded since the last check.
-            // Indexes are not rebuilt, because an index may be the only trace of a table's lost rows.
-            Err(damage) if damage.status == Status::BadFile => {
-                return Err(self.with_remedy(damage, dir, protection, session));
-            }
-            restored => restored?,
-        }
-        if rustix::process::geteuid().is_root() {
-            // The application seldom runs as root, and it owns the directory of its database.
-            let give = |dir: fs::Metadata| {
-                let give = |path| std::os::unix::fs::lchown(path, Some(dir.uid()), Some(dir.gid()));
-                if let Some((_, SidecarLocation::File(sidecar))) = Sidecar::find(&self.file) {
-                    give(sidecar)?;
+        let mut reported = String::new();
+        while !fs::is_present(&self.file) {
+            match self.restore(options, session) {
+                Err(failure) if failure.status == Status::Unreachable && !self.once => {
+                    // A message may count the seconds of an outage.
+                    let essence = failure.text.replace(|letter: char| letter.is_ascii_digit(), "");
+                    if std::mem::replace(&mut reported, essence) != reported {
+                        log::error!("waiting to restore the file: {failure}");
+                    }
                 }
-                give(self.file.clone())
-            };
-            fs::metadata(dir)
-                .and_then(give)
-                .map_err(|error| Failure::unwritable(&self.file, &error))?;
+                result => return result,
+            }
+            std::thread::sleep(RESTORE_RETRY);
         }
         Ok(())
     }
 
-    fn run_restore(&self, session: &mut Session) -> Result<(), Failure> {
-        let mut output = OsString::from("--output=");
-        output.push(&self.file);
-        // `--replace` moves the journals of the lost file away.
-        let from = format!("--from={}", self.target).into();
-        let words = ["restore".into(), "--replace".into(), from, output];
-        let line = <RestoreLine as clap::Parser>::try_parse_from::<_, OsString>(words);
-        line.map_err(|error| Failure::usage(error.to_string()))?.command.run(session)
+    /// Restores the missing file, unless the target is known to be new.
+    fn restore(&self, options: &ProtectOptions, session: &mut Session) -> Result<(), Failure> {
+        let (target, destination) =
+            (Path::new(&self.target), RestoreDestination::resolve(&self.file)?);
+        destination.check_disk().map_err(|error| Failure::unreachable(error.to_string()))?;
+        let locations: Vec<_> =
+            TargetSpec::read(target)?.into_iter().map(|spec| spec.location).collect();
+        let is_new = is_first_start(&locations, Some(target), &Stop::default());
+        if is_new.map_err(|error| Failure::unreachable(error.to_string()))? {
+            return Ok(());
+        }
+        match RestoreCommand::restore_missing(target, &self.file, session) {
+            // Damage that only the integrity check finds may have been uploaded since the last check.
+            // Indexes are not rebuilt, because an index may be the only trace of a table's lost rows.
+            Err(damage) if damage.status == Status::BadFile => {
+                Err(self.with_remedy(damage, &destination.existing_dir, options, session))
+            }
+            restored => restored,
+        }
     }
 
     /// Adds the command that restores the newest intact state. That gives up the later writes, so
@@ -176,7 +175,7 @@ impl ProtectCommand {
         &self,
         mut damage: Failure,
         dir: &Path,
-        protection: &Protection,
+        options: &ProtectOptions,
         session: &mut Session,
     ) -> Failure {
         let mut find = || -> Result<Option<Point>, Failure> {
@@ -185,8 +184,7 @@ impl ProtectCommand {
             Ok(target.open(Moment::Latest, session)?.newest_intact(&path)?)
         };
         if let Ok(Some(point)) = find() {
-            let command =
-                protection.restore_advice().and([advice!("--before {}", point.entry + 1)]);
+            let command = options.restore_advice().and([advice!("--before {}", point.entry + 1)]);
             damage.text += &format!(
                 "\nThe newest intact state is the one after {point}. To restore it without the \
                  later writes, which stay at the target, run this command, and then start protect \

@@ -43,7 +43,7 @@ pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
 pub(crate) use memory::{limit_arenas_for, release_unused_stack, reuse_blocks_up_to};
 pub(crate) use mounts::{MountTable, is_unmounted};
-pub(crate) use openers::other_opener;
+pub(crate) use openers::{FileOpener, has_other_opener, visible_openers};
 pub(crate) use parallel::for_each_parallel;
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec, notify_supervisor};

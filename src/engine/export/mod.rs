@@ -12,6 +12,7 @@
 //! | `compress` | parallel gzip |
 //! | `pipe` | connects a producer thread to the reader of an export |
 //! | `start` | the metadata that point-in-time recovery needs about a base backup |
+//! | `stored_record` | the header, owner and mode of a protected file, as a target stores them |
 
 pub mod compress;
 pub mod copy;
@@ -22,4 +23,5 @@ pub(crate) mod pipe;
 pub mod previous;
 pub mod snapshot;
 pub mod start;
+pub(crate) mod stored_record;
 pub mod vacuum;

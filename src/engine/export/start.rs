@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot::Snapshot;
+use super::stored_record::StoredRecord;
 use crate::engine::files::header::HEADER_BYTES;
 use crate::engine::files::mark::AppliedState;
 use crate::engine::write::changes::without_counters;
@@ -26,8 +27,10 @@ pub struct Start {
     pub(in crate::engine) header: [u8; HEADER_BYTES],
     /// The [`digest`] of the pages.
     pub digest: String,
-    /// Whether the source is a protected file in WAL mode. Neither the backup nor the entries show
-    /// that, because they have a fixed mode.
+    /// Set if the source is a protected file.
+    pub(crate) file: Option<StoredRecord>,
+    /// Whether the source is a protected file in WAL mode. Only release 0.8.0 stored this, instead
+    /// of `file`.
     pub(crate) is_wal: bool,
 }
 
@@ -39,6 +42,8 @@ struct StoredStart {
     /// In base64.
     header: String,
     digest: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    file: Option<String>,
     #[serde(default, rename = "wal", skip_serializing_if = "std::ops::Not::not")]
     is_wal: bool,
 }
@@ -61,8 +66,17 @@ impl Start {
             applied_state: AppliedState { membership: String::new(), ..applied_state.clone() },
             header,
             digest,
+            file: None,
             is_wal: false,
         }
+    }
+
+    /// Whether the backup is known to be that of a protected file. Release 0.8.0 shows that only for
+    /// a file in WAL mode and after a load, such as for its first backup: `protect` begins a chain
+    /// with the load's seed, whereas a cluster computes a checksum.
+    pub(crate) fn is_protected_file(&self) -> bool {
+        let AppliedState { chain, changed_seed, .. } = self.applied_state;
+        self.file.is_some() || self.is_wal || changed_seed != 0 && chain == Some(changed_seed)
     }
 
     /// Serialises the metadata for storage.
@@ -70,17 +84,19 @@ impl Start {
         let applied_state: Value =
             serde_json::from_slice(&self.applied_state.encode()).expect("it is JSON");
         let (header, digest) = (STANDARD.encode(self.header), self.digest.clone());
-        json!(StoredStart { applied_state, header, digest, is_wal: self.is_wal })
+        let file = self.file.as_ref().map(ToString::to_string);
+        json!(StoredStart { applied_state, header, digest, file, is_wal: self.is_wal })
     }
 
     /// Parses the output of [`Self::to_json`].
     pub fn from_json(value: &Value) -> Option<Self> {
-        let StoredStart { applied_state, header, digest, is_wal } =
+        let StoredStart { applied_state, header, digest, file, is_wal } =
             StoredStart::deserialize(value).ok()?;
         Some(Self {
             applied_state: AppliedState::decode(applied_state.to_string().as_bytes())?,
             header: STANDARD.decode(header).ok()?.try_into().ok()?,
             digest,
+            file: file.as_deref().and_then(StoredRecord::parse),
             is_wal,
         })
     }

@@ -120,6 +120,7 @@ pub(crate) use page_repair::{offer_file, offer_targets};
 pub(crate) use pinning::{PinRefusal, remove_pin};
 pub(crate) use prune::{PruneOptions, prune};
 pub(crate) use reload::ReloadingBackups;
+pub(crate) use restore::is_first_start;
 pub use restore::{Installing, Restore};
 pub(crate) use shared::file::FileTargets;
 pub(crate) use shared::inherited::InheritedTargets;

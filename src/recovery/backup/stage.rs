@@ -128,7 +128,12 @@ pub(super) fn stage(
     let Content { snapshot, tag } = match source {
         BackupSource::Snapshot(content) => content,
         BackupSource::File { copy, .. } => {
-            let CheckedCopy { file, tag, applied_state, start, rows } = copy()?;
+            let CheckedCopy { file, tag, applied_state, mut start, rows } = copy()?;
+            if let Some((record, recipients)) =
+                start.file.as_mut().zip(plan.keys.recipients.as_ref())
+            {
+                record.encrypt(recipients)?;
+            }
             let backup = new_record(tag, &applied_state, plan);
             return Ok(from_file(file, (backup, Some(start)), Some(rows), stop)?);
         }

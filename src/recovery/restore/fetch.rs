@@ -20,9 +20,11 @@ use super::error::FetchError;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::presence::{UnreadTarget, check_access};
+use super::protected_file::RestoredFile;
 use super::source_settings::SourceSettings;
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
+use crate::engine::export::start::Start;
 use crate::engine::files::lineage::Lineage;
 use crate::migrate;
 use crate::recovery::backends::{BackendKind, BoxedReader};
@@ -48,8 +50,10 @@ pub(crate) struct FetchedBackup {
     pub(crate) location: String,
     pub(crate) ancestry: Lineage,
     pub(crate) taken_at: Option<i64>,
-    /// From the sidecar, if the client has written the backup.
+    /// What the backup itself shows, or its sidecar if the client has written it.
     pub(crate) settings: SourceSettings,
+    /// Set if it is the backup of a protected file.
+    pub(crate) protected: Option<RestoredFile>,
 }
 
 impl BackupCandidates {
@@ -254,12 +258,13 @@ impl BackupCandidates {
     pub(super) fn fetch_exactly(
         mut self,
         state: StoredState,
+        contents: TargetContents,
         path: &Path,
-    ) -> Result<(), FetchError> {
+    ) -> Result<FetchedBackup, FetchError> {
         let opened = self.listings[state.target].open(&state.backup.name)?;
-        self.chosen = Some(state);
+        (self.chosen, self.contents) = (Some(state), Some(contents));
         let missing = || ArchiveError::Damaged(format!("{} is missing", self.describe()));
-        self.check(opened.ok_or_else(missing)?, path).map(drop)
+        self.check(opened.ok_or_else(missing)?, path)
     }
 
     /// Unpacks the chosen backup into `path` and checks it.
@@ -267,13 +272,27 @@ impl BackupCandidates {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
         let identities = self.listings[target].location.identities()?;
         let checksum = self.checksum()?;
+        let protected =
+            self.protected_start().map(|start| RestoredFile::in_backup(start, &identities));
         let settings = checksum.as_ref().map_or_default(|recorded| recorded.settings);
+        let settings = settings.with_source(protected.as_ref());
         let bytes = download_checked(stream, path, checksum, &identities, &self.stop)
             .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })?;
         let taken_at =
             self.chosen.as_ref().map(|chosen| chosen.backup.taken_at).filter(|time| *time > 0);
         let (location, ancestry) = (self.describe(), self.ancestry.clone());
-        Ok(FetchedBackup { bytes, location, ancestry, taken_at, settings })
+        Ok(FetchedBackup { bytes, location, ancestry, taken_at, settings, protected })
+    }
+
+    /// The metadata of the chosen backup, if it or another backup of its source shows that this
+    /// source is a protected file.
+    fn protected_start(&self) -> Option<&Start> {
+        let chosen = &self.chosen.as_ref()?.backup;
+        let all = self.contents.iter().flat_map(|contents| &contents.states);
+        let mut own =
+            all.map(|state| &state.backup).filter(|other| other.cluster() == chosen.cluster());
+        let is_protected = chosen.is_protected_file() || own.any(BackupRecord::is_protected_file);
+        chosen.log.as_ref().filter(|_| is_protected).map(|log| &log.start)
     }
 
     /// Warns about writes that the restored backup may not have, and about guesses made in choosing

@@ -63,6 +63,7 @@
 //! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `rebuild` | finding entries; building the database as of an entry |
 //! | `replaying` | applying entries to a downloaded backup |
+//! | `protected_file` | the header, owner and mode of a protected file's state |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 //! | `history`, `verify` | the commands of these names |
 //! | `history_answers` | the responses of the routes that list writes |
@@ -108,6 +109,7 @@ mod pin_name;
 mod pins;
 mod planner;
 mod presence;
+mod protected_file;
 mod reader;
 mod rebuild;
 mod replaying;
@@ -156,6 +158,7 @@ pub(crate) use pin_name::PinName;
 pub(crate) use pins::{PinFiles, PinRecord, fetch_pin, pins_at, verify_pins};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub(crate) use presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
+pub(crate) use protected_file::{CHANGE_COMMENT, RestoredFile};
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use selection::{ClusterTargets, Selection};

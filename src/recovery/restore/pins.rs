@@ -27,6 +27,7 @@ use super::fetch::FetchedBackup;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::pin_name::PinName;
+use super::protected_file::RestoredFile;
 use super::source_settings::SourceSettings;
 use super::store::ArchiveError;
 use crate::common::os::fs;
@@ -268,8 +269,12 @@ fn fetch_from(
         .map_err(|unusable| unusable.at(&location))?;
     let taken_at = backup.as_ref().map(|backup| backup.taken_at);
     durable::rename(&staged, path).map_err(|error| ArchiveError::Local(error.to_string()))?;
+    let start = backup.as_ref().and_then(|backup| Some(&backup.log.as_ref()?.start));
+    let protected = start.filter(|start| start.is_protected_file());
+    let protected = protected.map(|start| RestoredFile::in_backup(start, &identities));
+    let settings = SourceSettings::default().with_source(protected.as_ref());
     let ancestry =
         backup.map(|backup| ancestry::for_state(&[], "", &StoredState::new(0, backup), false));
-    let (ancestry, settings) = (ancestry.unwrap_or_default(), SourceSettings::default());
-    Ok(FetchedBackup { bytes, location, ancestry, taken_at, settings })
+    let ancestry = ancestry.unwrap_or_default();
+    Ok(FetchedBackup { bytes, location, ancestry, taken_at, settings, protected })
 }

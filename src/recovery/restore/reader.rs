@@ -368,9 +368,9 @@ impl Archive {
         self.index.bases.last().map_or(0, BaseBackup::entry)
     }
 
-    /// Whether the source was a protected file in WAL mode at its last full backup.
-    pub(crate) fn is_source_wal(&self) -> bool {
-        self.index.bases.last().is_some_and(|base| base.start.is_wal)
+    /// Whether the full backups show that the source is a protected file.
+    pub(crate) fn is_protected_file(&self) -> bool {
+        self.index.bases.iter().any(|base| base.start.is_protected_file())
     }
 
     pub(super) fn last_backup_time(&self) -> i64 {

@@ -17,6 +17,7 @@ use super::download::{UnusableCause, download};
 use super::index::BaseBackup;
 use super::log_file::{FileDefect, is_load};
 use super::moment::{Moment, Point};
+use super::protected_file::RestoredFile;
 use super::reader::Archive;
 use super::replaying::ReplayedBackup;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveLookup};
@@ -47,6 +48,8 @@ pub(crate) struct BuiltState {
     pub(crate) has_foreign_keys: bool,
     /// The checksum that the next entry's pages must start from, or 0 if there is none yet.
     pub(super) chain: u64,
+    /// Set if the state is that of a protected file.
+    pub(crate) protected: Option<RestoredFile>,
 }
 
 impl Archive {
@@ -201,7 +204,11 @@ impl Archive {
             keys,
             &self.stop,
         ) {
-            Ok(file) => Ok(Ok(ReplayedBackup::open(&copy, file, &base.start, base.time)?)),
+            Ok(file) => {
+                let protected =
+                    self.is_protected_file().then(|| RestoredFile::in_backup(&base.start, keys));
+                Ok(Ok(ReplayedBackup::open(&copy, file, &base.start, base.time, protected)?))
+            }
             Err(unusable) if unusable.cause != UnusableCause::Content => {
                 Err(unusable.at(&base.name))
             }
@@ -307,6 +314,7 @@ impl Archive {
     /// are recreated.
     fn finish(&self, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
         let (has_foreign_keys, chain) = (replay.has_foreign_keys(), replay.chain());
+        let mut protected = replay.protected.take();
         let (database, mut file) = replay.finish().map_err(local_error)?;
         file.release();
         let verdict = load::examine(&database, self.stop.should_continue());
@@ -316,6 +324,7 @@ impl Archive {
             if self.reindexes && verdict.index_damage.is_some() {
                 load::reindex(&database, self.stop.should_continue())?;
                 file = CheckedFile::adopt(&database)?;
+                protected.iter_mut().for_each(RestoredFile::forget_header);
                 return Ok(());
             }
             verdict.loadable().map(drop)
@@ -327,7 +336,7 @@ impl Archive {
             }
         })?;
         durable::sync_file(&database)?;
-        Ok(BuiltState { path: database, file, has_foreign_keys, chain })
+        Ok(BuiltState { path: database, file, has_foreign_keys, chain, protected })
     }
 }
 

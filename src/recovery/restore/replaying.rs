@@ -8,6 +8,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use super::moment::Point;
+use super::protected_file::RestoredFile;
 use crate::common::os::fs::{self, File};
 use crate::engine::export::start::Start;
 use crate::engine::files::mark::AppliedState;
@@ -23,6 +24,8 @@ pub(super) struct ReplayedBackup {
     file: PatchedFile,
     /// Set once the database engine has taken over from `file`.
     replay: Option<Replay>,
+    /// Set if the state is that of a protected file.
+    pub(super) protected: Option<RestoredFile>,
 }
 
 impl ReplayedBackup {
@@ -33,14 +36,18 @@ impl ReplayedBackup {
         file: CheckedFile,
         start: &Start,
         time: i64,
+        protected: Option<RestoredFile>,
     ) -> io::Result<Self> {
         let mut file = PatchedFile::open(file, start)?;
         file.applied_state.clock = time;
-        Ok(Self { path: path.to_owned(), file, replay: None })
+        Ok(Self { path: path.to_owned(), file, replay: None, protected })
     }
 
     /// Applies the next entries. After an error, only [`Self::reached`] may still be used.
     pub(super) fn apply(&mut self, entries: &[Entry], body: BodyOf<'_>) -> Result<(), Unapplied> {
+        for body in entries.iter().filter_map(Entry::command) {
+            RestoredFile::follow(&mut self.protected, body);
+        }
         for (count, entry) in entries.iter().enumerate() {
             if self.replay.is_some() || !self.patch(entry, body)? {
                 let replay = self.take_replay().map_err(Unapplied::Disk)?;

@@ -20,6 +20,7 @@ use super::pin_name::PinName;
 use super::pins::fetch_pin;
 use super::rebuild::Step;
 use super::settings_file::StoredSettings;
+use super::source_settings::SourceSettings;
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
 use crate::engine::check::upload::Room;
@@ -55,6 +56,8 @@ pub(crate) struct FetchedSelection {
     pub(crate) ancestry: Lineage,
     /// Whether the data is not known to be from the running cluster.
     pub(crate) is_foreign: bool,
+    /// What the item itself shows about its source.
+    pub(crate) settings: SourceSettings,
 }
 
 impl FetchedSelection {
@@ -123,9 +126,10 @@ impl ClusterTargets {
         let ancestry = for_state(&contents.states, &timeline, &state, is_foreign);
         let entry = if state.backup.tag.is_empty() { 0 } else { state.backup.index };
         let point = Point { entry, time: state.backup.taken_at };
-        BackupCandidates::new(listings, TimelineOptions::default(), &self.stop)
-            .fetch_exactly(state, &path)?;
-        Ok(FetchedSelection { path, name: name.to_owned(), point, ancestry, is_foreign })
+        let settings = BackupCandidates::new(listings, TimelineOptions::default(), &self.stop)
+            .fetch_exactly(state, contents, &path)?
+            .settings;
+        Ok(FetchedSelection { path, name: name.to_owned(), point, ancestry, is_foreign, settings })
     }
 
     fn pin(
@@ -142,6 +146,7 @@ impl ClusterTargets {
             point: Point { entry: 0, time: fetched.taken_at.unwrap_or(0) },
             is_foreign: self.is_foreign(StoredSettings::cluster_of(&fetched.ancestry)),
             ancestry: fetched.ancestry,
+            settings: fetched.settings,
         })
     }
 
@@ -164,13 +169,14 @@ impl ClusterTargets {
         let is_foreign = self.is_foreign(archive.cluster());
         let ancestry =
             ancestry(&self.locations(), archive.timeline(), point.entry, is_foreign, &self.stop);
-        let path = archive.build(point.entry, &space.folder, &mut |step| {
+        let built = archive.build_state(point.entry, &space.folder, &mut |step| {
             if let Step::Skipped(reason) = step {
                 log::warn!("{reason}; an older one is tried");
             }
         })?;
         let name = format!("the state after entry {}", point.entry);
-        Ok(FetchedSelection { path, name, point, ancestry, is_foreign })
+        let settings = SourceSettings::default().with_source(built.protected.as_ref());
+        Ok(FetchedSelection { path: built.path, name, point, ancestry, is_foreign, settings })
     }
 }
 

@@ -86,6 +86,9 @@ pub(crate) struct StoredSettings {
     pub(crate) authorities: Vec<String>,
     #[serde(skip)]
     pub(crate) secrets: StoredSecrets,
+    /// Whether the restored data is that of a protected file, which has no users.
+    #[serde(skip)]
+    pub(crate) is_protected_file: bool,
 }
 
 impl StoredSettings {
@@ -343,7 +346,8 @@ impl StoredSettings {
     /// client's options for the target and the key.
     pub(crate) fn take_outputs(&mut self, source: &Advice) -> Vec<String> {
         let mut advice = Vec::new();
-        if self.secrets == StoredSecrets::Absent && self.anonymous != AnonymousAccess::All {
+        let had_users = self.anonymous != AnonymousAccess::All && !self.is_protected_file;
+        if self.secrets == StoredSecrets::Absent && had_users {
             let text = "users were not restored, because only an encrypted target stores them. \
                         Create them again with quorlite users add";
             advice.push(text.to_owned());
@@ -423,6 +427,10 @@ impl SourceSettings {
     /// Returns the settings that a restore applies. Those that were `found` at a target are newer,
     /// unless they are only a guess from other clusters. `None` if nothing is known.
     pub(crate) fn complete(self, found: Option<StoredSettings>) -> Option<StoredSettings> {
+        if self.is_protected_file {
+            let (anonymous, found) = (self.anonymous, found.unwrap_or_default());
+            return Some(StoredSettings { anonymous, is_protected_file: true, ..found });
+        }
         if self.is_default() || found.as_ref().is_some_and(|found| !found.cluster.is_empty()) {
             return found;
         }
@@ -433,6 +441,7 @@ impl SourceSettings {
 
 impl From<&StoredSettings> for SourceSettings {
     fn from(settings: &StoredSettings) -> Self {
-        Self { anonymous: settings.anonymous, foreign_keys: settings.foreign_keys }
+        let StoredSettings { anonymous, foreign_keys, is_protected_file, .. } = *settings;
+        Self { anonymous, foreign_keys, is_protected_file }
     }
 }

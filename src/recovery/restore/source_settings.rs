@@ -15,6 +15,9 @@ use crate::common::auth::AnonymousAccess;
 pub(crate) struct SourceSettings {
     pub(crate) anonymous: AnonymousAccess,
     pub(crate) foreign_keys: bool,
+    /// Whether the data comes from `protect`, and not from a cluster.
+    #[serde(rename = "protected_file", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_protected_file: bool,
 }
 
 impl SourceSettings {
@@ -30,7 +33,7 @@ impl SourceSettings {
 
     /// A header that cannot be parsed may have required a login.
     pub(crate) fn from_header(value: Option<&str>) -> Self {
-        let unreadable = |_| Self { anonymous: AnonymousAccess::None, foreign_keys: false };
+        let unreadable = |_| Self { anonymous: AnonymousAccess::None, ..Self::default() };
         value.map_or_default(|text| serde_json::from_str(text).unwrap_or_else(unreadable))
     }
 }

@@ -11,8 +11,8 @@
 //! `\x01@CALLER_IDS#BATON#RECEIPT#RECORD#TABLES\0USER`. The baton identifies a request that
 //! continues a transaction, the receipt serves a client whose response may get lost, and the record
 //! holds the statements' outcomes (see `command::record`). For the tables, see
-//! `command::indirect_writes`. Each part is optional, and older releases ignore the parts that they
-//! do not know.
+//! `command::indirect_writes`. An entry of `protect` has only a field with its file's record. Each
+//! part is optional, and older releases ignore the parts that they do not know.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -32,6 +32,9 @@ pub(crate) const CALLER_IDS_BYTES_MAX: usize = 2048;
 
 /// Older releases mistake what follows these bytes for an unreadable summary, and ignore it.
 const TRAILER_START: [u8; 2] = [SUMMARY_SEPARATOR, b'@'];
+
+/// The first character of the field with the record of a protected file.
+pub(crate) const FILE_RECORD_PREFIX: char = 'p';
 
 /// The width of a name's hash, and of a random id. With 200,000 other commands in the log, about
 /// one search in five million meets a collision.
@@ -153,6 +156,11 @@ pub(crate) fn find_record(payload: &[u8]) -> Option<&str> {
 
 pub(crate) fn find_indirect_writes(payload: &[u8]) -> IndirectWrites {
     find_field(payload, indirect_writes::PREFIX).and_then(IndirectWrites::parse).unwrap_or_default()
+}
+
+/// The text of a protected file's record, without its prefix.
+pub(crate) fn find_file_record(payload: &[u8]) -> Option<&str> {
+    find_field(payload, FILE_RECORD_PREFIX)?.strip_prefix(FILE_RECORD_PREFIX)
 }
 
 fn find_field(payload: &[u8], prefix: char) -> Option<&str> {

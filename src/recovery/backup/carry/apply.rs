@@ -18,6 +18,7 @@ impl SourceSettings {
             anonymous: users.anonymous_access(&node.cluster_state().get()),
             // The flag `-fk` takes effect only with the first SQL.
             foreign_keys: node.has_foreign_keys() || node.wants_foreign_keys(),
+            is_protected_file: false,
         }
     }
 }

@@ -128,11 +128,12 @@ impl ProtectOptions {
     }
 
     /// The directory of the file.
-    pub(crate) fn dir(&self) -> &Path {
+    fn dir(&self) -> &Path {
         os::parent_dir(&self.file)
     }
 
-    fn restore_advice(&self) -> Advice {
+    /// The command that restores the file.
+    pub(crate) fn restore_advice(&self) -> Advice {
         let specs = TargetSpec::read(Path::new(&self.target)).unwrap_or_default();
         advice!("quorlite restore --from {} -o {} --replace", self.target, absolute(&self.file))
             .and([TargetSpec::restore_options(&specs)])
@@ -223,11 +224,6 @@ impl Protection {
         let judge = ChangeJudge::new(Arc::clone(&options), min_free, Stop::default());
         let source = Arc::new(ProtectedFile::open(&dir, judge)?);
         Ok(Self { options, plan, target, source, every, finish, lock: Some(lock) })
-    }
-
-    /// The command that restores the file.
-    pub(crate) fn restore_advice(&self) -> Advice {
-        self.options.restore_advice()
     }
 
     /// Protects the file until `finish` is set, or until its present state is at the target. Succeeds

@@ -30,14 +30,6 @@ use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
 
 impl Protection {
-    /// Whether the target has a backup. A target that is unavailable is never taken for an empty
-    /// one.
-    pub(crate) fn has_backups(&self) -> Result<bool, ProtectError> {
-        let find =
-            || self.probe().and_then(|()| self.divergence(&new_state(&Lineage::default()), None));
-        Ok(self.patiently(find)?.is_some())
-    }
-
     /// Records the first state of this run, if the file may be backed up to the target.
     pub(super) fn begin(&self) -> Result<(), ProtectError> {
         self.probe()?;

@@ -1,4 +1,5 @@
-//! Detects the very first start of a node with `-auto-restore`.
+//! Detects the very first start of a node with `-auto-restore`, or of
+//! `protect --restore-if-missing`, whose target counts as that of `-auto-backup` too.
 //!
 //! At that start there is nothing to restore yet, so the node should start empty. It does so only
 //! if every target is known to be new. A bucket is new if `-auto-backup` names it too, and it
@@ -31,7 +32,7 @@ pub(crate) struct MissingDirectory {
 
 /// Whether `targets` is not empty, and all of them are known to be new. `backup` is the
 /// configuration of `-auto-backup`.
-pub(super) fn is_first_start(
+pub(crate) fn is_first_start(
     targets: &[TargetLocation],
     backup: Option<&Path>,
     stop: &Stop,

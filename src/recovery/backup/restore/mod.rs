@@ -34,7 +34,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use self::config::RestoreGoal;
-use self::first_start::{MissingDirectory, is_first_start};
+use self::first_start::MissingDirectory;
+pub(crate) use self::first_start::is_first_start;
 use self::settings::SettingsSource;
 use crate::common::os::fs;
 use crate::common::stats::{self, Stat};
@@ -384,6 +385,7 @@ impl Restore {
         };
         let built = archive.rebuild_with_fallbacks(point, &scratch, on_step, warn)?;
         settings.recorded.foreign_keys = built.has_foreign_keys;
+        settings.recorded = settings.recorded.with_source(built.protected.as_ref());
         Ok((built.path, origin))
     }
 

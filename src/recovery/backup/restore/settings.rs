@@ -24,9 +24,9 @@ use crate::replication::storage::{copies, durable};
 const FILE: &str = "settings";
 
 /// The reason why a node stops instead of loading the backup.
-pub(super) const NEEDS_LOGIN: &str = "the backup's cluster required a login, or its settings \
-    cannot be read, and this node would serve the data without one. Start the node with -auth \
-    FILE, or first run `quorlited init DIR`. To serve the data to everybody, add \
+pub(super) const NEEDS_LOGIN: &str = "the backup is that of a protected file, its cluster required a \
+    login, or its settings cannot be read, and this node would serve the data without a login. Start \
+    the node with -auth FILE, or first run `quorlited init DIR`. To serve the data to everybody, add \
     \"allow_anonymous\": true to the file of -auto-restore, or allow_anonymous=true to its URL";
 
 /// Placeholder options for the client commands that messages suggest.

@@ -180,6 +180,10 @@ impl BackupRecord {
         DataVersion::from_tag(&self.tag, &self.lineage).unwrap_or_else(applied)
     }
 
+    pub(crate) fn is_protected_file(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.start.is_protected_file())
+    }
+
     /// Returns the backup's timeline and its record for that timeline's index, if an archive
     /// continues the backup.
     pub(crate) fn base(&self) -> Option<(String, BaseBackup)> {

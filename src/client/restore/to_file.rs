@@ -1,0 +1,92 @@
+//! Restores a state to a local file, for `restore -o` and for `protect --restore-if-missing`.
+//!
+//! The result is either a copy or a file *in place*, which is meant for an application. It is in
+//! place with `--replace`, for `protect`, and if a protected file returns to its recorded path.
+
+use std::io::Write as _;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::destination::RestoreDestination;
+use super::replace_file::{FileReplacement, OnExisting};
+use super::{RestoreCommand, access, output_sidecar, stored_settings};
+use crate::client::failure::Failure;
+use crate::client::input::sidecar;
+use crate::client::point_in_time::{OutputFile, PointInTimeOptions};
+use crate::client::session::Session;
+use crate::client::terminal::warn;
+use crate::common::os::{self, fs::File};
+
+impl RestoreCommand {
+    /// Restores the newest state at `target` in the place of a lost file.
+    pub(in crate::client) fn restore_missing(
+        target: &Path,
+        file: &Path,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let command = Self { past: PointInTimeOptions::newest_at(target), ..Self::default() };
+        command.restore_to_file(file, Some(OnExisting::Refuse), session)
+    }
+
+    /// Fetches the file, gives it its name, writes its sidecar, and reports success. `in_place` is
+    /// `None` for a plain `-o`.
+    pub(super) fn restore_to_file(
+        &self,
+        name: &Path,
+        in_place: Option<OnExisting>,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let prepare = |on_existing| FileReplacement::prepare(name, on_existing);
+        let mut replacement = in_place.map(prepare).transpose()?;
+        let new_path = replacement.as_ref().map_or(name, |file| &file.new_path).to_owned();
+        let output = OutputFile::new(&new_path)?;
+        let fetched = self.fetch(Some(&output), session)?;
+        let mut settings = fetched.settings;
+        if fetched.is_from_target {
+            let backup = (&fetched.ancestry, settings);
+            settings = stored_settings::for_sidecar(&self.past.origin, backup, session)?;
+        }
+        let failed = |error| Failure::unwritable(name, &error);
+        if let Some(protected) = &fetched.protected {
+            protected.write_header(&fetched.path).map_err(failed)?;
+            if replacement.is_none() {
+                let path = RestoreDestination::resolve(name)?.path;
+                if protected.place.as_ref().is_some_and(|place| place.is_at(&path)) {
+                    replacement = Some(prepare(OnExisting::Refuse)?);
+                } else {
+                    let copy = File::open(&fetched.path).map_err(failed)?;
+                    access::make_private(&copy, os::parent_dir(&path)).map_err(failed)?;
+                }
+            }
+        }
+        let mut report = fetched.json();
+        if let Some(replacement) = &replacement {
+            OutputFile::new(&replacement.new_path)?.publish(&fetched.path)?;
+            if let Some(kept) = replacement.finish(fetched.protected.as_ref())? {
+                let terminal = session.terminal;
+                terminal.remark(format_args!("the previous file is kept as {}", kept.display()));
+                report["previous_file"] = json!(kept.to_string_lossy());
+            }
+        } else {
+            output.publish(&fetched.path)?;
+        }
+        let file = replacement.as_ref().map_or(name, |file| &file.path);
+        let time = fetched.time.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
+        let facts = sidecar::BackupFacts {
+            taken_at: time.map(sidecar::format_time),
+            origin: fetched.ancestry,
+            settings,
+            ..sidecar::BackupFacts::default()
+        };
+        if let Err(error) = output_sidecar::write(file, facts, replacement.is_some()) {
+            warn(format_args!("cannot write the sidecar {}.json: {error}", file.display()));
+        }
+        if self.common.json {
+            report["file"] = json!(name.to_string_lossy());
+            writeln!(session.output, "{report}")?;
+        }
+        session.terminal.remark(format_args!("{}: written and verified", name.display()));
+        Ok(())
+    }
+}
