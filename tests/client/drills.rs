@@ -112,7 +112,7 @@ fn an_option_that_would_be_ignored_is_refused() {
         ("tables -p 1", "--port is given twice"),
         ("--identity a verify --identity b a.db", "before and after the command"),
         ("restore --offline --yes a.db", "--dry-run"),
-        ("restore --at latest -o b.db --no-verify", "--no-verify"),
+        ("restore --at latest -o b.db --no-verify --reindex", "--no-verify"),
         ("restore --newest-copy --reindex", "--reindex"),
         ("query --in a.db --from x 1", "--from"),
         ("query --from x --level none 1", "--level"),

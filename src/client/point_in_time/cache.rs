@@ -12,11 +12,14 @@ use super::files::temp_dir_in;
 use super::state::StateInArchive;
 use crate::client::failure::Failure;
 use crate::client::input::inspect;
+use crate::client::input::local::OnBrokenIndex;
 use crate::client::signals::interrupt::TempPath;
 use crate::client::temporary::private_dir;
 use crate::client::temporary::temp_files::cache_dir;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
+use crate::engine::check::load::{self, LoadError};
+use crate::recovery::restore::RestorePurpose;
 
 /// The number of states that stay in the cache. A diff needs two.
 const CACHED_MAX: usize = 2;
@@ -31,7 +34,7 @@ impl StateInArchive {
     /// from an encrypted archive is not cached, because it would stay on disk unencrypted.
     pub(in crate::client) fn cached(&self) -> Result<(PathBuf, StateGuard), Failure> {
         let Some(dir) = cache_dir("states").filter(|_| private_dir::entered().is_none()) else {
-            let (file, temp_dir) = self.build(&inspect::temp_file_dir())?;
+            let (file, temp_dir) = self.build_for_queries(&inspect::temp_file_dir())?;
             return Ok((file, StateGuard { _directory: temp_dir }));
         };
         let file = dir.join(format!("{}-{}.db", self.archive.timeline(), self.point.entry));
@@ -44,11 +47,29 @@ impl StateInArchive {
             return Ok((link, StateGuard { _directory: temp_dir }));
         }
         evict(&dir, CACHED_MAX - 1);
-        let (built, temp_dir) = self.build(&dir)?;
+        let (built, temp_dir) = self.build_for_queries(&dir)?;
         // This fails if another command has cached the same state first.
         fs::hard_link(&built, &file).ok();
         evict(&dir, CACHED_MAX);
         Ok((built, StateGuard { _directory: temp_dir }))
+    }
+
+    /// Builds the state in a temporary directory inside `dir`, with indexes that our SQLite can use.
+    fn build_for_queries(&self, dir: &Path) -> Result<(PathBuf, TempPath), Failure> {
+        let (file, temp_dir, protected) =
+            self.build(dir, RestorePurpose::File, OnBrokenIndex::Refuse)?;
+        if protected.is_some() {
+            let _waiting = self.terminal.spinner("building the indexes");
+            load::adapt_indexes(&file, || true).map_err(|error| match error {
+                LoadError::Damaged(reason) => Failure::usage(format!(
+                    "this state is intact, but cannot be queried without its application's \
+                     collations, functions or version of SQLite ({reason}). Write it to a file \
+                     with restore and -o, and query that with the application"
+                )),
+                error => inspect::load_failure(&self.point.to_string(), error),
+            })?;
+        }
+        Ok((file, temp_dir))
     }
 }
 

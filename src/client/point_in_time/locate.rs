@@ -24,7 +24,7 @@ use crate::client::input::local::{LocalDatabase, OnBrokenIndex};
 use crate::client::point_in_time::live_cluster;
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
-use crate::recovery::restore::{ArchiveAnswer, Moment, Point, RestoredFile};
+use crate::recovery::restore::{ArchiveAnswer, Moment, Point, RestorePurpose, RestoredFile};
 
 /// A historical state that has been located, by its source.
 pub(in crate::client) enum FoundState {
@@ -133,14 +133,15 @@ impl FoundState {
     pub(in crate::client) fn build(
         self,
         dir: &Path,
+        purpose: RestorePurpose,
         on_broken_index: OnBrokenIndex,
         session: &mut Session,
     ) -> Result<(PathBuf, TempPath, Option<RestoredFile>), Failure> {
         match self {
             Self::Node(state) => state
-                .build(dir, on_broken_index, session)
+                .build(dir, purpose, on_broken_index, session)
                 .map(|(file, temp_dir)| (file, temp_dir, None)),
-            Self::Archive(state) => state.on_broken_index(on_broken_index).build_with_record(dir),
+            Self::Archive(state) => state.build(dir, purpose, on_broken_index),
         }
     }
 }

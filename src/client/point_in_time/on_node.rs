@@ -17,7 +17,9 @@ use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::common::os::fs;
 use crate::engine::files::lineage::{self, Lineage};
-use crate::recovery::restore::{MOMENT_HEADER, Moment, Point, SourceSettings, local_time};
+use crate::recovery::restore::{
+    MOMENT_HEADER, Moment, Point, RestorePurpose, SourceSettings, local_time,
+};
 
 /// An example of a timestamp in a node's messages. Only its length is used.
 const TIME_SAMPLE: &str = "2026-12-18 10:42:00.000+01:00";
@@ -95,13 +97,18 @@ impl NodeState {
     pub(super) fn build(
         &self,
         dir: &Path,
+        purpose: RestorePurpose,
         on_broken_index: OnBrokenIndex,
         session: &mut Session,
     ) -> Result<(PathBuf, TempPath), Failure> {
         let (path, temp_dir) = temp_dir_in(dir)?;
         let (copy, file) = (self.download(&path, session)?, path.join("state.db"));
         let inspect::VerifiedFile { contents, temp_files: _reindexed, .. } =
-            local::check_reindexed(&copy.name, &copy.path, on_broken_index, session.terminal)?;
+            if purpose == RestorePurpose::Unverified {
+                inspect::check_header(&copy.name, &copy.path, session.terminal)?
+            } else {
+                local::check_reindexed(&copy.name, &copy.path, on_broken_index, session.terminal)?
+            };
         // Fall back to copying, because a reindexed database may be on another disk.
         fs::rename(&contents, &file)
             .or_else(|_| fs::copy(&contents, &file).map(drop))

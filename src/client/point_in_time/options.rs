@@ -22,7 +22,7 @@ use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{
-    self, ArchiveError, BackupCandidates, FetchedBackup, Moment, PinName,
+    self, ArchiveError, BackupCandidates, FetchedBackup, Moment, PinName, RestorePurpose,
 };
 use crate::replication::storage::copies;
 
@@ -67,6 +67,7 @@ impl PointInTimeOptions {
         &self,
         pin: Option<&PinName>,
         may_fall_back: bool,
+        purpose: RestorePurpose,
         output: Option<&OutputFile<'_>>,
         session: &mut Session,
     ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
@@ -77,9 +78,10 @@ impl PointInTimeOptions {
         show_logged_warnings();
         let stop = Stop::default();
         let (kind, fetched) = if let Some(pin) = pin {
-            ("pinned", restore::fetch_pin(&locations, pin, &file, &stop))
+            ("pinned", restore::fetch_pin(&locations, pin, &file, purpose, &stop))
         } else {
             let mut candidates = BackupCandidates::from_locations(&locations, options, &stop)?;
+            candidates.purpose = purpose;
             let newest = if may_fall_back {
                 candidates.fetch(&file)
             } else {

@@ -16,7 +16,7 @@ use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal::{Terminal, warn};
 use crate::common::os::fs;
-use crate::recovery::restore::{Archive, ArchiveError, Point, RestoredFile, Step};
+use crate::recovery::restore::{Archive, ArchiveError, Point, RestorePurpose, RestoredFile, Step};
 use crate::replication::storage::copies;
 
 /// A historical state of the database that has been located in an archive.
@@ -62,23 +62,16 @@ impl StateInArchive {
         Err(Failure::new(reason.status, text))
     }
 
-    /// Sets what happens if the state has a corrupt index. By default the state is refused.
-    pub(in crate::client) fn on_broken_index(mut self, broken: OnBrokenIndex) -> Self {
-        self.archive.reindexes = broken == OnBrokenIndex::Reindex;
-        self
-    }
-
-    /// Builds the database in a temporary directory inside `dir`. Returns the file and that
-    /// temporary directory.
-    pub(in crate::client) fn build(&self, dir: &Path) -> Result<(PathBuf, TempPath), Failure> {
-        self.build_with_record(dir).map(|(file, temp_dir, _)| (file, temp_dir))
-    }
-
-    /// Like [`Self::build`], and also returns the record of a protected file.
-    pub(super) fn build_with_record(
+    /// Builds the database in a temporary directory inside `dir`. Returns the file, that temporary
+    /// directory, and the record of a protected file.
+    pub(super) fn build(
         &self,
         dir: &Path,
+        purpose: RestorePurpose,
+        on_broken_index: OnBrokenIndex,
     ) -> Result<(PathBuf, TempPath, Option<RestoredFile>), Failure> {
+        let mut archive = self.archive.clone().with_purpose(purpose);
+        archive.reindexes = on_broken_index == OnBrokenIndex::Reindex;
         let (path, temp_dir) = temp_dir_in(dir)?;
         let failed = |error| Failure::local(format!("cannot write in {}", dir.display()), &error);
         let (waiting, last) = (self.terminal.spinner("fetching the backup"), self.point.entry);
@@ -86,7 +79,7 @@ impl StateInArchive {
             Step::Skipped(reason) => warn(format_args!("{reason}; an older one is tried")),
             Step::Reached(at) => waiting.set_message(format!("at {at}, {} to go", last - at.entry)),
         };
-        let built = self.archive.rebuild_with_fallbacks(self.point, &path, on_progress, &mut warn);
+        let built = archive.rebuild_with_fallbacks(self.point, &path, on_progress, &mut warn);
         let built = built.map_err(|error| match error {
             ArchiveError::Local(reason) => ArchiveError::Local(format!(
                 "cannot build the state in {}: {reason}. Nothing was changed. Free some space \

@@ -115,7 +115,7 @@ pub(super) struct RestoreCommand {
     /// Write the restored database to this file, which must be new unless --replace is given, and
     /// leave the cluster unchanged
     #[arg(short, long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta", "no_verify"])]
+    #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
     output: Option<PathBuf>,
     /// Describe the file and how it differs from the live database; change nothing
     #[arg(long, conflicts_with_all = ["no_verify", "yes"])]
@@ -163,7 +163,7 @@ pub(super) struct RestoreCommand {
 /// Options shared by restore and boot.
 #[derive(Debug, Default, clap::Args)]
 struct UploadOptions {
-    /// Skip the local check; the server still checks the file
+    /// Skip the local check, so that -o also writes a damaged state; a server still checks the file
     #[arg(long)]
     no_verify: bool,
     /// Do not ask for confirmation

@@ -25,7 +25,6 @@ pub(super) fn write(file: &Path, facts: BackupFacts, is_in_place: bool) -> io::R
         sequence: Some(0),
         bytes: Some(metadata.len()),
         sha256: Some(digest(&mut File::open(file)?, &Stop::default())?),
-        is_verified: true,
         inode: Some(metadata.ino()),
         placed_at: is_in_place.then(|| sidecar::modified_at(&metadata)),
         ..facts

@@ -15,7 +15,7 @@ use crate::client::point_in_time::{FoundState, OutputFile};
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::engine::files::lineage::Lineage;
-use crate::recovery::restore::{Point, RestoredFile, SourceSettings};
+use crate::recovery::restore::{Point, RestorePurpose, RestoredFile, SourceSettings};
 
 /// A temporary file that was fetched from a backup target or from the cluster.
 pub(super) struct FetchedFile {
@@ -69,13 +69,26 @@ impl RestoreCommand {
         fetched.map_err(|failure| self.past.with_listing_hint(failure))
     }
 
+    fn purpose(&self, output: Option<&OutputFile<'_>>) -> RestorePurpose {
+        match output {
+            None => RestorePurpose::Cluster,
+            Some(_) if self.common.no_verify => RestorePurpose::Unverified,
+            Some(_) => RestorePurpose::File,
+        }
+    }
+
     fn fetch_backup(
         &self,
         output: Option<&OutputFile<'_>>,
         session: &mut Session,
     ) -> Result<FetchedFile, Failure> {
-        let (path, backup, temp_dir) =
-            self.past.full_backup(self.pin.as_ref(), self.newest_copy, output, session)?;
+        let (path, backup, temp_dir) = self.past.full_backup(
+            self.pin.as_ref(),
+            self.newest_copy,
+            self.purpose(output),
+            output,
+            session,
+        )?;
         Ok(FetchedFile {
             path,
             name: backup.location,
@@ -108,7 +121,8 @@ impl RestoreCommand {
             FoundState::Archive(_) => (true, SourceSettings::default()),
         };
         let dir = output.map_or_else(inspect::temp_file_dir, OutputFile::build_dir);
-        let (path, temp_dir, protected) = state.build(&dir, self.on_broken_index(), session)?;
+        let (path, temp_dir, protected) =
+            state.build(&dir, self.purpose(output), self.on_broken_index(), session)?;
         Ok(FetchedFile {
             path,
             name: format!("the state after entry {}", point.entry),

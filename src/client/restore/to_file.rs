@@ -75,6 +75,7 @@ impl RestoreCommand {
         let time = fetched.time.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
         let facts = sidecar::BackupFacts {
             taken_at: time.map(sidecar::format_time),
+            is_verified: !self.common.no_verify,
             origin: fetched.ancestry,
             settings,
             ..sidecar::BackupFacts::default()
@@ -86,7 +87,12 @@ impl RestoreCommand {
             report["file"] = json!(name.to_string_lossy());
             writeln!(session.output, "{report}")?;
         }
-        session.terminal.remark(format_args!("{}: written and verified", name.display()));
+        let outcome = if self.common.no_verify {
+            "written, but not verified"
+        } else {
+            "written and verified"
+        };
+        session.terminal.remark(format_args!("{}: {outcome}", name.display()));
         Ok(())
     }
 }

@@ -21,9 +21,9 @@ use serde_json::{Value, json};
 use super::backups::{for_each_target, print_unless_quiet};
 use super::verify_all::FleetCheck;
 use crate::client::command_line::values::read_duration;
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
-use crate::client::input::inspect;
+use crate::client::input::inspect::{self, VerifiedFile};
 use crate::client::input::sidecar::{self, Sidecar, format_time};
 use crate::client::point_in_time;
 use crate::client::point_in_time::ArchiveOptions;
@@ -35,6 +35,7 @@ use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::common::{duration, os};
+use crate::engine::check::load;
 use crate::engine::check::upload::Kind;
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{
@@ -45,7 +46,8 @@ use crate::recovery::restore::{
 /// Help text below the options.
 const DETAILS: &str = "\
 A FILE must match the checksum in FILE.json, if there is one. Then every page and index of a
-database is checked, or every statement of a dump is run in a temporary database.
+database is checked, or every statement of a dump is run in a temporary database. Of a protected
+file only the structure is checked, because its collations and functions are the application's.
 
 An idle cluster or protected file leaves a sign of life at its target every 15 minutes, so
 --max-age fails only for one that has stopped or cannot reach its target.
@@ -150,8 +152,7 @@ impl VerifyCommand {
         }
         let input = CheckedInput::from_argument(file, session)?.spooled()?;
         let (name, path) = (&input.name, input.path().unwrap_or(file));
-        let temp_dir = inspect::temp_file_dir();
-        let verified = inspect::examine(name, path, &temp_dir, session.terminal)?.loadable()?;
+        let (kind, tables) = check_contents(name, path, input.sidecar.as_ref(), session.terminal)?;
         let taken_at = input.sidecar.as_ref().and_then(|sidecar| sidecar.facts.taken_at.as_deref());
         let time = taken_at.and_then(|time| time.parse().ok()).map(Timestamp::as_millisecond);
         let advice = match time {
@@ -159,9 +160,7 @@ impl VerifyCommand {
             None => "Only its sidecar records that time. For scheduled backups, use --from",
         };
         self.check_age(name, time, advice)?;
-        let mut tables = verified.elements()?;
-        tables.retain(|element| element.kind == "table");
-        let (count, rows) = (tables.len(), tables.iter().filter_map(|t| t.rows).sum::<u64>());
+        let (count, rows) = (tables.len(), tables.iter().sum::<u64>());
         let checksum = match &input.sidecar {
             Some(sidecar) if sidecar.has_checksum() => "it matches its sidecar",
             Some(_) => "it has been written to since its restore, so it has no checksum",
@@ -170,7 +169,7 @@ impl VerifyCommand {
         Ok(Passed {
             text: format!("{name} is valid: tables {count}, rows {rows}; {checksum}"),
             fields: json!({
-                "kind": if verified.kind == Kind::Database { "database" } else { "sql" },
+                "kind": if kind == Kind::Database { "database" } else { "sql" },
                 "has_sidecar": input.sidecar.as_ref().is_some_and(Sidecar::has_checksum),
                 "taken_at": taken_at,
                 "tables": count,
@@ -286,6 +285,37 @@ impl LastSeen {
             duration::print_days(age_max)
         ))
     }
+}
+
+/// Checks a file as its sidecar requires. Returns its kind, and the number of rows in each table.
+fn check_contents(
+    name: &str,
+    path: &Path,
+    sidecar: Option<&Sidecar>,
+    terminal: Terminal,
+) -> Result<(Kind, Vec<u64>), Failure> {
+    let check_structure = || {
+        let file = inspect::check_header(name, path, terminal)?;
+        let _waiting = terminal.spinner("checking");
+        let rows = load::check_structure(&file.contents, || true);
+        Ok((
+            file.kind,
+            rows.map_err(|error| inspect::load_failure(name, error))?.into_values().collect(),
+        ))
+    };
+    if sidecar.is_some_and(|sidecar| sidecar.facts.settings.is_protected_file) {
+        return check_structure();
+    }
+    let verified = inspect::examine(name, path, &inspect::temp_file_dir(), terminal);
+    let verified = verified.and_then(VerifiedFile::loadable).map_err(|mut failure| {
+        if sidecar.is_none() && failure.status == Status::BadFile && check_structure().is_ok() {
+            failure.text += ". Its structure is intact, so the file may be healthy for an \
+                application with its own collations or functions, although a cluster cannot load it";
+        }
+        failure
+    })?;
+    let tables = verified.elements()?.into_iter().filter(|element| element.kind == "table");
+    Ok((verified.kind, tables.map(|table| table.rows.unwrap_or(0)).collect()))
 }
 
 /// Verifies the newest state and the pinned backups of a target, and also returns their number.

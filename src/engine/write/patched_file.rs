@@ -8,12 +8,15 @@ use std::io;
 
 use super::changes::{COUNTERS, ChainChecksum, ChangeDecoder, peek_page_bytes, without_counters};
 use super::drafting::{PagesTask, Written};
-use crate::engine::export::start::Start;
+use crate::common::util::stop::Stop;
+use crate::engine::export::start::{PagesDigest, Start};
 use crate::engine::files::header::{
     DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES,
 };
 use crate::engine::files::mark::AppliedState;
 use crate::replication::storage::checked_file::CheckedFile;
+
+const DIGEST_CHUNK_BYTES: usize = 256 << 10;
 
 pub(crate) struct PatchedFile {
     file: CheckedFile,
@@ -86,6 +89,20 @@ impl PatchedFile {
     /// it.
     pub(crate) fn finish(self) -> io::Result<CheckedFile> {
         self.file.write_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map(|()| self.file)
+    }
+
+    /// Computes the digest of the pages, as `export::start::digest` does for a live database.
+    pub(crate) fn digest(&self, stop: &Stop) -> io::Result<String> {
+        let (mut digest, mut chunk) = (PagesDigest::default(), vec![0; DIGEST_CHUNK_BYTES]);
+        for at in (0..self.bytes).step_by(DIGEST_CHUNK_BYTES) {
+            stop.check()?;
+            let count = self.file.read_at(&mut chunk, at)?;
+            if at == 0 {
+                without_counters(1, &mut chunk);
+            }
+            digest.update(&chunk[..count]);
+        }
+        Ok(digest.finish())
     }
 
     /// Verifies the file's checksums, and releases the file so that SQLite can open it.

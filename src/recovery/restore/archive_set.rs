@@ -393,8 +393,12 @@ impl Archive {
             }
             warn(format!("{failure}; {} is tried instead", fallback.target_name()));
             clear_dir(temp_dir)?;
-            let fallback =
-                Self { reserve: self.reserve, reindexes: self.reindexes, ..fallback.clone() };
+            let fallback = Self {
+                reserve: self.reserve,
+                reindexes: self.reindexes,
+                purpose: self.purpose,
+                ..fallback.clone()
+            };
             built = fallback.build_state(point.entry, temp_dir, on_step);
         }
         built

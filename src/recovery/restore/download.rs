@@ -9,13 +9,15 @@ use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::checksum::RecordedChecksum;
+use super::protected_file::RestoredFile;
+use super::purpose::RestorePurpose;
 use super::store::ArchiveError;
 use crate::common::encrypt::{DecryptionError, Identities};
 use crate::common::os::fs::File;
 use crate::common::stats::Stat;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
-use crate::engine::check::load::{self, LoadError};
+use crate::engine::check::load::LoadError;
 use crate::engine::check::upload::{Kind, Room, Upload};
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::backends::hashing::MeteredReader;
@@ -101,15 +103,15 @@ pub(super) fn download_checked(
     path: &Path,
     recorded: Option<RecordedChecksum>,
     identities: &Identities,
+    (purpose, protected): (RestorePurpose, Option<&RestoredFile>),
     stop: &Stop,
 ) -> Result<u64, UnusableBackup> {
     let file = download(stream, path, recorded, identities, stop)?;
-    file.release();
-    file.verify().map_err(|error| UnusableBackup {
-        reason: error.to_string(),
-        cause: UnusableCause::LocalDisk,
+    let check = purpose.prepare_check(&file, protected);
+    let check = check.and_then(|check| file.verify().map(|()| check)).map_err(|error| {
+        UnusableBackup { reason: error.to_string(), cause: UnusableCause::LocalDisk }
     })?;
-    for warning in load::check(path, stop.should_continue())? {
+    for warning in check.run(path, stop)?.loadable()? {
         log::warn!("the database to restore is intact, but: {warning}");
     }
     Ok(file.length())

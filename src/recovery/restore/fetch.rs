@@ -21,6 +21,7 @@ use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::presence::{UnreadTarget, check_access};
 use super::protected_file::RestoredFile;
+use super::purpose::RestorePurpose;
 use super::source_settings::SourceSettings;
 use super::store::ArchiveError;
 use crate::common::util::stop::Stop;
@@ -41,6 +42,8 @@ pub struct BackupCandidates {
     chosen: Option<StoredState>,
     /// What the chosen backup descends from.
     ancestry: Lineage,
+    /// Decides how a backup is checked.
+    pub(crate) purpose: RestorePurpose,
 }
 
 /// A backup that has passed its checks.
@@ -60,7 +63,15 @@ impl BackupCandidates {
     /// Prepares to try the backups of `listings`, which are read only when needed.
     pub fn new(listings: Vec<BackupListing>, options: TimelineOptions, stop: &Stop) -> Self {
         let (stop, ancestry) = (stop.clone(), Lineage::default());
-        Self { listings, options, stop, contents: None, chosen: None, ancestry }
+        Self {
+            listings,
+            options,
+            stop,
+            contents: None,
+            chosen: None,
+            ancestry,
+            purpose: RestorePurpose::default(),
+        }
     }
 
     /// Opens the targets of a configuration file for `-auto-backup`. Fails only if none can be
@@ -276,7 +287,8 @@ impl BackupCandidates {
             self.protected_start().map(|start| RestoredFile::in_backup(start, &identities));
         let settings = checksum.as_ref().map_or_default(|recorded| recorded.settings);
         let settings = settings.with_source(protected.as_ref());
-        let bytes = download_checked(stream, path, checksum, &identities, &self.stop)
+        let check = (self.purpose, protected.as_ref());
+        let bytes = download_checked(stream, path, checksum, &identities, check, &self.stop)
             .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })?;
         let taken_at =
             self.chosen.as_ref().map(|chosen| chosen.backup.taken_at).filter(|time| *time > 0);

@@ -16,6 +16,7 @@ use super::error::FetchError;
 use super::index::{BaseBackup, is_run_of};
 use super::location::TargetLocation;
 use super::moment::Moment;
+use super::purpose::RestorePurpose;
 use super::reader::{Archive, LogCursor};
 use super::rebuild::Step;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveStore};
@@ -100,6 +101,7 @@ impl FollowedTarget {
                     FetchError::BackupIsLater(text) => ArchiveError::Target(text),
                     error => error.into(),
                 })?;
+                let archive = archive.with_purpose(RestorePurpose::File);
                 FollowedLog { version: archive.end(0).data_version, archive, end: None }
             }
         };

@@ -64,6 +64,7 @@
 //! | `reader`, `rebuild` | finding entries; building the database as of an entry |
 //! | `replaying` | applying entries to a downloaded backup |
 //! | `protected_file` | the header, owner and mode of a protected file's state |
+//! | `purpose` | which check a restored state must pass |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 //! | `history`, `verify` | the commands of these names |
 //! | `history_answers` | the responses of the routes that list writes |
@@ -110,6 +111,7 @@ mod pins;
 mod planner;
 mod presence;
 mod protected_file;
+mod purpose;
 mod reader;
 mod rebuild;
 mod replaying;
@@ -159,6 +161,7 @@ pub(crate) use pins::{PinFiles, PinRecord, fetch_pin, pins_at, verify_pins};
 pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub(crate) use presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
 pub(crate) use protected_file::{CHANGE_COMMENT, RestoredFile};
+pub(crate) use purpose::RestorePurpose;
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use selection::{ClusterTargets, Selection};

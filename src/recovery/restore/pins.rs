@@ -28,6 +28,7 @@ use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::pin_name::PinName;
 use super::protected_file::RestoredFile;
+use super::purpose::RestorePurpose;
 use super::source_settings::SourceSettings;
 use super::store::ArchiveError;
 use crate::common::os::fs;
@@ -184,6 +185,7 @@ pub(crate) fn fetch_pin(
     locations: &[TargetLocation],
     pin: &PinName,
     path: &Path,
+    purpose: RestorePurpose,
     stop: &Stop,
 ) -> Result<FetchedBackup, ArchiveError> {
     let (mut candidates, mut failures) = (Vec::new(), Vec::new());
@@ -210,7 +212,7 @@ pub(crate) fn fetch_pin(
     }
     let mut fetched = None;
     for (listing, record) in candidates {
-        match fetch_from(&listing, pin, record, path, stop) {
+        match fetch_from(&listing, pin, record, path, purpose, stop) {
             Ok(backup) => {
                 fetched = Some(backup);
                 break;
@@ -237,7 +239,14 @@ pub(crate) fn verify_pins(
     let listing = BackupListing::for_location(location, &stop)?;
     let pins = list(&*listing.backend);
     for pin in pins.iter().map(|listed| PinName(listed.name.clone())) {
-        fetch_from(&listing, &pin, pin.read_record(&*listing.backend)?, &path, &stop)?;
+        fetch_from(
+            &listing,
+            &pin,
+            pin.read_record(&*listing.backend)?,
+            &path,
+            RestorePurpose::File,
+            &stop,
+        )?;
         fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     }
     Ok(pins.len())
@@ -248,6 +257,7 @@ fn fetch_from(
     pin: &PinName,
     record: Option<PinRecord>,
     path: &Path,
+    purpose: RestorePurpose,
     stop: &Stop,
 ) -> Result<FetchedBackup, ArchiveError> {
     let backend = &*listing.backend;
@@ -265,7 +275,7 @@ fn fetch_from(
     let stream = optional(backend.get(&file))?;
     let stream = stream.ok_or_else(|| ArchiveError::Damaged(format!("{location} is missing")))?;
     let staged = durable::temporary_path(path);
-    let bytes = download_checked(stream, &staged, checksum, &identities, stop)
+    let bytes = download_checked(stream, &staged, checksum, &identities, (purpose, None), stop)
         .map_err(|unusable| unusable.at(&location))?;
     let taken_at = backup.as_ref().map(|backup| backup.taken_at);
     durable::rename(&staged, path).map_err(|error| ArchiveError::Local(error.to_string()))?;

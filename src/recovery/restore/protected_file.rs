@@ -17,10 +17,14 @@ use crate::engine::export::stored_record::{FilePlace, HeaderFields, StoredRecord
 use crate::engine::files::header::{HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
 use crate::replication::command::Command;
 use crate::replication::command::sender::find_file_record;
+use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::durable;
 
 /// The start of the only request in an entry of `protect`.
 pub(crate) const CHANGE_COMMENT: &str = "-- changed: ";
+
+/// The offset of the last field of the header.
+const SQLITE_VERSION_AT: usize = 96;
 
 /// A state of a protected file.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +65,13 @@ impl RestoredFile {
 
     pub(crate) fn has_header(&self) -> bool {
         self.header.is_some()
+    }
+
+    /// Writes the version of the application's SQLite into the restored pages, for their check.
+    pub(super) fn write_sqlite_version(&self, file: &CheckedFile) -> io::Result<()> {
+        let (Some(fields), mut header) = (self.header, [0; HEADER_BYTES]) else { return Ok(()) };
+        fields.write_to(&mut header);
+        file.write_at(&header[SQLITE_VERSION_AT..], SQLITE_VERSION_AT as u64)
     }
 
     /// Gives the restored database at `path` its original header. Its application may keep a

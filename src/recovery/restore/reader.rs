@@ -17,6 +17,7 @@ use super::downloads::Downloads;
 use super::index::{ArchiveIndex, BaseBackup};
 use super::log_file::time_of;
 use super::moment::{Moment, Point, local_time};
+use super::purpose::RestorePurpose;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, OrDamage};
 use super::takeover::SuccessorTimeline;
 use super::timelines::KnownTimelines;
@@ -41,6 +42,8 @@ pub struct Archive {
     pub(super) reserve: Option<u64>,
     /// Whether a rebuild recreates broken SQLite indexes, instead of failing.
     pub(crate) reindexes: bool,
+    /// Decides how a rebuilt state is checked.
+    pub(crate) purpose: RestorePurpose,
     /// Whether the archive was chosen among several targets.
     pub(super) has_other_targets: bool,
     /// Whether a restore from this archive declares all other timelines abandoned.
@@ -67,6 +70,7 @@ impl Archive {
             stop,
             reserve,
             reindexes: false,
+            purpose: RestorePurpose::default(),
             has_other_targets: false,
             abandons_others: false,
             is_complete: false,

@@ -1,7 +1,7 @@
 //! The last step of a point-in-time restore: builds the database as of one log entry.
 //!
 //! It downloads the newest intact backup up to that entry, applies the archived Raft log to it, and
-//! checks the result with SQLite. A damaged backup is skipped in favour of an older one, with a
+//! checks the result (see `purpose`). A damaged backup is skipped in favour of an older one, with a
 //! longer replay. The same code verifies an archive, by checking that one backup plus the log
 //! reproduces the next backup.
 //!
@@ -18,14 +18,14 @@ use super::index::BaseBackup;
 use super::log_file::{FileDefect, is_load};
 use super::moment::{Moment, Point};
 use super::protected_file::RestoredFile;
+use super::purpose::RestorePurpose;
 use super::reader::Archive;
 use super::replaying::ReplayedBackup;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveLookup};
 use crate::common::encrypt::DecryptionError;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
-use crate::engine::check::load::{self, LoadError};
-use crate::engine::export::{snapshot, start};
+use crate::engine::check::load::{self, IntegrityReport, LoadError};
 use crate::node::{Unapplied, body_of};
 use crate::recovery::backends::hashing::MeteredReader;
 use crate::replication::storage::checked_file::CheckedFile;
@@ -57,6 +57,12 @@ impl Archive {
     #[must_use]
     pub fn leaving(self, bytes: u64) -> Self {
         Self { reserve: Some(bytes), ..self }
+    }
+
+    /// Sets what the rebuilt states are for. By default they must suit a cluster.
+    #[must_use]
+    pub(crate) fn with_purpose(self, purpose: RestorePurpose) -> Self {
+        Self { purpose, ..self }
     }
 
     /// Builds, checks and syncs the database as of `entry` in the empty directory `temp_dir`, and
@@ -141,9 +147,10 @@ impl Archive {
     /// the archive does not. It bisects the log since the newest backup, which was checked before
     /// its upload. Returns `None` if even that backup cannot be restored.
     pub(crate) fn newest_intact(&self, temp_dir: &Path) -> Result<Option<Point>, ArchiveError> {
+        let archive = self.clone().with_purpose(RestorePurpose::File);
         let is_intact = |entry| {
             clear_dir(temp_dir)?;
-            match self.build_state(entry, temp_dir, &mut drop) {
+            match archive.build_state(entry, temp_dir, &mut drop) {
                 Err(ArchiveError::Damaged(_)) => Ok(false),
                 built => built.map(|_| true),
             }
@@ -175,13 +182,7 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         let mut replay = self.open_backup(old, temp_dir)?.map_err(ArchiveDamage::fatal)?;
         self.apply_log(&mut replay, new.entry(), temp_dir, &mut drop)?;
-        let mut replay = replay.into_replay().map_err(local_error)?;
-        let connection =
-            snapshot::connect(&replay.machine().readers().path()).map_err(local_error)?;
-        let snapshot = replay.machine().take_snapshot(connection).map_err(local_error)?;
-        if start::digest(&snapshot, &self.stop.should_continue()).map_err(local_error)?
-            == new.start.digest
-        {
+        if replay.digest(&self.stop).map_err(local_error)? == new.start.digest {
             return Ok(());
         }
         let (old, new) = (&old.name, &new.name);
@@ -316,27 +317,45 @@ impl Archive {
         let (has_foreign_keys, chain) = (replay.has_foreign_keys(), replay.chain());
         let mut protected = replay.protected.take();
         let (database, mut file) = replay.finish().map_err(local_error)?;
-        file.release();
-        let verdict = load::examine(&database, self.stop.should_continue());
+        let check = self.purpose.prepare_check(&file, protected.as_ref()).map_err(local_error)?;
+        let report = check.run(&database, &self.stop);
         // Check the local file first, so that a failure of this disk is not blamed on the archive.
         file.verify().map_err(local_error)?;
-        let checked = verdict.and_then(|verdict| {
-            if self.reindexes && verdict.index_damage.is_some() {
-                load::reindex(&database, self.stop.should_continue())?;
-                file = CheckedFile::adopt(&database)?;
-                protected.iter_mut().for_each(RestoredFile::forget_header);
-                return Ok(());
-            }
-            verdict.loadable().map(drop)
-        });
-        checked.map_err(|error| match error {
-            LoadError::Read(_) | LoadError::Stopped => local_error(error),
-            _ => {
-                ArchiveError::Damaged(format!("at that point in time {error}. Try an earlier one"))
-            }
-        })?;
+        let repaired = if self.reindexes {
+            check.repair(&database, report, &self.stop)
+        } else {
+            report.and_then(IntegrityReport::loadable).map(|_| false)
+        };
+        if repaired.map_err(|error| self.refusal(error, &database, protected.is_some()))? {
+            file = CheckedFile::adopt(&database)?;
+            protected.iter_mut().for_each(RestoredFile::forget_header);
+        }
         durable::sync_file(&database)?;
         Ok(BuiltState { path: database, file, has_foreign_keys, chain, protected })
+    }
+
+    /// Explains why the state at `path` has failed its check.
+    fn refusal(&self, error: LoadError, path: &Path, is_protected: bool) -> ArchiveError {
+        if matches!(error, LoadError::Read(_) | LoadError::Stopped) {
+            return local_error(error);
+        }
+        let is_only_foreign = is_protected
+            && self.purpose == RestorePurpose::Cluster
+            && load::check_structure(path, self.stop.should_continue()).is_ok();
+        ArchiveError::Damaged(if is_only_foreign {
+            let reason =
+                if let LoadError::Damaged(reason) = error { reason } else { error.to_string() };
+            format!(
+                "this state is intact, and restore with -o writes it to a file. A cluster cannot \
+                 use it as it is, because its SQLite lacks the application's collations, functions \
+                 or modules, and reports: {reason}"
+            )
+        } else {
+            format!(
+                "at that point in time {error}. Try an earlier one. To get this one as it is, use \
+                 restore with -o and --no-verify"
+            )
+        })
     }
 }
 

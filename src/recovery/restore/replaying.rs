@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use super::moment::Point;
 use super::protected_file::RestoredFile;
 use crate::common::os::fs::{self, File};
-use crate::engine::export::start::Start;
+use crate::common::util::stop::Stop;
+use crate::engine::export::snapshot;
+use crate::engine::export::start::{self, Start};
 use crate::engine::files::mark::AppliedState;
 use crate::engine::write::drafting::PagesTask;
 use crate::engine::write::patched_file::PatchedFile;
@@ -90,9 +92,17 @@ impl ReplayedBackup {
         CheckedFile::adopt(&path).map(|file| (path, file))
     }
 
-    /// Opens the database with SQLite.
-    pub(super) fn into_replay(mut self) -> Result<Replay, String> {
-        self.take_replay()
+    /// Returns the digest that a backup of this state would have.
+    pub(super) fn digest(mut self, stop: &Stop) -> io::Result<String> {
+        // Our SQLite may be unable to open a protected file.
+        if self.protected.is_some() && self.replay.is_none() {
+            return self.file.digest(stop);
+        }
+        let mut replay = self.take_replay().map_err(io::Error::other)?;
+        let connection = snapshot::connect(&replay.machine().readers().path());
+        let connection = connection.map_err(io::Error::other)?;
+        let snapshot = replay.machine().take_snapshot(connection).map_err(io::Error::other)?;
+        start::digest(&snapshot, &stop.should_continue())
     }
 
     /// Takes the database engine out of `self`. If it is not open yet, opens it, installs the

@@ -18,6 +18,7 @@ use super::location::TargetLocation;
 use super::moment::{Moment, Point};
 use super::pin_name::PinName;
 use super::pins::fetch_pin;
+use super::purpose::RestorePurpose;
 use super::rebuild::Step;
 use super::settings_file::StoredSettings;
 use super::source_settings::SourceSettings;
@@ -139,7 +140,13 @@ impl ClusterTargets {
         dir: &Path,
     ) -> Result<FetchedSelection, ArchiveError> {
         let path = dir.join(BACKUP_FILE);
-        let fetched = fetch_pin(std::slice::from_ref(location), pin, &path, &self.stop)?;
+        let fetched = fetch_pin(
+            std::slice::from_ref(location),
+            pin,
+            &path,
+            RestorePurpose::Cluster,
+            &self.stop,
+        )?;
         Ok(FetchedSelection {
             path,
             name: format!("the pin {pin}"),

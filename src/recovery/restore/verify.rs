@@ -13,6 +13,7 @@ use super::fetch::BackupCandidates;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
 use super::moment::{Moment, Point};
+use super::purpose::RestorePurpose;
 use super::reader::Archive;
 use super::settings_file::StoredSettings;
 use super::store::ArchiveError;
@@ -43,12 +44,14 @@ pub(crate) fn verify(
     let verify = || -> Result<VerifiedBackup, FetchError> {
         let (verified, cluster) = match plan(locations, has_log, command, &stop)? {
             NewestState::Log(archive) => {
+                let archive = archive.with_purpose(RestorePurpose::File);
                 let (backup, end, verified_from) = archive.verify(temp_dir)?;
                 let (time, end) = (Some(end.time), Some(end));
                 let cluster = archive.cluster().unwrap_or_default().to_owned();
                 (VerifiedBackup { backup, time, end, verified_from }, cluster)
             }
             NewestState::Backup(mut candidates) => {
+                candidates.purpose = RestorePurpose::File;
                 let (record, _) = candidates.newest(&temp_dir.join("copy"))?;
                 let time = Some(record.taken_at).filter(|time| *time > 0);
                 let cluster = record.cluster().to_owned();

@@ -24,7 +24,7 @@ mod btree;
 mod plan;
 pub(super) mod record;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, Hasher};

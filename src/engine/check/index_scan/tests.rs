@@ -15,9 +15,9 @@ use crate::engine::check::load::{self, LoadError};
 use crate::engine::check::untrusted::CheckCancellation;
 
 /// With small pages, a few rows are enough to produce deep trees and overflow pages.
-const PAGE_BYTES: usize = 512;
+pub(in crate::engine::check) const PAGE_BYTES: usize = 512;
 
-const FILE_FORMATS: [&str; 4] = [
+pub(in crate::engine::check) const FILE_FORMATS: [&str; 4] = [
     "",
     "PRAGMA encoding='UTF-16le'",
     "PRAGMA encoding='UTF-16be'; PRAGMA auto_vacuum=FULL",
@@ -25,10 +25,10 @@ const FILE_FORMATS: [&str; 4] = [
 ];
 
 /// Selects the legacy file format, which ignores DESC.
-const LEGACY: &str = "-- legacy";
+pub(in crate::engine::check) const LEGACY: &str = "-- legacy";
 
 /// Each schema has a table `t` with the columns `a`, `b` and `c`. Rows are inserted at `|`.
-const SCHEMAS: &[&str] = &[
+pub(in crate::engine::check) const SCHEMAS: &[&str] = &[
     "CREATE TABLE t(a, b, c); CREATE INDEX i ON t(a); CREATE INDEX j ON t(b DESC, c); |",
     "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE, b REAL, c TEXT, UNIQUE(b, c));
      CREATE INDEX i ON t(b, id); |",
@@ -69,7 +69,7 @@ const REWRITES: &[(&str, &str)] = &[
 ];
 
 #[rustfmt::skip]
-const VALUES: &[&str] = &[
+pub(in crate::engine::check) const VALUES: &[&str] = &[
     "NULL", "NULL", "0", "1", "1.0", "-0.0", "#", "-#", "#.0", "#.5", "-#.5", "# * 1000000007",
     "9007199254740992 + #", "9007199254740992.0 + #", "9223372036854775807",
     "9223372036854775808.0",
@@ -86,10 +86,13 @@ fn ordinary_values() -> Vec<&'static str> {
 }
 
 /// The generator's state, and the values that it draws from.
-struct Rng<'v>(u64, &'v [&'static str]);
+pub(in crate::engine::check) struct Rng<'v>(
+    pub(in crate::engine::check) u64,
+    pub(in crate::engine::check) &'v [&'static str],
+);
 
 impl Rng<'_> {
-    fn below(&mut self, limit: usize) -> usize {
+    pub(in crate::engine::check) fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         usize::try_from(self.0 >> 33).unwrap() % limit
     }
@@ -98,7 +101,7 @@ impl Rng<'_> {
         self.1[self.below(self.1.len())].replace('#', &self.below(40).to_string())
     }
 
-    fn rows(&mut self, count: usize) -> String {
+    pub(in crate::engine::check) fn rows(&mut self, count: usize) -> String {
         let row = |_| format!("({}, {}, {})", self.value(), self.value(), self.value());
         let rows: Vec<String> = (0..count).map(row).collect();
         format!("INSERT OR IGNORE INTO t(a, b, c) VALUES {};", rows.join(", "))
