@@ -309,6 +309,8 @@ fn a_protected_file_restores_and_its_uploads_continue() {
         };
         let both = [FIRST, SECOND].concat();
         assert_eq!(restored("stored.db"), expected_contents(dir, &both), "{release}");
+        let sidecar = fs::read_to_string(dir.join("stored.db.json")).unwrap();
+        assert!(sidecar.contains(r#""anonymous": "none""#), "it needs no login: {sidecar}");
 
         let later = "INSERT INTO orders VALUES(1, 20);";
         let application = rusqlite::Connection::open(dir.join("application/app.db")).unwrap();

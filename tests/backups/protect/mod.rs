@@ -5,6 +5,7 @@
 //! These are quick tests.
 
 mod hostile;
+mod restores;
 mod running;
 mod targets;
 

@@ -41,7 +41,7 @@ fn an_application_moves_into_a_cluster() {
     machine.write("DELETE FROM t WHERE id > 7");
     machine.once(&[]).expect();
     let server = Server::fresh();
-    quorlite(&server, &["restore", "--from", &machine.url]).run().expect();
+    quorlite(&server, &["restore", "--from", &machine.url, "--allow-anonymous"]).run().expect();
     server.execute(&["INSERT INTO t VALUES(8, 8)"]);
     assert_eq!(server.value("SELECT count(*) FROM t"), 8);
 }
