@@ -19,6 +19,7 @@ mod pins;
 pub(crate) mod protect;
 mod restore;
 mod restore_cluster;
+mod retention;
 mod s3;
 mod s3_backups;
 mod s3_faults;

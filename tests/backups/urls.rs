@@ -137,10 +137,10 @@ fn a_shorter_retention_must_be_forced() {
     let add = format!("backups add {}", directory_url(&node, "target"));
     let keep = || node.get("/backups/targets").json()["targets"][0]["keep"].take();
     client(&node, &[], &format!("{add}&keep=7d"), 0);
-    client(&node, &[], &add, 0);
     client(&node, &[], &format!("{add}&keep=60d&monthly=12"), 0);
     let before = keep();
-    for rules in ["", "&keep=60d", "&keep=90d&monthly=11", "&keep=59d&monthly=12"] {
+    assert!(client(&node, &[], &add, 0).contains("unchanged"));
+    for rules in ["&keep=60d", "&keep=90d&monthly=11", "&keep=59d&monthly=12"] {
         let output = client(&node, &[], &format!("{add}{rules}"), 1);
         assert!(output.contains("keep=60d&monthly=12") && output.contains("--force"), "{output}");
         assert_eq!(keep(), before);

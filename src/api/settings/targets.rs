@@ -130,16 +130,16 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
             !request.allow_cleartext && !request.targets.iter().all(is_public)
         })?;
     let targets: Result<Vec<_>, _> = targets.into_iter().map(TargetSpec::try_from).collect();
-    let targets = targets.map_err(|error| ApiError::from(TargetError::Invalid(error)))?;
+    let mut targets = targets.map_err(|error| ApiError::from(TargetError::Invalid(error)))?;
     check(call, &targets)?;
     let mut warnings = call.api.admit_targets(&targets, force)?;
     let before = call.api.target_summaries();
-    if !force {
-        for target in &targets {
+    for target in &mut targets {
+        if !force {
             warnings.extend(target.check_no_other_writer(&call.api.node).map_err(ApiError::from)?);
-            if before.iter().all(|summary| summary.id != target.id()) {
-                target.check_stored_retention(&call.api.node).map_err(ApiError::from)?;
-            }
+        }
+        if before.iter().all(|summary| summary.id != target.id()) {
+            target.follow_stored_retention(&call.api.node, force).map_err(ApiError::from)?;
         }
     }
     let added = call.change_state(|state| {

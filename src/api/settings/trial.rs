@@ -49,7 +49,7 @@ impl Api {
         // As in the cluster state, `same_disk` is kept apart from the fields that 0.7.0 knows.
         let (targets, same_disk): (Vec<_>, Vec<_>) = (targets.iter())
             .map(|target| {
-                (target.with_same_disk(None), target.with_default_disk().location.address.same_disk)
+                (target.for_any_member(), target.with_default_disk().location.address.same_disk)
             })
             .unzip();
         let request = json!({

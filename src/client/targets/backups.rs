@@ -281,6 +281,9 @@ fn send_to_leader(
 fn write_inventory(inventory: &BackupInventory, output: &mut impl Write) -> io::Result<()> {
     for target in &inventory.targets {
         writeln!(output, "target {}: {}", message(&target.label), message(&target.place))?;
+        if let Some(record) = &target.retention {
+            writeln!(output, "  retention: {}", backup::describe_retention(record))?;
+        }
         for timeline in &target.timelines {
             // The rank is `newest`, `earlier`, or `rival` for a diverged timeline.
             let (name, rank) = (message(&timeline.name), message(&timeline.rank));

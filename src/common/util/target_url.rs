@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 /// not change.
 pub(crate) const NAME_DEFAULT: &str = "quorlite.db.gz";
 
-/// How long backups are retained if the URL has no `keep`.
-pub(crate) const KEEP_DEFAULT: &str = "30d";
+/// How long backups are retained if the URL has no `keep`, and the target is new.
+const KEEP_DEFAULT: &str = "30d";
 
 /// The time between backups if the URL turns the archive (`log`) off and sets no schedule. With the
 /// default retention, this keeps 30 backups.
@@ -216,6 +216,9 @@ impl<'a> TargetUrl<'a> {
         let within = if keep.is_null() { &mut keep } else { &mut keep["within"] };
         *within = self.value("keep").unwrap_or(KEEP_DEFAULT).into();
         target["keep"] = keep;
+        if self.value("keep").is_none() {
+            target["default_keep"] = true.into();
+        }
         if !recipients.is_empty() {
             target["encrypt"]["recipients"] = recipients.into();
         } else if self.value("encrypt").is_some() && target["encrypt"].is_null() {

@@ -4,7 +4,7 @@
 //! The format extends that of rqlite's `-auto-backup` file. rqlite's fields are `version`, `type`,
 //! `interval`, `no_compress`, `timestamp`, `vacuum` and `sub`. Quorlite adds `schedule`, `keep`,
 //! `verify`, `min_free`, `max_rate`, `compress`, `log`, `prove`, `encrypt`, `append_only`,
-//! `heartbeat`, `alive`, `label`, and the type `exec`. `log` enables the archive (the Raft log
+//! `heartbeat`, `alive`, `label`, `default_keep`, and the type `exec`. `log` enables the archive (the Raft log
 //! stored between backups), and `prove` its verification after each backup. The file may also hold
 //! a list of such objects.
 //!
@@ -60,7 +60,7 @@ pub(super) struct BackupPlan {
     /// Whether the copy of the database is vacuumed.
     pub(super) vacuum: bool,
     pub(super) verify: bool,
-    /// The retention policy; `None` keeps everything.
+    /// The retention policy; `None` keeps everything. In a runner's plan, it is the one in force.
     pub(super) keep: Option<RetentionPolicy>,
     /// Bytes of disk space to leave free.
     pub(super) min_free: os::FreeMargin,
@@ -83,6 +83,8 @@ pub(super) struct BackupPlan {
     /// Set if an earlier safeguard stays in effect in place of the stated one, with a message that
     /// explains why. See `file_guard`.
     pub(super) held: Option<String>,
+    /// The retention that was last in force on this host.
+    pub(super) remembered: Option<Safeguards>,
 }
 
 /// The reason why the configuration file or URL of a flag cannot be used.
@@ -250,6 +252,7 @@ pub(super) fn plan(
         address,
         stated,
         held: None,
+        remembered: None,
         is_from_cluster: false,
     };
     plan.address.link.max_rate = fields.bytes("max_rate")?.filter(|rate| *rate > 0);

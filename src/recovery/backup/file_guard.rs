@@ -8,7 +8,8 @@
 //!
 //! In that case the node keeps `append_only` and the longer retention, and sends nothing
 //! unencrypted. Any other shortening of `keep` takes effect with a warning. So does `"6m"`
-//! (minutes, easily mistaken for months) for a new target.
+//! (minutes, easily mistaken for months) for a new target. The retention of a URL without
+//! `keep` is decided by `recorded_retention`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -45,7 +46,9 @@ impl FileGuard {
             let old = self.known.get(&key_of(plan));
             if let Some(old) = old {
                 plan.keep_safeguards(old, &place);
+                plan.remembered = (!old.is_default).then_some(*old);
             }
+            let old = old.filter(|old| !old.is_default);
             for warning in plan.in_effect(old).warnings(old, &place).iter().chain(&plan.held) {
                 log::warn!("{warning}");
             }
@@ -85,6 +88,9 @@ impl BackupPlan {
     fn in_effect(&self, old: Option<&Safeguards>) -> Safeguards {
         let mut effective = self.stated;
         effective.keep = self.keep;
+        if let Some(old) = old.filter(|old| self.stated.is_default && !old.is_default) {
+            (effective.keep, effective.is_default) = (old.keep, false);
+        }
         if self.held.is_some() {
             effective.append_only = effective.append_only.or(old.and_then(|old| old.append_only));
         }
@@ -102,7 +108,7 @@ impl BackupPlan {
                 // These settings cannot run append-only, but they can at least avoid removing
                 // backups.
                 Lapse::AppendOnly => self.keep = None,
-                Lapse::DefaultRetention | Lapse::Minutes(_) => {
+                Lapse::Minutes(_) => {
                     self.keep = self.keep.and(self.stated.keep_with(old));
                 }
                 // A dropped encryption needs no action here: the catalogue records that the last

@@ -38,6 +38,7 @@
 //! | `restorable` | whether a default restore would return this cluster's data |
 //! | `rollback` | stops a leader whose archive has writes that it lacks |
 //! | `policy`, `retention` | which backups are kept; removing the others |
+//! | `recorded_retention` | the retention that a target records, and the one in force |
 //! | `replaced` | retention for the clusters that this one has replaced |
 //! | `prune` | removing backups from another machine |
 //! | `target` | a storage backend with its catalogue |
@@ -77,6 +78,7 @@ mod policy;
 pub(crate) mod protect;
 mod prune;
 mod reconcile;
+mod recorded_retention;
 mod reload;
 mod replaced;
 mod requests;
@@ -119,6 +121,7 @@ pub(crate) use needs::BackupNeeds;
 pub(crate) use page_repair::{offer_file, offer_targets};
 pub(crate) use pinning::{PinRefusal, remove_pin};
 pub(crate) use prune::{PruneOptions, prune};
+pub(crate) use recorded_retention::describe_retention;
 pub(crate) use reload::ReloadingBackups;
 pub(crate) use restore::is_first_start;
 pub use restore::{Installing, Restore};

@@ -45,7 +45,12 @@ impl BackupRunner {
 
     /// The catalogue of a command is not folded, because the nodes hand it to readers as a whole.
     fn parse(&self, bytes: &CompactBytes) -> Result<Catalogue, CatalogueError> {
-        Catalogue::read(bytes, self.plan.address.kind != "exec")
+        let mut catalogue = Catalogue::read(bytes, self.plan.address.kind != "exec")?;
+        // A changed digit must not shorten a retention.
+        if !Catalogue::has_valid_sum(bytes) {
+            catalogue.retention.clear();
+        }
+        Ok(catalogue)
     }
 
     /// Handles a missing catalogue. Uses the cached one if the credentials may not read the
@@ -92,6 +97,7 @@ impl BackupRunner {
         }
         *catalogue = read;
         change(catalogue);
+        self.record_retention(catalogue);
         let (origin, term) = (&*self.host, self.term);
         self.target.save_catalogue(catalogue.summed(), &mut || may_replace(origin, term))?;
         self.cached_catalogue = Some(catalogue.clone());
@@ -105,6 +111,7 @@ impl BackupRunner {
         self.host.catch_up();
         self.target.backend.check()?;
         let mut catalogue = self.read()?;
+        self.settle_retention(&catalogue);
         // Record now that this cluster's history has diverged from those backups. After more
         // writes, the log indexes would no longer show it.
         if self.cached_catalogue.is_none()
@@ -144,6 +151,13 @@ impl BackupRunner {
             self.update(&mut catalogue, |latest| latest.forget_begun(entry.sequence))?;
         }
         self.record_sign_of_life(&mut catalogue);
+        if catalogue.newest().is_some()
+            && self.unsaved_retention(&catalogue).is_some()
+            && self.check_keys(&catalogue).is_ok()
+            && let Err(error) = self.update(&mut catalogue, |_| ())
+        {
+            log::warn!("the catalogue does not record the retention yet: {error}");
+        }
         self.cached_catalogue = Some(catalogue.clone());
         let replaced = self.host.replaced();
         self.status.with(|state| state.replaced = replaced);

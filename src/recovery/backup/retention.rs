@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use super::error::BackupError;
 use super::policy::{RemovalKind, RetentionPolicy, count_period};
+use super::recorded_retention::RetentionInForce;
 use super::replaced;
 use super::run::BackupRunner;
 use super::target::Found;
@@ -24,15 +25,15 @@ use crate::recovery::restore::{self, ArchiveError, ArchiveStore, Succession, Tar
 impl BackupRunner {
     /// Updates the ages of the backups, and removes those that have left the time span of `keep`.
     pub(super) fn expire_by_time(&mut self) -> Result<(), BackupError> {
-        let (Some(keep), Some(span)) = (self.plan.keep, self.plan.span()) else { return Ok(()) };
         let mut catalogue = self.load()?;
+        let Some(span) = self.plan.span() else { return Ok(()) };
         if catalogue.newest().is_none() {
             return Ok(());
         }
         self.check_keys(&catalogue)?;
         let period = os::milliseconds(count_period(span));
         self.update(&mut catalogue, |latest| latest.count_ages(os::unix_milliseconds(), period))?;
-        if !self.plan.is_append_only
+        if let Some(keep) = self.removal_policy()
             && let Err(error) = self.remove_replaced(keep, &catalogue)
         {
             log::warn!("cannot remove the old backups of replaced clusters yet: {error}");
@@ -94,7 +95,7 @@ impl BackupRunner {
         let mut removed = Vec::new();
         let cleared = if self.plan.is_append_only {
             self.find_pruned(catalogue, &mut removed)
-        } else if let Some(keep) = self.plan.keep
+        } else if let Some(keep) = self.removal_policy()
             && keep.removals(catalogue).count() > 0
         {
             self.remove_old(keep, catalogue, &mut removed)
@@ -216,7 +217,9 @@ impl BackupRunner {
         if !stored.contains(&newest.name) {
             return Ok(());
         }
-        let expired = self.plan.keep.map_or_default(|keep| keep.removals(catalogue));
+        let known = self.status.retention().and_then(RetentionInForce::known);
+        let expired =
+            known.and_then(|known| known.keep).map_or_default(|keep| keep.removals(catalogue));
         let mut is_oldest = true;
         for backup in catalogue.all_taken() {
             if stored.contains(&backup.name) || self.target.find(&backup.name)? != Found::Absent {

@@ -5,6 +5,7 @@
 //! safeguard. A safeguard may therefore be dropped only explicitly, for example with
 //! `"append_only": false`. Every way of changing a target checks this with [`Safeguards::lapses`].
 //! A command that [shortens](Safeguards::shortens) the retention must also be forced.
+//! A default retention shortens nothing, because it gives way to the earlier one.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,7 @@ use super::policy::RetentionPolicy;
 use super::shared::summary::TargetSummary;
 use crate::common::duration;
 use crate::common::fields::{ConfigError, Fields};
-use crate::common::util::target_url::{KEEP_DEFAULT, bare_minutes};
+use crate::common::util::target_url::bare_minutes;
 
 /// The safeguards of one target. For the two switches, `None` means that the settings omit them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +22,9 @@ pub(crate) struct Safeguards {
     /// `None` keeps everything.
     pub(super) keep: Option<RetentionPolicy>,
     pub(super) append_only: Option<bool>,
+    /// Whether the span of `keep` is a default, which applies only to a new target.
+    #[serde(rename = "default_keep", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_default: bool,
     #[serde(skip)]
     encrypts: Option<bool>,
     /// The reason why `keep` may not be what the user intended.
@@ -42,11 +46,6 @@ pub(crate) enum Lapse {
          --recipient again, or add ?encrypt=false"
     )]
     Encryption,
-    #[error(
-        "has a longer retention than {KEEP_DEFAULT}. Give ?keep=, and repeat any other rule in the \
-         URL, such as ?monthly=12"
-    )]
-    DefaultRetention,
     /// `keep` is a number with the unit `m`, which means minutes but may have been meant as months.
     #[error("keeps its backups for longer, and {}", explain_minutes(*.0))]
     Minutes(u32),
@@ -70,7 +69,8 @@ impl Safeguards {
             keep,
             append_only: fields.flag("append_only")?,
             encrypts: fields.take("encrypt").map(|keys| keys != false),
-            doubt: minutes.or(has_default_keep.then_some(Lapse::DefaultRetention)),
+            is_default: has_default_keep && keep.is_some(),
+            doubt: minutes,
         })
     }
 
@@ -109,7 +109,18 @@ impl Safeguards {
 
     /// Whether this retention may remove backups that `old` keeps.
     pub(super) fn shortens(&self, old: &Self) -> bool {
-        self.keep_with(old) != self.keep
+        !self.is_default && self.keep_with(old) != self.keep
+    }
+
+    /// The retention that results if a default or doubtful one follows `earlier`. Any other rule
+    /// that is stated with a default span is added to the earlier rules.
+    pub(super) fn following(&self, earlier: &Self) -> Option<RetentionPolicy> {
+        let span = earlier.keep?.within.filter(|_| self.is_default);
+        self.keep_with(earlier).map(|keep| RetentionPolicy { within: span.or(keep.within), ..keep })
+    }
+
+    pub(super) fn longest(&self, other: &Self) -> Self {
+        Self::keeping(self.keep_with(other))
     }
 
     /// The retention that keeps everything that either policy keeps.

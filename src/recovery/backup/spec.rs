@@ -19,7 +19,7 @@ use super::shared::destination::TargetDestination;
 use crate::common::fields::expand::EnvLookup;
 use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::util::advice::{Advice, advice};
-use crate::common::util::target_url::{TargetUrl, url_in};
+use crate::common::util::target_url::url_in;
 use crate::recovery::backends::source;
 use crate::recovery::restore::{ArchiveError, TARGETS_MAX, TargetLocation};
 
@@ -35,11 +35,12 @@ pub(crate) struct TargetSpec {
     /// Whether the fields specify how backups are made. An `-auto-restore` file may specify only
     /// where they are.
     pub(super) is_backup_config: bool,
-    /// Whether `keep` is the default of a URL, and was not chosen by the user.
+    /// Whether `keep` gives way to the retention that the target records, as the default of a URL
+    /// does. It is the field `default_keep`.
     pub(crate) has_default_keep: bool,
     /// Whether the label in `location` was given, and is not just the position in a list.
     pub(super) has_label: bool,
-    /// All fields except `version`, `type`, `sub`, `same_disk` and `label`.
+    /// All fields except `version`, `type`, `sub`, `same_disk`, `default_keep` and `label`.
     pub(crate) fields: Fields,
 }
 
@@ -57,6 +58,7 @@ impl From<TargetSpec> for Value {
         fields.set("type", address.kind.into());
         fields.set("sub", address.sub.into());
         fields.set("same_disk", json!(address.same_disk));
+        fields.set("default_keep", json!(spec.has_default_keep.then_some(true)));
         fields.set("label", json!(spec.has_label.then_some(label)));
         with_plain_names(fields.into())
     }
@@ -99,9 +101,7 @@ impl TargetSpec {
         lookup: EnvLookup<'_>,
         mut validate: impl FnMut(Self) -> Result<T, ConfigError>,
     ) -> Result<Vec<T>, ConfigError> {
-        let has_default_keep = TargetUrl::parse(text).is_ok_and(|url| url.value("keep").is_none());
-        let mut parse =
-            |number, value| validate(Self { has_default_keep, ..Self::parse(number, value)? });
+        let mut parse = |number, value| validate(Self::parse(number, value)?);
         let list = match source::parse(text, lookup)? {
             Value::Array(list) => list,
             only => return Ok(vec![parse(1, only)?]),
@@ -120,6 +120,7 @@ impl TargetSpec {
         forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
         let has_label = fields.peek("label").is_some_and(|label| label != "");
         let mut location = TargetLocation::take(number, &mut fields)?;
+        let has_default_keep = fields.flag("default_keep")?.unwrap_or(false);
         let has = |name| fields.peek(name).is_some();
         let is_backup_config = ["interval", "schedule", "log", "keep"].into_iter().any(has);
         location.has_no_log = is_backup_config && !has("log");
@@ -128,7 +129,7 @@ impl TargetSpec {
         {
             location.identity_files.extend(keys.text("identity_file")?.map(Into::into));
         }
-        Ok(Self { location, is_backup_config, has_default_keep: false, has_label, fields })
+        Ok(Self { location, is_backup_config, has_default_keep, has_label, fields })
     }
 
     /// The label, or an empty string if none was given.
@@ -169,6 +170,14 @@ impl TargetSpec {
 
     pub(crate) fn safeguards(&self) -> Result<Safeguards, ConfigError> {
         Safeguards::parse(&self.fields, self.has_default_keep)
+    }
+
+    /// Replaces a default retention by the `earlier` one, unless that keeps everything. Returns
+    /// whether it did.
+    pub(super) fn inherit_keep(&mut self, earlier: &Safeguards) -> bool {
+        let own = self.safeguards().ok().filter(|own| own.is_default);
+        let keep = own.and_then(|own| own.following(earlier));
+        keep.inspect(|keep| self.fields.set("keep", json!(keep))).is_some()
     }
 
     /// The options that `restore --from` needs for the newest state of these targets.

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::answers::OnDemandAnswer;
 use super::host::live_state;
+use super::recorded_retention::RetentionInForce;
 use super::shared::summary::TargetSummary;
 use super::spec::TargetSpec;
 use super::target_status::{Gauges, TargetStatus};
@@ -135,12 +136,16 @@ impl BackupHandle {
         os::lock(&self.0).summaries.clone()
     }
 
-    /// Like [`Self::summaries`], but also includes the disk of each directory target, and an error
-    /// if the directory failed a follower's test.
+    /// Like [`Self::summaries`], but also includes the retention in force, the disk of each
+    /// directory target, and an error if the directory failed a follower's test.
     pub(crate) fn tested_summaries(&self) -> Vec<TargetSummary> {
         let (mut list, targets) = (self.summaries(), self.targets());
         for summary in list.iter_mut().filter(|summary| summary.error.is_none()) {
             let target = targets.iter().find(|target| target.plan.label == summary.label);
+            if let Some(target) = target.filter(|target| target.plan.stated.is_default) {
+                let known = target.retention().and_then(RetentionInForce::known);
+                summary.set_keep(known.and_then(|known| known.keep));
+            }
             summary.disk = target.and_then(|target| target.with(|state| state.disk.clone()));
             summary.error = target.and_then(|target| target.with(|state| state.dir_error.clone()));
         }

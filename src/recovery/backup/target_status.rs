@@ -13,6 +13,7 @@ use crossbeam_channel::Sender;
 use serde_json::{Value, json};
 
 use super::config::BackupPlan;
+use super::recorded_retention::RetentionInForce;
 use super::requests::{BackupRequests, LookupFailure, PendingLookup};
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::{duration, os};
@@ -44,6 +45,7 @@ const WARNINGS: &[FindingKind] = &[
     FindingKind::LifecycleRule,
     FindingKind::LostPin,
     FindingKind::PinExpires,
+    FindingKind::TargetWarning,
 ];
 
 /// A handle to one target's status. Clones are cheap and share their state.
@@ -76,6 +78,8 @@ pub(super) struct TargetState {
     pub(super) settings_error: Option<String>,
     /// Number of backups that are not encrypted.
     pub(super) unencrypted: usize,
+    /// `None` until this node has read the catalogue as the leader.
+    pub(super) retention: Option<RetentionInForce>,
     pub(super) newest: Option<BackupRecord>,
     newest_age: Age,
     /// How long the last backup took.
@@ -234,6 +238,10 @@ impl TargetStatus {
     /// Requests a check that the newest backup is still at the target, unless a backup is running.
     pub(super) fn check_newest(&self) -> Option<PendingLookup> {
         if self.is_running() { None } else { self.requests.request_lookup() }
+    }
+
+    pub(super) fn retention(&self) -> Option<RetentionInForce> {
+        self.with(|state| state.retention)
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -455,6 +463,7 @@ impl TargetStatus {
                 "last_index": newest.map_or(0, |newest| newest.index).to_string(),
                 "sequence": state.sequence,
                 "kept": state.kept,
+                "retention": state.retention.map(RetentionInForce::describe),
                 "failures": state.failures,
                 "last_error": state.last_error,
                 "running_since": state.running_since.map(rfc3339),

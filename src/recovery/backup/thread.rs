@@ -335,6 +335,8 @@ impl BackupScheduler {
         self.runner.sent_tag = None;
         self.runner.staged = None;
         self.runner.forget_rules();
+        self.status.with(|state| state.retention = None);
+        self.status.set_finding(FindingKind::TargetWarning, None);
         self.taken = None;
         self.status.with(|state| (state.lookup_failure, state.check_failure) = (None, None));
         if !self.is_leading {

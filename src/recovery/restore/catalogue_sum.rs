@@ -32,15 +32,19 @@ impl Catalogue {
     /// Like [`Self::read`], but also verifies the checksum. It is meant for readers that can work
     /// without a catalogue.
     pub(super) fn read_summed(bytes: &CompactBytes, folds: bool) -> Result<Self, CatalogueError> {
-        let start = head(0).len() as u64;
-        let stored = bytes.part(0, start);
-        if stored.starts_with(KEY.as_bytes())
-            && bytes.length() >= start
-            && stored != head(bytes.crc32c(start, bytes.length()))
-        {
+        if !Self::has_valid_sum(bytes) {
             return Err(CatalogueError::Damaged("its checksum does not match".to_owned()));
         }
         Self::read(bytes, folds)
+    }
+
+    /// Also true for a catalogue without a checksum.
+    pub(crate) fn has_valid_sum(bytes: &CompactBytes) -> bool {
+        let start = head(0).len() as u64;
+        let stored = bytes.part(0, start);
+        !stored.starts_with(KEY.as_bytes())
+            || bytes.length() < start
+            || stored == head(bytes.crc32c(start, bytes.length()))
     }
 }
 

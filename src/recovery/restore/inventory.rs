@@ -46,6 +46,9 @@ pub(crate) struct ListedTarget {
     /// Where the backups are stored, or only the type of the target if it cannot be opened.
     pub(crate) place: String,
     pub(crate) error: Option<String>,
+    /// The retention that the target records for its newest backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retention: Option<serde_json::Value>,
     /// The timelines, newest first.
     #[serde(rename = "histories")]
     pub(crate) timelines: Vec<ListedTimeline>,
@@ -130,6 +133,7 @@ pub(crate) fn inventory(
                 label: location.label.clone(),
                 place: location.address.kind.clone(),
                 error: Some(error.to_string()),
+                retention: None,
                 timelines: Vec::new(),
                 pins: Vec::new(),
             }),
@@ -192,7 +196,8 @@ pub(crate) fn inventory(
         }
         let (label, place) =
             (listing.location.label.clone(), listing.backend.locate(listing.backend.name()));
-        ListedTarget { label, place, error, timelines: described, pins }
+        let retention = listing.retention.clone();
+        ListedTarget { label, place, error, retention, timelines: described, pins }
     });
     BackupInventory { targets: targets.chain(unusable).collect(), has_rivals: top_ranked.len() > 1 }
 }

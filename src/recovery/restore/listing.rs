@@ -45,6 +45,8 @@ pub struct BackupListing {
     pub(super) node_catalogue: Option<Catalogue>,
     /// The listed size of each backup for which another size is recorded. Set by [`Self::backups`].
     pub(super) resized: BTreeMap<String, u64>,
+    /// The recorded retention of the cluster with the newest backup. Set by [`Self::backups`].
+    pub(super) retention: Option<serde_json::Value>,
 }
 
 impl BackupListing {
@@ -62,6 +64,7 @@ impl BackupListing {
             is_single: false,
             node_catalogue: None,
             resized: BTreeMap::new(),
+            retention: None,
         })
     }
 
@@ -135,6 +138,8 @@ impl BackupListing {
         (catalogue, archives): (&Catalogue, &[Archive]),
         has_others: bool,
     ) -> Vec<StoredState> {
+        let newest = catalogue.newest().map(BackupRecord::cluster);
+        self.retention = newest.and_then(|cluster| catalogue.retention.get(cluster)).cloned();
         let (plain, files) = (self.backend.name().to_owned(), self.list());
         let sizes: BTreeMap<&str, _> = files.iter().map(|file| (&*file.name, file.bytes)).collect();
         let is_shown = |name: &str| sizes.is_empty() || sizes.contains_key(name);

@@ -187,13 +187,14 @@ impl StoredSettings {
         Self { foreign_keys, anonymous, values, ..self }
     }
 
-    /// The `safeguards` of the cluster that took the newest backup at the target, if they can be
-    /// read.
-    pub(crate) fn safeguards_at(location: &TargetLocation) -> Option<Value> {
-        let (location, stop) = (location.without_identity_files().folding(), Stop::default());
-        let records = location.store(&stop).ok()?.catalogue()?.records;
-        let newest = records.iter().max_by_key(|record| record.sequence)?;
-        Self::read(&[location], newest.cluster(), &stop).ok()??.safeguards
+    /// The `safeguards` that a cluster has stored at the target.
+    pub(crate) fn safeguards_at(
+        location: &TargetLocation,
+        cluster: &str,
+        stop: &Stop,
+    ) -> Result<Option<Value>, ArchiveError> {
+        let settings = Self::read(&[location.without_identity_files()], cluster, stop)?;
+        Ok(settings.and_then(|settings| settings.safeguards))
     }
 
     /// Finds the settings for a restore with this `ancestry`. Unless the timeline `is_named` by the

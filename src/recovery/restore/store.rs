@@ -223,7 +223,7 @@ impl ArchiveStore {
     }
 
     /// The catalogue, if it is at the target and can be read.
-    pub(super) fn catalogue(&self) -> Option<Catalogue> {
+    pub(crate) fn catalogue(&self) -> Option<Catalogue> {
         let name = format!("{}{CATALOGUE}", self.storage.name());
         let bytes = self.downloads.read_compact(&*self.storage, &name).ok()?;
         Catalogue::read_summed(&bytes, self.downloads.folds).ok()

@@ -4,10 +4,12 @@
 //!
 //! These are quick tests.
 
+mod exits;
 mod hostile;
 mod restores;
 mod running;
 mod targets;
+mod times;
 
 use std::fs::{self, File};
 use std::path::PathBuf;

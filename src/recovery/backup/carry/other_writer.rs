@@ -7,26 +7,36 @@
 //! cluster has written since the restore.
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-use serde::Deserialize as _;
 
+use crate::common::util::stop::Stop;
 use crate::node::Handle;
 use crate::recovery::backup::host::live_state;
-use crate::recovery::backup::safeguards::Safeguards;
+use crate::recovery::backup::recorded_retention::{RecordedRetention, RetentionRecords};
 use crate::recovery::backup::shared::record::TargetError;
 use crate::recovery::backup::spec::TargetSpec;
-use crate::recovery::restore::{OtherWriter, StoredSettings, local_time, other_writer};
+use crate::recovery::restore::{OtherWriter, local_time, other_writer};
 
 impl TargetSpec {
-    /// Fails if the retention is shorter than the one that is recorded at the target. That record
-    /// outlasts `backups remove` and the loss of the cluster.
-    pub(crate) fn check_stored_retention(&self, node: &Handle) -> Result<(), TargetError> {
-        let plan = self.plan(node.folder())?;
-        let stored = StoredSettings::safeguards_at(&plan.location());
-        let stored = stored.and_then(|stored| Safeguards::deserialize(stored).ok());
-        match stored.filter(|stored| plan.stated.shortens(stored)) {
-            Some(longer) => Err(TargetError::Shortened(self.place(), longer.describe_keep())),
-            None => Ok(()),
+    /// Compares the retention with the one that the target records, which outlasts `backups remove`
+    /// and the loss of the cluster. A default becomes the recorded one, so that a member of release
+    /// 0.8.0 applies it too. A shorter one fails, unless `is_forced` is set.
+    pub(crate) fn follow_stored_retention(
+        &mut self,
+        node: &Handle,
+        is_forced: bool,
+    ) -> Result<(), TargetError> {
+        let (plan, position) = (self.plan(node.folder())?, &live_state(node).version);
+        let (location, stop) =
+            (plan.location().without_identity_files().folding(), &Stop::default());
+        let catalogue = location.store(stop).ok().and_then(|store| store.catalogue());
+        let catalogue = &catalogue.unwrap_or_default().for_timeline(position);
+        let records = RetentionRecords { catalogue, position, location, stop };
+        let RecordedRetention::Found(stored) = records.find() else { return Ok(()) };
+        if plan.stated.shortens(&stored) && !is_forced {
+            return Err(TargetError::Shortened(self.place(), stored.describe_keep()));
         }
+        self.inherit_keep(&stored);
+        Ok(())
     }
 
     /// Fails if the target holds another cluster on which this one has no claim, or which has

@@ -81,6 +81,7 @@ struct SettingsStamp {
     users_file: Duration,
     /// The sequence number of the newest backup, and when it was taken.
     newest_backup: (u64, i64),
+    retention: Option<Safeguards>,
 }
 
 impl SettingsThread {
@@ -193,7 +194,9 @@ impl SettingsWriter {
     fn store_if_due(&mut self, reads_back: bool) -> Result<(), SettingsWriteError> {
         // Wait for the first backup, which shows that this cluster may use the target.
         let Some(newest) = self.status.newest() else { return Ok(()) };
+        let Some(retention) = self.status.retention() else { return Ok(()) };
         let stamp = SettingsStamp {
+            retention: retention.known(),
             cluster: self.node.cluster_name(),
             settings_version: self.node.cluster_state().get().settings_version(),
             foreign_keys: SourceSettings::in_effect(&self.node, &self.users).foreign_keys,
@@ -246,7 +249,7 @@ impl SettingsWriter {
             unix_ms: os::unix_milliseconds(),
             foreign_keys: stamp.foreign_keys,
             anonymous: self.users.anonymous_access(&state),
-            safeguards: Some(json!(Safeguards::keeping(self.status.plan.keep))),
+            safeguards: stamp.retention.map(|retention| json!(retention)),
             authorities: authority::all_keys(self.node.folder(), &state),
             users: users.map(|(name, user)| (name, json!(user))).collect(),
             file_users: file_users.unwrap_or_default(),

@@ -53,6 +53,7 @@ impl InheritedTargets {
             }
             old.delete(state);
             for same in new.iter_mut().filter(|target| target.id() == old.id()) {
+                same.follow(&old);
                 if same.check_replaces(&old).is_err() {
                     same.clone_from(&old);
                 } else if same.label().is_empty() {

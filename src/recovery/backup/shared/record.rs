@@ -41,6 +41,14 @@ impl Record for SameDisk {
     const KIND: &'static str = "same-disk";
 }
 
+/// The field `default_keep`, stored like [`SameDisk`]. A member of release 0.8.0 applies `keep`.
+#[derive(Serialize, Deserialize)]
+struct DefaultKeep(bool);
+
+impl Record for DefaultKeep {
+    const KIND: &'static str = "default-keep";
+}
+
 /// The effect of adding a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TargetChange {
@@ -119,9 +127,12 @@ impl TargetChange {
 impl TargetSpec {
     /// Returns the cluster's targets, ordered by label.
     pub(crate) fn all_in(state: &ClusterState) -> Vec<Self> {
-        let complete = |target: Self| match state.get(&target.id()) {
-            Some(SameDisk(is_allowed)) => target.with_same_disk(Some(is_allowed)),
-            None => target,
+        let complete = |mut target: Self| {
+            target.has_default_keep = matches!(state.get(&target.id()), Some(DefaultKeep(true)));
+            match state.get(&target.id()) {
+                Some(SameDisk(is_allowed)) => target.with_same_disk(Some(is_allowed)),
+                None => target,
+            }
         };
         state.all().into_values().map(complete).collect()
     }
@@ -130,6 +141,22 @@ impl TargetSpec {
         let mut target = self.clone();
         target.location.address.same_disk = same_disk;
         target
+    }
+
+    /// Returns the target without the fields that have their own records.
+    pub(crate) fn for_any_member(&self) -> Self {
+        Self { has_default_keep: false, ..self.with_same_disk(None) }
+    }
+
+    /// Keeps the retention of `old`, which has the same destination, unless this target states one.
+    pub(super) fn follow(&mut self, old: &Self) {
+        let Ok(earlier) = old.safeguards() else { return };
+        if self.inherit_keep(&earlier) {
+            self.has_default_keep = old.has_default_keep;
+            if self.safeguards().is_ok_and(|new| new.keep == earlier.keep) {
+                self.fields.set("keep", old.fields.peek("keep").unwrap_or_default());
+            }
+        }
     }
 
     /// Returns the target as a command adds it, which requires another disk by default.
@@ -285,6 +312,7 @@ impl TargetSpec {
         }
         let mut new = self.clone();
         new.set_label(&label);
+        old.iter().for_each(|old| new.follow(old));
         let change = match old {
             None => TargetChange::Added,
             Some(old) if old.with_default_disk() == new.with_default_disk() => {
@@ -296,7 +324,10 @@ impl TargetSpec {
                 TargetChange::Changed
             }
         };
-        state.put(&label, &new.with_same_disk(None));
+        state.put(&label, &new.for_any_member());
+        if new.has_default_keep {
+            state.put(&new.id(), &DefaultKeep(true));
+        }
         if let Some(is_allowed) = new.location.address.same_disk {
             state.put(&new.id(), &SameDisk(is_allowed));
         }
@@ -306,6 +337,7 @@ impl TargetSpec {
     pub(super) fn delete(&self, state: &mut ClusterState) {
         state.remove::<Self>(self.label());
         state.remove::<SameDisk>(&self.id());
+        state.remove::<DefaultKeep>(&self.id());
     }
 
     /// Removes the target with this label, and returns it.

@@ -71,7 +71,6 @@ impl TargetSummary {
         let log = plan.log.as_ref().map(|log| log.every);
         let log_ms = log.map(os::milliseconds);
         let keep = plan.keep.map(|keep| [keep.count, keep.daily, keep.weekly, keep.monthly]);
-        let keep_ms = if keep == Some([0; 4]) { plan.span().map(os::milliseconds) } else { None };
         let keep = (keep, plan.span().map(os::milliseconds));
         let has_heartbeat = plan.heartbeat.is_some();
         let flags = [plan.timestamp, plan.vacuum, plan.verify, plan.is_append_only, has_heartbeat];
@@ -90,7 +89,7 @@ impl TargetSummary {
             },
             log: log.map(duration::print),
             log_ms,
-            keep_ms,
+            keep_ms: plan.keep.and_then(only_span),
             keep: plan.keep,
             url: reader_url(&plan.address),
             append_only: plan.is_append_only,
@@ -99,6 +98,11 @@ impl TargetSummary {
             error: None,
             disk: None,
         }
+    }
+
+    /// Replaces the configured retention by the one in force.
+    pub(in crate::recovery::backup) fn set_keep(&mut self, keep: Option<RetentionPolicy>) {
+        (self.keep, self.keep_ms) = (keep, keep.and_then(only_span));
     }
 
     /// Copies this target's label, log interval, retention and `append_only` into `spec`, which was
@@ -132,6 +136,11 @@ impl TargetSummary {
             _ => return None,
         })
     }
+}
+
+fn only_span(keep: RetentionPolicy) -> Option<i64> {
+    let is_alone = keep == RetentionPolicy { within: keep.within, ..RetentionPolicy::default() };
+    keep.within.filter(|_| is_alone).map(os::milliseconds)
 }
 
 /// Describes how a node with the targets `local` takes fewer backups than one with `other`. Each

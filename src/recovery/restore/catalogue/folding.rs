@@ -289,7 +289,8 @@ impl Catalogue {
             }
         }
         let (place, pins) = (self.place.take(), std::mem::take(&mut self.pins));
-        *self = Self { sequence: self.sequence, place, pins, ..builder.finish() };
+        let retention = std::mem::take(&mut self.retention);
+        *self = Self { sequence: self.sequence, place, pins, retention, ..builder.finish() };
     }
 
     /// Whether [`BackupRecord::is_left`] of a folded backup is wrong for the state `current`.

@@ -70,6 +70,8 @@ struct CatalogueFile {
     place: Option<String>,
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "BTreeSet::is_empty")]
     pins: BTreeSet<PinName>,
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "BTreeMap::is_empty")]
+    retention: BTreeMap<String, Value>,
 }
 
 /// The record of one backup. Only the name and the sequence number are required, and the other
@@ -239,6 +241,8 @@ pub(crate) struct Catalogue {
     pub(crate) place: Option<String>,
     /// The pinned backups that the target should have.
     pub(crate) pins: BTreeSet<PinName>,
+    /// The retention of each cluster; see `backup::recorded_retention`.
+    pub(crate) retention: BTreeMap<String, Value>,
     /// The backups that are missing from both lists, to save memory; see `folding`.
     pub(in crate::recovery) folded: Vec<Folded>,
 }
@@ -286,14 +290,14 @@ impl Catalogue {
             return Err(damaged("it has no backups"));
         }
         let file = serde_json::from_value(value).ok().filter(|_| is_valid);
-        let CatalogueFile { sequence, place, pins, .. } =
+        let CatalogueFile { sequence, place, pins, retention, .. } =
             file.ok_or_else(|| damaged("a backup in it lacks its name or number"))?;
         if !is_sorted {
             return Self::read(bytes, false);
         }
         let Self { records: unfolded, folded, .. } = builder.finish();
         records.extend(unfolded);
-        Ok(Self { place, pins, folded, ..Self::from_records(sequence, records) })
+        Ok(Self { place, pins, retention, folded, ..Self::from_records(sequence, records) })
     }
 
     fn from_records(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
@@ -348,8 +352,8 @@ impl Catalogue {
 
     pub(super) fn to_compact(&self) -> CompactBytes {
         let (sequence, place, pins) = (self.sequence, self.place.clone(), self.pins.clone());
-        let rest =
-            json!(CatalogueFile { version: VERSION, sequence, copies: Vec::new(), place, pins });
+        let (version, copies, retention) = (VERSION, Vec::new(), self.retention.clone());
+        let rest = json!(CatalogueFile { version, sequence, copies, place, pins, retention });
         let mut bytes = CompactBytes::default();
         backup_list::write(&mut bytes, &format!("{rest:#}\n"), INDENT, self.texts());
         bytes

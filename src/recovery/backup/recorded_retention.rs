@@ -1,0 +1,223 @@
+//! Records each cluster's retention at the target, and decides which retention is in force.
+//!
+//! A URL without `keep` does not ask for a shorter retention, although its default may be shorter.
+//! That matters most on a new machine, which has nothing but the URL. The catalogue (the target's
+//! list of backups) therefore has the retention of each cluster, and a protected file counts as one.
+//! A stated retention replaces the cluster's record. Otherwise the first of these applies:
+//!
+//! 1. The cluster's own record. A restore drill that shares the target cannot change it.
+//! 2. The longest retention among the clusters back to the one that this one was restored from, or
+//!    among all of them if there is no such cluster.
+//! 3. The default, if the target has no backups.
+//!
+//! Release 0.8.0 drops the records when it saves the catalogue, but it has put the retention into
+//! a cluster's settings file, and into the data or state directory. If none of these has it either,
+//! nothing is removed until the user states a retention.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::policy::RetentionPolicy;
+use super::run::BackupRunner;
+use super::safeguards::Safeguards;
+use crate::common::findings::FindingKind;
+use crate::common::util::stop::Stop;
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
+use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::{StoredSettings, TargetLocation};
+
+/// The retention that a leader applies at a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetentionInForce {
+    /// The rules, and whether the target is append-only.
+    Known(Safeguards),
+    /// The configuration states none, and the target's record is missing or unreadable.
+    Unknown,
+}
+
+/// What a target records about the retention of a cluster.
+pub(super) enum RecordedRetention {
+    Found(Safeguards),
+    /// The target has no backups.
+    NewTarget,
+    Missing,
+    Unreadable,
+}
+
+/// Reads the records at a target for the cluster in the state `position`.
+pub(super) struct RetentionRecords<'a> {
+    pub(super) catalogue: &'a Catalogue,
+    pub(super) position: &'a DataVersion,
+    pub(super) location: TargetLocation,
+    pub(super) stop: &'a Stop,
+}
+
+/// Describes a record of the catalogue for the user.
+pub(crate) fn describe_retention(record: &Value) -> String {
+    RetentionInForce::from_record(record).describe()
+}
+
+impl RetentionInForce {
+    fn from_record(record: &Value) -> Self {
+        Safeguards::deserialize(record).map_or(Self::Unknown, Self::Known)
+    }
+
+    pub(super) fn known(self) -> Option<Safeguards> {
+        if let Self::Known(safeguards) = self { Some(safeguards) } else { None }
+    }
+
+    pub(super) fn describe(self) -> String {
+        let Self::Known(known) = self else { return "unknown, so nothing is removed".to_owned() };
+        let suffix = if known.append_only == Some(true) { ", append-only" } else { "" };
+        known.describe_keep() + suffix
+    }
+}
+
+impl RetentionRecords<'_> {
+    /// The other clusters whose retention this one inherits.
+    fn predecessors(&self) -> BTreeSet<&str> {
+        let mut clusters = BTreeSet::new();
+        for backup in self.catalogue.taken_by_others().rev() {
+            clusters.insert(backup.cluster());
+            if self.position.verdict_on(&backup.data_version()) == CopyVerdict::Ancestor {
+                break;
+            }
+        }
+        clusters
+    }
+
+    fn of_cluster(&self, cluster: &str) -> RecordedRetention {
+        let record = match self.catalogue.retention.get(cluster) {
+            Some(record) => Ok(Some(record.clone())),
+            None => StoredSettings::safeguards_at(&self.location, cluster, self.stop),
+        };
+        match record.map(|record| record.map(Safeguards::deserialize)) {
+            Ok(Some(Ok(safeguards))) => RecordedRetention::Found(safeguards),
+            Ok(None) => RecordedRetention::Missing,
+            Ok(Some(Err(_))) | Err(_) => RecordedRetention::Unreadable,
+        }
+    }
+
+    pub(super) fn find(&self) -> RecordedRetention {
+        let (own, others) = (self.of_cluster(&self.position.cluster), self.predecessors());
+        let has_own_backup = self.catalogue.newest().is_some();
+        match own {
+            RecordedRetention::Found(_) => return own,
+            // Credentials that cannot list are denied access to a file that does not exist yet.
+            RecordedRetention::Unreadable if has_own_backup => return own,
+            _ if others.is_empty() && !has_own_backup && !self.has_uncatalogued_backups() => {
+                return RecordedRetention::NewTarget;
+            }
+            _ => {}
+        }
+        let mut longest = None::<Safeguards>;
+        for cluster in others {
+            let record = self.of_cluster(cluster);
+            let RecordedRetention::Found(found) = record else { return record };
+            longest = Some(longest.map_or(found, |so_far| so_far.longest(&found)));
+        }
+        longest.map_or(RecordedRetention::Missing, RecordedRetention::Found)
+    }
+
+    /// Whether the archive has backups, so that an empty catalogue is a lost one.
+    fn has_uncatalogued_backups(&self) -> bool {
+        let Ok(store) = self.location.without_identity_files().store(self.stop) else {
+            return false;
+        };
+        let has_backup = |timeline: &String| matches!(store.stored_index(timeline), Ok(Ok(index)) if !index.bases.is_empty());
+        store.timelines().is_ok_and(|timelines| timelines.iter().any(has_backup))
+    }
+
+    /// Whether the catalogue records the target as append-only.
+    fn is_append_only(&self) -> bool {
+        let recorded = |cluster: &str| {
+            let record = self.catalogue.retention.get(cluster)?;
+            Some(RetentionInForce::from_record(record).known()?.append_only == Some(true))
+        };
+        recorded(&self.position.cluster).unwrap_or_else(|| {
+            self.predecessors().into_iter().any(|old| recorded(old) == Some(true))
+        })
+    }
+}
+
+impl BackupRunner {
+    /// Puts the retention into force that follows from the configuration and this catalogue.
+    pub(super) fn settle_retention(&mut self, catalogue: &Catalogue) {
+        let retention = self.decide_retention(catalogue);
+        let known = retention.known();
+        self.plan.remembered = known.or(self.plan.remembered);
+        // Full backups and checks are scheduled by the span of `keep`, even if nothing is removed.
+        self.plan.keep = known.and_then(|known| known.keep).or(self.status.plan.keep);
+        let place = self.target.describe();
+        let problem = match known {
+            None => Some((
+                format!("the retention of {place} is not recorded there, so no backup is removed"),
+                "state it in the URL, such as ?keep=30d".to_owned(),
+            )),
+            Some(known) if known.append_only == Some(true) && !self.plan.is_append_only => Some((
+                format!("{place} is recorded as append-only, so no backup is removed"),
+                "set append_only to true again, or to false".to_owned(),
+            )),
+            Some(_) => None,
+        };
+        if self.status.with(|state| state.retention.replace(retention)) != Some(retention)
+            && let Some((text, fix)) = &problem
+        {
+            log::warn!("{text}: {fix}");
+        }
+        self.status.set_finding(FindingKind::TargetWarning, problem);
+    }
+
+    fn decide_retention(&self, catalogue: &Catalogue) -> RetentionInForce {
+        let (plan, position) = (&self.status.plan, &self.host.position());
+        let records =
+            RetentionRecords { catalogue, position, location: plan.location(), stop: &self.stop };
+        let is_append_only =
+            plan.is_append_only || plan.stated.append_only.is_none() && records.is_append_only();
+        let in_force = |keep| {
+            let mut known = Safeguards::keeping(keep);
+            known.append_only = is_append_only.then_some(true);
+            RetentionInForce::Known(known)
+        };
+        let is_in_doubt = plan.stated.minutes_warning().is_some();
+        if plan.keep.is_none() || !plan.stated.is_default && !is_in_doubt {
+            return in_force(plan.keep);
+        }
+        let is_own = catalogue.retention.contains_key(&position.cluster);
+        let remembered = self.plan.remembered.filter(|_| !is_own);
+        let earlier = match (records.find(), remembered) {
+            (RecordedRetention::Found(found), _) => {
+                remembered.map_or(found, |remembered| found.longest(&remembered))
+            }
+            (RecordedRetention::NewTarget | RecordedRetention::Missing, Some(known)) => known,
+            (RecordedRetention::NewTarget, None) => return in_force(plan.keep),
+            _ if is_in_doubt => return in_force(plan.keep),
+            _ => return RetentionInForce::Unknown,
+        };
+        in_force(plan.stated.following(&earlier))
+    }
+
+    /// The rules by which this leader may remove backups now.
+    pub(super) fn removal_policy(&self) -> Option<RetentionPolicy> {
+        let known = self.status.retention()?.known()?;
+        known.keep.filter(|_| known.append_only != Some(true))
+    }
+
+    /// This cluster's record, if `catalogue` lacks it or has another one.
+    pub(super) fn unsaved_retention(&self, catalogue: &Catalogue) -> Option<(String, Value)> {
+        let record = json!(self.status.retention()?.known()?);
+        let cluster = self.host.position().cluster;
+        (catalogue.retention.get(&cluster) != Some(&record)).then_some((cluster, record))
+    }
+
+    /// Updates this cluster's record, and drops those of the clusters that have no backup left.
+    pub(super) fn record_retention(&self, catalogue: &mut Catalogue) {
+        catalogue.retention.extend(self.unsaved_retention(catalogue));
+        let listed = catalogue.records.iter().chain(&catalogue.others).map(BackupRecord::cluster);
+        let mut clusters: BTreeSet<String> = listed.map(str::to_owned).collect();
+        clusters.extend(catalogue.folded_others().map(|(_, cluster, _)| cluster.to_owned()));
+        catalogue.retention.retain(|cluster, _| clusters.contains(cluster));
+    }
+}
