@@ -5,6 +5,7 @@
 //! These are quick tests.
 
 mod exits;
+mod foreign;
 mod hostile;
 mod restores;
 mod running;
