@@ -18,7 +18,8 @@ use std::time::Duration;
 use super::error::FollowError;
 use super::hints::ChangeHints;
 use super::page_set::PageSet;
-use super::view::{FileView, PENDING_LOCK, SHARED_LOCK};
+use super::record::FileRecord;
+use super::view::{FileView, PENDING_LOCK, SHARED_LOCK, normalise};
 use super::watcher::FileWatcher;
 use crate::common::os;
 use crate::common::os::fs::File;
@@ -68,6 +69,7 @@ pub(crate) trait PageSink {
 pub(crate) struct Captured {
     /// The state that the sink has received.
     pub(crate) view: FileView,
+    pub(crate) record: FileRecord,
     /// The time spent on reading pages, without the attempts before the lock was taken.
     pub(crate) busy: Duration,
     /// How long commits were blocked, if they were.
@@ -134,11 +136,9 @@ impl FileWatcher {
                 let has_succeeded = self.pass(&view, sink, is_frozen, stop)?;
                 busy += os::since(started);
                 if has_succeeded {
-                    return Ok(Captured {
-                        view,
-                        busy,
-                        blocked: is_frozen.then(|| os::since(began)),
-                    });
+                    let record = FileRecord::read(&view.path, &self.header)?;
+                    let blocked = is_frozen.then(|| os::since(began));
+                    return Ok(Captured { view, record, busy, blocked });
                 }
             } else {
                 sleep(PAUSE);
@@ -210,6 +210,10 @@ impl FileWatcher {
             }
             chunk.resize((count * view.page_bytes) as usize, 0);
             view.read_pages(first, &mut chunk, &mut from_file)?;
+            if first == 1 {
+                self.header = *chunk.first_chunk().expect("a page is longer than the header");
+                normalise(&mut chunk, view.pages);
+            }
             sink.put(first, &chunk, &self.hints)?;
             unpolled += chunk.len();
             if unpolled >= POLL_BYTES && !is_frozen {

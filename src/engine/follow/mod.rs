@@ -26,6 +26,7 @@
 //! | `sums` | the checksums of the pages that were captured before |
 //! | `delta` | the difference to those pages, encoded for a log entry |
 //! | `copy` | a whole copy, for a full backup or an integrity check |
+//! | `record` | the exact header, the owner and the mode of the file |
 //! | `tables` | the tables that a difference touches |
 //! | `error` | why the file cannot be read |
 
@@ -35,6 +36,7 @@ pub(crate) mod delta;
 pub(crate) mod error;
 mod hints;
 mod page_set;
+pub(crate) mod record;
 pub(crate) mod sums;
 pub(crate) mod tables;
 pub(crate) mod view;

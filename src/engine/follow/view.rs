@@ -242,9 +242,6 @@ impl FileView {
             bytes[count..].fill(0);
         }
         from_file.extend(pages);
-        if first == 1 {
-            normalise(into, self.pages);
-        }
         Ok(())
     }
 }
@@ -264,7 +261,11 @@ impl StatePages for FileView {
             into.fill(0);
             return Ok(());
         }
-        self.read_pages(number, into, &mut PageSet::default())
+        self.read_pages(number, into, &mut PageSet::default())?;
+        if number == 1 {
+            normalise(into, self.pages);
+        }
+        Ok(())
     }
 }
 

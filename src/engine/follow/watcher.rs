@@ -19,6 +19,7 @@ use super::hints::ChangeHints;
 use super::page_set::PageSet;
 use super::view::FileView;
 use super::wal_view::{NewFrames, WalView};
+use crate::engine::files::header::HEADER_BYTES;
 use crate::engine::state_pages::StatePages as _;
 
 /// A poll that finds more pages records no hints, so that the next poll is not delayed.
@@ -30,11 +31,14 @@ pub(crate) struct FileWatcher {
     /// The pages that may have changed since the last capture. `None` means all.
     pub(super) changed: Option<PageSet>,
     pub(crate) hints: ChangeHints,
+    /// The header of the page 1 that a capture has read last.
+    pub(super) header: [u8; HEADER_BYTES],
 }
 
 impl FileWatcher {
     pub(crate) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), view: None, changed: None, hints: ChangeHints::default() }
+        let (hints, header) = (ChangeHints::default(), [0; HEADER_BYTES]);
+        Self { path: path.to_owned(), view: None, changed: None, hints, header }
     }
 
     /// Makes the next capture read all pages.

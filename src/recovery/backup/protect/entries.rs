@@ -16,11 +16,11 @@ use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::hex;
 use crate::common::util::stop::Stop;
+use crate::engine::follow::capture::Captured;
 use crate::engine::follow::copy::WholeCopy;
 use crate::engine::follow::delta::Delta;
 use crate::engine::follow::sums::{PageSum, PageSums};
 use crate::engine::follow::tables::TableRoots;
-use crate::engine::follow::view::FileView;
 use crate::recovery::restore::log_file::ZSTD_LEVEL;
 use crate::replication::command::{Command, PagesEntry, RecordedRequest, Stamp, Work};
 use crate::replication::raft::EntryId;
@@ -56,7 +56,7 @@ impl EntryWriter {
 
     /// Returns the state after the next entry, apart from its chain checksum, and that entry's
     /// stamp.
-    fn next_state(&self, view: &FileView) -> (SavedState, Stamp) {
+    fn next_state(&self, Captured { view, record, .. }: &Captured) -> (SavedState, Stamp) {
         let before = self.state();
         let id = EntryId { term: self.term, index: before.applied_state.applied.index + 1 };
         let stamp =
@@ -68,18 +68,19 @@ impl EntryWriter {
             file: view.identity(),
             counter: view.change_counter(),
             schema_cookie: view.schema_cookie(),
+            record: Some(record.clone()),
             ..before
         };
         (state, stamp)
     }
 
-    /// Records the entry that leads to `view`, and returns the new checksums of its pages.
+    /// Records the entry that leads to `captured`, and returns the new checksums of its pages.
     pub(super) fn write_pages(
         &mut self,
         mut delta: Delta<'_>,
-        view: &FileView,
+        captured: &Captured,
     ) -> io::Result<Vec<(u32, PageSum)>> {
-        let (mut state, stamp) = self.next_state(view);
+        let (mut state, stamp) = self.next_state(captured);
         let (from, mut inline) = (state.applied_state.chain.unwrap_or_default(), Vec::new());
         let (to, sha256) = if delta.bytes_max() <= INLINE_BYTES_MAX {
             (delta.encode(&mut inline, from, stamp.seed)?, None)
@@ -87,7 +88,7 @@ impl EntryWriter {
             self.write_body(&mut delta, from, stamp.seed).map(|(to, sha256)| (to, Some(sha256)))?
         };
         state.applied_state.chain = Some(to);
-        let tables = self.tables.changed_by(&delta, view);
+        let tables = self.tables.changed_by(&delta, &captured.view);
         let names = if tables.is_empty() { "(other pages)".to_owned() } else { tables.join(", ") };
         let comment = format!("-- changed: {}", names.replace(char::is_control, " "));
         let request = RecordedRequest {
@@ -133,16 +134,16 @@ impl EntryWriter {
     pub(super) fn write_load(
         &self,
         copy: &WholeCopy,
-        view: &FileView,
+        captured: &Captured,
         stop: &Stop,
     ) -> io::Result<PageSums> {
         let mut sums = SumsWriter::create(&self.dir)?;
         copy.visit(stop, |_, pages| {
             pages
-                .chunks(view.page_bytes as usize)
+                .chunks(captured.view.page_bytes as usize)
                 .try_for_each(|page| sums.push(PageSum::from_page(page)))
         })?;
-        let (mut state, stamp) = self.next_state(view);
+        let (mut state, stamp) = self.next_state(captured);
         state.applied_state.chain = Some(stamp.seed);
         // The archive never stores the body of a load, so its name only has to be unique.
         let sha256 = hex::encode(&Sha256::digest(stamp.seed.to_le_bytes()));

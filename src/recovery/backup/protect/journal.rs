@@ -22,6 +22,7 @@ use serde_json::json;
 
 use crate::common::os::fs::{self, File};
 use crate::engine::files::mark::AppliedState;
+use crate::engine::follow::record::FileRecord;
 use crate::engine::follow::sums::{PageSum, PageSums, SUM_BYTES};
 use crate::engine::follow::view::FileIdentity;
 use crate::recovery::restore::log_file::{ZSTD_LEVEL, is_load};
@@ -52,6 +53,8 @@ pub(super) struct SavedState {
     /// SQLite's change counter, if the file has a rollback journal.
     pub(super) counter: Option<u32>,
     pub(super) schema_cookie: u32,
+    /// Release 0.8.0 has not recorded this.
+    pub(super) record: Option<FileRecord>,
     pub(super) checked: PassedCheck,
     pub(super) rejection: Option<Rejection>,
 }

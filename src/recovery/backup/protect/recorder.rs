@@ -200,19 +200,20 @@ impl Recorder {
     fn record_delta(&mut self) -> Result<Option<Duration>, ProtectError> {
         let Some(sums) = &mut self.sums else { return Ok(None) };
         let mut delta = Delta::new(sums, &self.entries.dir);
-        let Captured { view, busy, .. } = match self.judge.capture(&mut self.watcher, &mut delta) {
+        let captured = match self.judge.capture(&mut self.watcher, &mut delta) {
             Err(FollowError::TooManyChanges) => return Ok(None),
             captured => captured.map_err(|error| self.judge.options.unreadable(error))?,
         };
         drop(std::mem::take(&mut self.watcher.hints));
-        if self.judge.doubts(&delta, &view, &self.entries.state()) {
+        let before = self.entries.state();
+        if self.judge.doubts(&delta, &captured.view, &before) {
             return Ok(None);
         }
-        if !delta.is_empty() {
-            let changed = self.entries.write_pages(delta, &view)?;
-            sums.apply(view.pages, changed.into_iter());
+        if !delta.is_empty() || before.record.as_ref() != Some(&captured.record) {
+            let changed = self.entries.write_pages(delta, &captured)?;
+            sums.apply(captured.view.pages, changed.into_iter());
         }
-        Ok(Some(busy))
+        Ok(Some(captured.busy))
     }
 
     /// Copies the file and records its state. The copy is checked first if `must_check` is set or
@@ -248,7 +249,8 @@ impl Recorder {
         let (before, options) = (entries.state(), Arc::clone(&judge.options));
         let mut copy = WholeCopy::create(&entries.dir, judge.min_free.bytes())?;
         let captured = judge.capture(watcher, &mut copy);
-        let view = captured.map_err(|error| options.unreadable(error))?.view;
+        let captured = captured.map_err(|error| options.unreadable(error))?;
+        let view = captured.view.clone();
         let hints = std::mem::take(&mut watcher.hints);
         let compare = |sums| {
             let mut delta = Delta::new(sums, &entries.dir);
@@ -264,18 +266,18 @@ impl Recorder {
             (must_check || is_doubtful).then(|| judge.check(&copy, &view, &before)).transpose()?;
         let is_load = delta.is_none();
         match delta {
-            Some(delta) if delta.is_empty() => {}
+            Some(delta) if delta.is_empty() && before.record.as_ref() == Some(&captured.record) => {}
             Some(delta) => {
                 if judge.suspects(&delta, &view, &before) {
                     judge.cleared_at = Some(os::now());
                 }
-                let changed = entries.write_pages(delta, &view)?;
+                let changed = entries.write_pages(delta, &captured)?;
                 sums.iter_mut().for_each(|sums| sums.apply(view.pages, changed.iter().copied()));
             }
             None => {
                 // The old checksums must not outlive an error after the entry has been recorded.
                 *sums = None;
-                *sums = Some(entries.write_load(&copy, &view, &judge.stop)?);
+                *sums = Some(entries.write_load(&copy, &captured, &judge.stop)?);
             }
         }
         judge.is_first = false;

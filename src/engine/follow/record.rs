@@ -1,0 +1,65 @@
+//! What a restore must know about a followed file, apart from its pages.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::common::os::fs;
+use crate::common::util::hex;
+use crate::engine::files::header::HEADER_BYTES;
+
+/// The extended attribute that holds a POSIX access control list.
+const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+
+/// Enough for an access control list with 500 entries.
+const ACL_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileRecord {
+    /// The committed header in hexadecimal. The captured page 1 has a normalised one.
+    header: String,
+    /// The absolute path without symbolic links. Bytes that are not UTF-8 are replaced.
+    pub(crate) path: String,
+    pub(crate) access: Access,
+    /// The directories of `path`, from the innermost one to the root.
+    pub(crate) directories: Vec<Access>,
+}
+
+/// Who may open a file or a directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Access {
+    pub(crate) owner: u32,
+    pub(crate) group: u32,
+    /// With an access control list, the group's bits are the list's mask.
+    pub(crate) mode: u32,
+    /// The access control list in hexadecimal, as Linux stores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) acl: Option<String>,
+}
+
+impl FileRecord {
+    /// Describes the file at the canonical `path`.
+    pub(super) fn read(path: &Path, header: &[u8; HEADER_BYTES]) -> io::Result<Self> {
+        Ok(Self {
+            header: hex::encode(header),
+            path: path.to_string_lossy().into_owned(),
+            access: Access::read(path)?,
+            directories: path.ancestors().skip(1).map(Access::read).collect::<io::Result<_>>()?,
+        })
+    }
+}
+
+impl Access {
+    fn read(path: &Path) -> io::Result<Self> {
+        let (metadata, mut acl) = (fs::metadata(path)?, [0; ACL_BYTES_MAX]);
+        let acl_bytes = rustix::fs::getxattr(path, ACL_ATTRIBUTE, &mut acl).ok();
+        Ok(Self {
+            owner: metadata.uid(),
+            group: metadata.gid(),
+            mode: metadata.mode() & 0o7777,
+            acl: acl_bytes.map(|bytes| hex::encode(&acl[..bytes])),
+        })
+    }
+}
