@@ -15,9 +15,9 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use serde::{Deserialize, Serialize};
 
 use crate::common::encrypt::{Identities, Recipients};
-use crate::common::util::streams;
+use crate::common::util::{hex, streams};
 use crate::engine::files::header::{HEADER_BYTES, WAL_BYTES};
-use crate::engine::follow::record::Access;
+use crate::engine::follow::record::{Access, FileRecord};
 
 /// The fields that are normalised in a stored page 1: the journal mode, the change counter and the
 /// page count, and the counter and version of the last writer (SQLite: fileformat2.html, 1.3).
@@ -45,6 +45,11 @@ pub(crate) struct FilePlace {
 }
 
 impl FilePlace {
+    fn new(record: &FileRecord) -> Self {
+        let FileRecord { path, access, directories, .. } = record.clone();
+        Self { path, access, directories }
+    }
+
     pub(crate) fn is_at(&self, canonical: &Path) -> bool {
         canonical.to_string_lossy() == self.path
     }
@@ -63,6 +68,15 @@ impl HeaderFields {
 }
 
 impl StoredRecord {
+    /// Leaves out the place if the record of the state `before` has the same one.
+    pub(crate) fn new(record: &FileRecord, before: Option<&FileRecord>) -> Option<Self> {
+        let header: [u8; HEADER_BYTES] = hex::decode(&record.header)?.try_into().ok()?;
+        let header = HeaderFields(NORMALISED.map(|range| &header[range]).concat().try_into().ok()?);
+        let place = Some(FilePlace::new(record))
+            .filter(|place| Some(place) != before.map(FilePlace::new).as_ref());
+        Some(Self { header, place: place.and_then(|place| serde_json::to_vec(&place).ok()) })
+    }
+
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(':').map(|part| BASE64.decode(part).ok());
         let header = HeaderFields(parts.next()??.try_into().ok()?);

@@ -32,7 +32,6 @@ pub(crate) struct WholeCopy {
     page_bytes: u32,
     pages: u32,
     passes: u32,
-    is_source_wal: bool,
     /// The disk space that the copy must leave to the application.
     min_free: u64,
 }
@@ -47,7 +46,6 @@ impl WholeCopy {
             page_bytes: 0,
             pages: 0,
             passes: 0,
-            is_source_wal: false,
             min_free,
         })
     }
@@ -97,8 +95,7 @@ impl WholeCopy {
             io::Result::Ok(())
         })?;
         reset_counters(&mut header);
-        let start = Start::new(applied_state, header, digest.finish());
-        Ok((self.file, Start { is_wal: self.is_source_wal, ..start }))
+        Ok((self.file, Start::new(applied_state, header, digest.finish())))
     }
 
     fn offset(&self, page: u32) -> u64 {
@@ -120,7 +117,6 @@ impl PageSink for WholeCopy {
         }
         (self.page_bytes, self.pages) = (view.page_bytes, view.pages);
         self.passes += 1;
-        self.is_source_wal = view.is_wal();
         Ok(self.file.set_length(view.bytes())?)
     }
 

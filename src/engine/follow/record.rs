@@ -19,7 +19,7 @@ const ACL_BYTES_MAX: usize = 4096;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileRecord {
     /// The committed header in hexadecimal. The captured page 1 has a normalised one.
-    header: String,
+    pub(crate) header: String,
     /// The absolute path without symbolic links. Bytes that are not UTF-8 are replaced.
     pub(crate) path: String,
     pub(crate) access: Access,

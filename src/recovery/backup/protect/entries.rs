@@ -1,8 +1,9 @@
 //! Turns the captured states of a protected file into the log entries that a cluster would write.
 //!
 //! A difference becomes a page entry, whose only request is a comment with the names of the changed
-//! tables. A state that cannot be expressed as a difference becomes a *load*, which tells the
-//! archive that only a full backup can restore it.
+//! tables. The request's trailer holds the file's record (see `engine::export::stored_record`). A
+//! state that cannot be expressed as a difference becomes a *load*, which tells the archive that
+//! only a full backup can restore it.
 
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
@@ -16,12 +17,15 @@ use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::hex;
 use crate::common::util::stop::Stop;
+use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::follow::capture::Captured;
 use crate::engine::follow::copy::WholeCopy;
 use crate::engine::follow::delta::Delta;
 use crate::engine::follow::sums::{PageSum, PageSums};
 use crate::engine::follow::tables::TableRoots;
+use crate::recovery::restore::CHANGE_COMMENT;
 use crate::recovery::restore::log_file::ZSTD_LEVEL;
+use crate::replication::command::sender::{FILE_RECORD_PREFIX, insert_record};
 use crate::replication::command::{Command, PagesEntry, RecordedRequest, Stamp, Work};
 use crate::replication::raft::EntryId;
 use crate::replication::storage::durable::{self, TemporaryPath};
@@ -89,12 +93,17 @@ impl EntryWriter {
         };
         state.applied_state.chain = Some(to);
         let tables = self.tables.changed_by(&delta, &captured.view);
-        let names = if tables.is_empty() { "(other pages)".to_owned() } else { tables.join(", ") };
-        let comment = format!("-- changed: {}", names.replace(char::is_control, " "));
-        let request = RecordedRequest {
-            payload: json!([comment]).to_string().into(),
-            outcomes: vec![Some(0)],
+        let names = match &tables[..] {
+            [] if delta.is_empty() => "(the file's header, owner or mode)".to_owned(),
+            [] => "(other pages)".to_owned(),
+            tables => tables.join(", "),
         };
+        let comment = format!("{CHANGE_COMMENT}{}", names.replace(char::is_control, " "));
+        let mut payload = json!([comment]).to_string().into();
+        if let Some(record) = StoredRecord::new(&captured.record, self.state().record.as_ref()) {
+            insert_record(&mut payload, &format_args!("{FILE_RECORD_PREFIX}{record}"));
+        }
+        let request = RecordedRequest { payload, outcomes: vec![Some(0)] };
         let entry = PagesEntry {
             stamp,
             checksums: (from, to),

@@ -13,6 +13,7 @@ use super::vigil::Vigil;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
+use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
@@ -153,7 +154,8 @@ impl ProtectedFile {
     fn copy_for_backup(&self) -> Result<CheckedCopy, BackupError> {
         let recorded = self.checked_copy().map_err(|error| BackupError::Node(error.to_string()));
         let RecordedCopy { copy, state, rows } = recorded?;
-        let (file, start) = copy.finish(&state.applied_state, &self.stop)?;
+        let (file, mut start) = copy.finish(&state.applied_state, &self.stop)?;
+        start.file = state.record.as_ref().and_then(|record| StoredRecord::new(record, None));
         let (tag, rows) = (state.tag(), rows.unwrap_or_default());
         Ok(CheckedCopy { file, tag, applied_state: state.applied_state, start, rows })
     }
