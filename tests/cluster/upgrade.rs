@@ -25,6 +25,13 @@ pub(super) fn upgrade_node(scenario: &mut Scenario, number: usize) {
     scenario.await_writes(20);
 }
 
+fn upgrade_idle_node(cluster: &mut Cluster, number: usize) {
+    cluster.node_mut(number).terminate();
+    cluster.node_mut(number).launch_options.program = None;
+    cluster.heal();
+    cluster.converge(CONVERGE_MAX);
+}
+
 fn start_old_cluster() -> Cluster {
     let program = Some(old_server().expect("run this test with scripts/testing/check-upgrade"));
     let plan = Plan { program, seed: seed(), ..Plan::steady() };
@@ -42,6 +49,12 @@ fn execute(node: &Node, sql: &str) -> Value {
     reply.json()["results"][0].clone()
 }
 
+/// Runs the client of the new release against a node, and returns its output.
+fn client(cluster: &Cluster, number: usize, words: &[&str]) -> String {
+    let host = cluster.node(number).http.to_string();
+    quorlite_alone(cluster.temp_dir(), &[&["-H", &host], words].concat()).run().expect()
+}
+
 fn make_leader(cluster: &Cluster, number: usize) {
     // A node that has just started may not be able to take over yet.
     let body = json!({ "id": cluster.node(number).id() }).to_string();
@@ -54,25 +67,22 @@ fn make_leader(cluster: &Cluster, number: usize) {
     });
 }
 
-/// Checks through every node whether an orphan is refused.
-fn assert_enforcement(cluster: &Cluster, is_on: bool, stage: &str) {
+/// Checks through every node that an orphan is refused.
+fn assert_enforcement(cluster: &Cluster, stage: &str) {
     for node in &cluster.nodes {
         let result = execute(node, "INSERT INTO child VALUES(7)");
-        let expected = is_on.then_some("FOREIGN KEY constraint failed");
-        assert_eq!(result["error"].as_str(), expected, "{stage}, through {}", node.id());
+        assert_eq!(result["error"], "FOREIGN KEY constraint failed", "{stage}, at {}", node.id());
     }
 }
 
-/// Checks that every node shows the value as the setting `fk`.
-fn assert_setting(cluster: &Cluster, is_on: bool) {
-    let source = if is_on { "cluster" } else { "default" };
+/// Checks that every node shows `fk` as a setting of the cluster.
+fn assert_setting(cluster: &Cluster) {
     for node in &cluster.nodes {
-        let host = node.http.to_string();
-        eventually(&format!("{} shows fk = {is_on}", node.id()), CONVERGE_MAX, || {
-            let call = quorlite_alone(cluster.temp_dir(), &["-H", &host, "settings", "--json"]);
-            let listed: Value = serde_json::from_str(&call.run().expect()).expect("it is JSON");
+        eventually(&format!("{} shows fk", node.id()), CONVERGE_MAX, || {
+            let listed: Value =
+                client(cluster, node.number, &["settings", "--json"]).parse().ok()?;
             let setting = listed["settings"].as_array()?.iter().find(|row| row["name"] == "fk")?;
-            (setting["value"] == is_on && setting["source"] == source).then_some(())
+            (setting["value"] == true && setting["source"] == "cluster").then_some(())
         });
     }
 }
@@ -93,14 +103,13 @@ fn assert_reads_are_linearizable(cluster: &Cluster, follower: usize) {
     assert!(checks() >= Some(before + READS), "{} has served weak reads", leader.id());
 }
 
-/// Upgrades a cluster whose foreign keys were set to `is_on` by a pragma.
-fn upgrade_under_load(is_on: bool) {
+#[test]
+#[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
+fn writes_and_settings_survive_an_upgrade_under_load() {
     let cluster = start_old_cluster();
-    for value in [!is_on, is_on] {
-        execute(cluster.node(1), &format!("PRAGMA foreign_keys={}", u8::from(value)));
-    }
+    client(&cluster, 1, &["settings", "set", "fk", "true"]);
     let mut scenario = Scenario::from_cluster("rolling upgrade", cluster, seed());
-    assert_enforcement(&scenario.cluster, is_on, "before the upgrade");
+    assert_enforcement(&scenario.cluster, "before the upgrade");
     // Each release leads, first with a minority and then with a majority of new nodes. Node 3 is
     // upgraded last, while it leads.
     for upgraded in [1, 2] {
@@ -109,51 +118,58 @@ fn upgrade_under_load(is_on: bool) {
             make_leader(&scenario.cluster, leader);
             scenario.await_writes(50);
             let stage = format!("{upgraded} upgraded, node {leader} leads");
-            assert_enforcement(&scenario.cluster, is_on, &stage);
+            assert_enforcement(&scenario.cluster, &stage);
         }
     }
     upgrade_node(&mut scenario, 3);
     let (mut cluster, _) = scenario.end();
-    assert_enforcement(&cluster, is_on, "after the upgrade");
-    assert_setting(&cluster, is_on);
+    assert_enforcement(&cluster, "after the upgrade");
+    assert_setting(&cluster);
 
     for node in &mut cluster.nodes {
         node.terminate();
     }
     cluster.heal();
     cluster.converge(CONVERGE_MAX);
-    assert_enforcement(&cluster, is_on, "after a restart");
-    assert_setting(&cluster, is_on);
+    assert_enforcement(&cluster, "after a restart");
+    assert_setting(&cluster);
 }
 
 #[test]
 #[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
-fn writes_and_foreign_keys_that_a_pragma_turned_on_survive() {
-    upgrade_under_load(true);
-}
-
-#[test]
-#[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
-fn writes_survive_and_foreign_keys_that_a_pragma_turned_off_stay_off() {
-    upgrade_under_load(false);
+fn the_retention_of_a_target_survives_a_leader_of_each_release() {
+    let mut cluster = start_old_cluster();
+    let url = format!("file://{}/target?same_disk=true", cluster.temp_dir().display());
+    client(&cluster, 1, &["backups", "add", &format!("{url}&keep=365d&monthly=12")]);
+    client(&cluster, 1, &["backups", "sync"]);
+    upgrade_idle_node(&mut cluster, 1);
+    make_leader(&cluster, 1);
+    client(&cluster, 1, &["backups", "remove", "1"]);
+    client(&cluster, 1, &["backups", "add", &url]);
+    // The old leader drops the record whenever it saves the catalogue.
+    for leader in [1, 2, 1] {
+        make_leader(&cluster, leader);
+        execute(cluster.node(leader), "INSERT INTO parent DEFAULT VALUES");
+        client(&cluster, leader, &["backups", "now"]);
+        let keep = cluster.node(leader).get_json("/backups/targets")["targets"][0]["keep"].take();
+        assert_eq!((&keep["within"], &keep["monthly"]), (&json!("365d"), &json!(12)), "{leader}");
+    }
+    assert!(client(&cluster, 1, &["backups"]).contains("retention: keep=365d&monthly=12"));
 }
 
 #[test]
 #[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
 fn a_read_between_the_two_releases_is_linearizable() {
     let mut cluster = start_old_cluster();
-    cluster.node_mut(1).terminate();
-    cluster.node_mut(1).launch_options.program = None;
-    cluster.heal();
-    cluster.converge(CONVERGE_MAX);
+    upgrade_idle_node(&mut cluster, 1);
     for (leader, follower) in [(1, 2), (2, 1)] {
         make_leader(&cluster, leader);
         assert_reads_are_linearizable(&cluster, follower);
     }
 }
 
-/// Upgrades a cluster that requires a login. Every node forwards writes at every stage, and all
-/// refuse strangers once the last one is upgraded.
+/// Upgrades a cluster that requires a login. At every stage, each node forwards writes and refuses
+/// strangers.
 fn upgrade_closed(mut cluster: Cluster) {
     let image = cluster.temp_dir().join("image");
     for upgraded in 1..=3 {
@@ -176,8 +192,8 @@ fn upgrade_closed(mut cluster: Cluster) {
         cluster.node_mut(leader).terminate();
         cluster.spawn(leader);
         (1..=3).for_each(|number| await_working(&cluster, number));
+        cluster.nodes.iter().for_each(await_closed);
     }
-    cluster.nodes.iter().for_each(await_closed);
 
     // A member can return to the last release.
     cluster.node_mut(2).terminate();
@@ -189,7 +205,7 @@ fn upgrade_closed(mut cluster: Cluster) {
     cluster.spawn(2);
     cluster.nodes.iter().for_each(await_closed);
 
-    // An image from before the upgrade has no cluster key.
+    // A member can start from an image of before the upgrade.
     cluster.node_mut(3).terminate();
     cluster.node_mut(3).wipe();
     std::fs::rename(image, cluster.node(3).directory()).unwrap();
@@ -200,7 +216,7 @@ fn upgrade_closed(mut cluster: Cluster) {
 
 #[test]
 #[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
-fn a_cluster_with_replicated_users_closes_its_raft_port_after_the_upgrade() {
+fn a_cluster_with_replicated_users_keeps_its_raft_port_closed() {
     let cluster = start_old_cluster();
     require_login(&cluster);
     upgrade_closed(cluster);
@@ -208,7 +224,7 @@ fn a_cluster_with_replicated_users_closes_its_raft_port_after_the_upgrade() {
 
 #[test]
 #[ignore = "needs the last release: scripts/testing/check-upgrade runs it"]
-fn a_cluster_with_users_files_closes_its_raft_port_after_the_upgrade() {
+fn a_cluster_with_users_files_keeps_its_raft_port_closed() {
     let dir = tempfile::tempdir().unwrap();
     let users = json!([
         { "username": "admin", "password": "a long password", "perms": ["all"] },
