@@ -34,7 +34,7 @@ impl SignOfLife {
     }
 
     /// Stores a sign now, unless they are turned off. The target must have all writes.
-    pub(crate) fn send(&mut self, store: &ArchiveStore) -> Result<(), ArchiveError> {
+    pub(super) fn send(&mut self, store: &ArchiveStore) -> Result<(), ArchiveError> {
         let Some(every) = self.every else { return Ok(()) };
         let sent = store.put_sign_of_life().inspect_err(|_| self.postpone());
         sent.map(|()| (self.attempted_at, self.pause) = (os::now(), every))
@@ -48,6 +48,11 @@ impl SignOfLife {
         {
             log::debug!("cannot store a sign of life: {error}");
         }
+    }
+
+    /// Makes a sign due now.
+    pub(super) fn hurry(&mut self) {
+        self.pause = Duration::ZERO;
     }
 
     /// Skips a sign that is due, and tries again soon.

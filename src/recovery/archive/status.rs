@@ -74,6 +74,8 @@ pub(crate) struct ArchiveStatus {
     pub(crate) label: String,
     /// A caller is waiting for the newest entries to be uploaded.
     pub(crate) is_awaited: bool,
+    /// Makes a sign of life due. With `is_awaited`, a failure to store it is an error.
+    pub(crate) wants_sign_of_life: bool,
     /// The node has received the signal to stop.
     pub(super) is_stopping: bool,
     /// The leader is stopping and waits for the archive to catch up.

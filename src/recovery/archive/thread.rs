@@ -13,6 +13,7 @@
 //! after a pause.
 
 use std::io;
+use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -332,6 +333,11 @@ impl Archiver {
         if must_send {
             self.due = os::now() + self.settings.every;
             self.send()?;
+        }
+        match self.status.with(|status| (take(&mut status.wants_sign_of_life), status.is_awaited)) {
+            (true, true) => self.sign_of_life.send(&self.store)?,
+            (true, false) => self.sign_of_life.hurry(),
+            (false, _) => {}
         }
         if self.sign_of_life.is_due() && (must_send || archived >= self.node.applied()) {
             self.send_sign_of_life();

@@ -118,8 +118,6 @@ fn a_time_in_an_outage_of_the_target_is_refused() {
     machine.set_target_available(false);
     machine.write(INSERT);
     service.await_line("the log has waited");
-    // The next round must fall due during the outage.
-    std::thread::sleep(Duration::from_millis(200));
     machine.write(INSERT);
     let time = mark();
     machine.set_target_available(true);

@@ -16,14 +16,13 @@ use crate::common::duration;
 use crate::common::findings::Probe;
 use crate::common::os::{self, Gate, Worker};
 use crate::common::util::stop::Stop;
-use crate::recovery::archive::{self, Acceptance, ArchiveProgress, LogSource, NoPeers, SignOfLife};
+use crate::recovery::archive::{self, Acceptance, ArchiveProgress, LogSource, NoPeers};
 use crate::recovery::backup::heartbeat::MonitorHeartbeat;
 use crate::recovery::backup::on_demand::{OnDemandError, send_log};
 use crate::recovery::backup::run::BackupRunner;
 use crate::recovery::backup::sync::{await_lookup, sync_and_check};
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::backup::thread::{TargetThreads, Thread};
-use crate::recovery::restore::{ArchiveError, ArchiveStore};
 
 /// The pause between two polls of the WAL. By default, SQLite overwrites it after 1,000 frames, so
 /// the pause is shorter after a poll that has found `BUSY_PAGES`.
@@ -56,7 +55,6 @@ const LAST_CHECK_MAX: Duration = Duration::from_mins(1);
 pub(super) struct RunningProtection {
     source: Arc<ProtectedFile>,
     status: TargetStatus,
-    store: ArchiveStore,
     confirmation: Confirmation,
     threads: Thread,
     every: Duration,
@@ -72,7 +70,6 @@ struct RoundSchedule {
     /// The number of consecutive rounds that have rejected the file.
     rejections: u32,
     has_reported_delay: bool,
-    has_sent_sign: bool,
 }
 
 impl Drop for RunningProtection {
@@ -97,8 +94,8 @@ impl RunningProtection {
             archive::start(&status.archive, dir, &log, Arc::new(NoPeers), &progress, probed)?;
         let runner = BackupRunner::new(plan, target, Box::new(Arc::clone(&source)), status.clone());
         let threads = Thread(vec![TargetThreads::start(runner, archiving, None, probing)?]);
-        let confirmation = Confirmation::new(Arc::clone(&source), status.clone(), store.clone());
-        Ok(Self { source, status, store, confirmation, threads, every, heartbeat })
+        let confirmation = Confirmation::new(Arc::clone(&source), status.clone(), store);
+        Ok(Self { source, status, confirmation, threads, every, heartbeat })
     }
 
     /// Waits until the target can restore the recorded state, and has any full backup that is due.
@@ -144,13 +141,14 @@ impl RunningProtection {
             heartbeat: now,
             rejections: 0,
             has_reported_delay: false,
-            has_sent_sign: false,
         };
         let (mut reporter, mut check) = (Reporter::default(), None::<JoinHandle<()>>);
         self.announce_round(&schedule);
+        // The archiver sends its first sign only after a period, which a process may not outlive.
+        self.status.archive(|log| log.wants_sign_of_life = true);
         while !finish.is_set() {
             let pause = self.poll();
-            if os::now() >= schedule.round && self.may_begin_round() {
+            if os::now() >= schedule.round && self.source.is_archived() {
                 self.round(&mut schedule);
                 if check.as_ref().is_none_or(JoinHandle::is_finished) {
                     check = self.start_check(&mut schedule)?;
@@ -158,9 +156,6 @@ impl RunningProtection {
             }
             if self.report(&mut reporter) && os::now() >= schedule.heartbeat {
                 heartbeat.iter().for_each(Worker::wake);
-                if !schedule.has_sent_sign && self.source.is_archived() {
-                    schedule.has_sent_sign = self.send_sign_of_life().is_ok();
-                }
                 schedule.heartbeat = os::now() + self.every * HEARTBEAT_INTERVALS;
             }
             sleep(pause.min(self.round_period()));
@@ -193,7 +188,7 @@ impl RunningProtection {
         })?;
         os::lock(&self.source.recorder).judge.check_accepted()?;
         self.confirmation.confirm(Probe::Sync)?;
-        Ok(self.send_sign_of_life()?)
+        self.send_sign_of_life()
     }
 
     /// Starts the thread that calls the heartbeat URL, each time after it has asked the target.
@@ -210,15 +205,6 @@ impl RunningProtection {
         self.heartbeat.take().map(|heartbeat| heartbeat.start_guarded(is_good, drop)).transpose()
     }
 
-    /// Whether the target has all entries. If it fails instead, the file goes unwatched.
-    fn may_begin_round(&self) -> bool {
-        let is_archived = self.source.is_archived();
-        if !is_archived && self.status.archive(|log| log.error.is_some()) {
-            os::lock(&self.source.vigil).is_interrupted = true;
-        }
-        is_archived
-    }
-
     /// Sets the time after which the next round counts as missed, for example because the target
     /// hangs or the process is frozen.
     fn announce_round(&self, schedule: &RoundSchedule) {
@@ -226,9 +212,19 @@ impl RunningProtection {
         os::lock(&self.source.vigil).deadline = Some(deadline);
     }
 
-    /// The archiver sends its first sign only after a period, which a process may not outlive.
-    fn send_sign_of_life(&self) -> Result<(), ArchiveError> {
-        SignOfLife::new(self.status.plan.alive_every).send(&self.store)
+    /// Waits until the archiver has stored the last sighting and a sign of life.
+    fn send_sign_of_life(&self) -> Result<(), ProtectError> {
+        let (status, began) = (&self.status, os::now());
+        status.archive(|log| (log.wants_sign_of_life, log.is_awaited) = (true, true));
+        while status.archive(|log| log.is_awaited || log.wants_sign_of_life && log.error.is_none())
+        {
+            if os::since(began) > LAST_CHECK_MAX {
+                return Err(ProtectError::target("the target does not respond"));
+            }
+            sleep(POLL_EVERY / 10);
+        }
+        let error = status.archive(|log| log.error.clone());
+        error.map_or(Ok(()), |error| Err(ProtectError::target(error)))
     }
 
     /// Polls the file, and returns the pause before the next poll.
@@ -301,6 +297,10 @@ impl RunningProtection {
     fn report(&self, reporter: &mut Reporter) -> bool {
         let failure = os::lock(&self.source.failure).clone();
         let problem = failure.or_else(|| self.confirmation.known_problem(Probe::Heartbeat));
+        // No round begins until the target has taken the last entry.
+        if !self.source.is_archived() && self.status.archive(|log| log.error.is_some()) {
+            os::lock(&self.source.vigil).is_interrupted = true;
+        }
         let is_protected = problem.is_none() && self.status.archive(|log| log.can_restore(0));
         if problem.is_some() || is_protected {
             reporter.report(problem);
