@@ -357,11 +357,14 @@ impl PruneCommand {
             ));
         }
         let timeline = self.timeline.as_deref();
-        let options = PruneOptions { timeline, delay: self.delay, is_dry_run: self.dry_run };
+        let (delay, is_dry_run) = (self.delay, self.dry_run);
+        let is_given = config_file(self.from.as_deref()).is_some();
         for_each_target(point_in_time::targets(self.from.as_deref(), session)?, session, |spec| {
             if timeline.is_none() {
-                check_retention(&spec)?;
+                check_retention(&spec, is_given)?;
             }
+            let has_default_keep = spec.has_default_keep;
+            let options = PruneOptions { timeline, delay, is_dry_run, has_default_keep };
             let pruned = backup::prune(&spec.location, spec.fields, options)?;
             let done = if self.dry_run { "would remove" } else { "removed" };
             let (backups, others) = (pruned.backups.len(), pruned.other_files);
@@ -372,9 +375,10 @@ impl PruneCommand {
 }
 
 /// Refuses to prune by a default retention, or by one in minutes where months may have been meant.
-/// Either could remove backups that the cluster is configured to keep for longer.
-fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
-    if spec.has_default_keep {
+/// Either could remove backups that the cluster is configured to keep for longer. A target that
+/// the user has not `given` comes from a node, whose default gives way to the recorded retention.
+fn check_retention(spec: &TargetSpec, is_given: bool) -> Result<(), Failure> {
+    if spec.has_default_keep && is_given {
         return Err(Failure::usage(
             "specify the retention in the URL, such as ?keep=30d. Add &append_only=true if the \
              target is append-only",

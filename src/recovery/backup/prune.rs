@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::policy::{RemovalKind, RetentionPolicy};
+use super::recorded_retention;
 use super::replaced::{self, is_stored};
 use super::safeguards::Safeguards;
 use crate::common::encrypt::EncryptionKeys;
@@ -32,6 +33,8 @@ pub(crate) struct PruneOptions<'o> {
     /// Uses only versions of the catalogue and index that have been at the target for this long.
     pub(crate) delay: Option<Duration>,
     pub(crate) is_dry_run: bool,
+    /// Whether `keep` gives way to the retention that the catalogue records.
+    pub(crate) has_default_keep: bool,
 }
 
 /// What was removed, or would be.
@@ -51,7 +54,7 @@ pub(crate) fn prune(
 ) -> Result<PruneReport, ArchiveError> {
     // The machine that prunes need not have the secret key.
     let location = &location.without_identity_files();
-    let stated = Safeguards::parse(&fields, false).map_err(unusable)?;
+    let stated = Safeguards::parse(&fields, options.has_default_keep).map_err(unusable)?;
     let (keep, is_append_only) = (stated.keep, stated.append_only == Some(true));
     let has_log = fields.take("log").is_some();
     // Only an append-only target keeps the old versions of the catalogue that a delay needs.
@@ -89,6 +92,7 @@ pub(crate) fn prune(
             let nothing = (is_later || is_at_nodes).then(PruneReport::default);
             return nothing.ok_or_else(|| refused(&*backend, "it has no catalogue"));
         };
+        let keep = recorded_retention::for_pruning(&stated, catalogue);
         let RemovableBackups { expired, mut redundant } = removable(&*backend, catalogue, keep)?;
         if let Some(keep) = keep {
             ended = expired_in_replaced(location, &*backend, catalogue, keep)?;

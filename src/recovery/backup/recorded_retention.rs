@@ -59,6 +59,16 @@ pub(crate) fn describe_retention(record: &Value) -> String {
     RetentionInForce::from_record(record).describe()
 }
 
+/// The rules by which `quorlite prune` may remove backups. A default needs the record of the cluster
+/// with the newest backup.
+pub(super) fn for_pruning(stated: &Safeguards, catalogue: &Catalogue) -> Option<RetentionPolicy> {
+    if !stated.is_default {
+        return stated.keep;
+    }
+    let record = catalogue.retention.get(catalogue.newest()?.cluster())?;
+    stated.following(&RetentionInForce::from_record(record).known()?)
+}
+
 impl RetentionInForce {
     fn from_record(record: &Value) -> Self {
         Safeguards::deserialize(record).map_or(Self::Unknown, Self::Known)

@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 
 use super::answers::OnDemandAnswer;
 use super::host::live_state;
-use super::recorded_retention::RetentionInForce;
 use super::shared::summary::TargetSummary;
 use super::spec::TargetSpec;
 use super::target_status::{Gauges, TargetStatus};
@@ -136,15 +135,14 @@ impl BackupHandle {
         os::lock(&self.0).summaries.clone()
     }
 
-    /// Like [`Self::summaries`], but also includes the retention in force, the disk of each
+    /// Like [`Self::summaries`], but also includes a leader's retention in force, the disk of each
     /// directory target, and an error if the directory failed a follower's test.
     pub(crate) fn tested_summaries(&self) -> Vec<TargetSummary> {
         let (mut list, targets) = (self.summaries(), self.targets());
         for summary in list.iter_mut().filter(|summary| summary.error.is_none()) {
             let target = targets.iter().find(|target| target.plan.label == summary.label);
-            if let Some(target) = target.filter(|target| target.plan.stated.is_default) {
-                let known = target.retention().and_then(RetentionInForce::known);
-                summary.set_keep(known.and_then(|known| known.keep));
+            if let Some(retention) = target.and_then(TargetStatus::retention) {
+                summary.set_keep(retention.known().and_then(|known| known.keep));
             }
             summary.disk = target.and_then(|target| target.with(|state| state.disk.clone()));
             summary.error = target.and_then(|target| target.with(|state| state.dir_error.clone()));

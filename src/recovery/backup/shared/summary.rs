@@ -52,6 +52,9 @@ pub(crate) struct TargetSummary {
     /// The time span of `keep`, if that is its only rule.
     pub(crate) keep_ms: Option<i64>,
     pub(in crate::recovery::backup) keep: Option<RetentionPolicy>,
+    /// Whether `keep` gives way to the target's record, which only a leader has read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) default_keep: bool,
     pub(crate) append_only: bool,
     /// A prefix of each public key that the target encrypts to.
     pub(crate) recipients: Vec<String>,
@@ -91,6 +94,7 @@ impl TargetSummary {
             log_ms,
             keep_ms: plan.keep.and_then(only_span),
             keep: plan.keep,
+            default_keep: plan.stated.is_default,
             url: reader_url(&plan.address),
             append_only: plan.is_append_only,
             recipients,
@@ -112,7 +116,7 @@ impl TargetSummary {
         spec.fields.set("log", json!(self.log));
         spec.fields.set("keep", json!(self.keep));
         spec.fields.set("append_only", json!(self.append_only));
-        TargetSpec { has_default_keep: false, ..spec }
+        TargetSpec { has_default_keep: self.default_keep, ..spec }
     }
 
     /// Describes how this target protects less than `other`, if it does.
