@@ -19,6 +19,9 @@ pub const WAL_BYTES: [u8; 2] = [2, 2];
 /// The journal mode bytes of a rollback-journal database.
 pub const ROLLBACK_BYTES: [u8; 2] = [1, 1];
 
+/// Header offset of the last writer's SQLite version, which is the last field.
+pub(crate) const SQLITE_VERSION_AT: usize = 96;
+
 /// How text is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TextEncoding {
@@ -88,7 +91,7 @@ impl DatabaseHeader {
             is_wal: bytes[18] == 2,
             user_version: word(bytes, 60).cast_signed(),
             application_id: word(bytes, 68).cast_signed(),
-            sqlite_version: word(bytes, 96),
+            sqlite_version: word(bytes, SQLITE_VERSION_AT),
         })
     }
 

@@ -11,14 +11,14 @@ use std::path::Path;
 use super::capture::{CHUNK_BYTES, PageSink};
 use super::error::FollowError;
 use super::hints::ChangeHints;
+use super::page_set::PageSet;
 use super::view::{FileView, normalise};
 use crate::common::os;
 use crate::common::util::stop::Stop;
-use crate::engine::check::load::LoadError;
-use crate::engine::check::{inventory, load};
+use crate::engine::check::load::{self, LoadError};
 use crate::engine::export::start::{PagesDigest, Start};
 use crate::engine::files::header::{
-    HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, reset_counters,
+    HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, SQLITE_VERSION_AT, reset_counters, word,
 };
 use crate::engine::files::mark::AppliedState;
 use crate::engine::temporary_vfs;
@@ -32,6 +32,8 @@ pub(crate) struct WholeCopy {
     page_bytes: u32,
     pages: u32,
     passes: u32,
+    /// The version of the application's SQLite, which tells the check what syntax to expect.
+    sqlite_version: u32,
     /// The disk space that the copy must leave to the application.
     min_free: u64,
 }
@@ -46,6 +48,7 @@ impl WholeCopy {
             page_bytes: 0,
             pages: 0,
             passes: 0,
+            sqlite_version: 0,
             min_free,
         })
     }
@@ -68,15 +71,9 @@ impl WholeCopy {
         Ok(())
     }
 
-    /// Checks every page and index, and returns the number of rows in each table.
+    /// Checks the structure, and returns the number of rows in each table.
     pub(crate) fn check(&self, stop: &Stop) -> Result<BTreeMap<String, u64>, LoadError> {
-        let report = load::examine(&self.path, stop.should_continue())?;
-        if let Some(damage) = report.index_damage {
-            let text =
-                format!("an index is broken ({damage}), which the statement REINDEX repairs");
-            return Err(LoadError::Damaged(text));
-        }
-        inventory::row_counts(&self.path)
+        load::check_structure(&self.path, stop.should_continue())
     }
 
     /// Removes the file's name. Returns the file, and the metadata with which log entries can be
@@ -117,6 +114,9 @@ impl PageSink for WholeCopy {
         }
         (self.page_bytes, self.pages) = (view.page_bytes, view.pages);
         self.passes += 1;
+        let mut first = vec![0; view.page_bytes as usize];
+        view.read_pages(1, &mut first, &mut PageSet::default())?;
+        self.sqlite_version = word(&first, SQLITE_VERSION_AT);
         Ok(self.file.set_length(view.bytes())?)
     }
 
@@ -125,6 +125,8 @@ impl PageSink for WholeCopy {
         if first == 1 {
             let header = pages.to_mut();
             reset_counters(header);
+            header[SQLITE_VERSION_AT..HEADER_BYTES]
+                .copy_from_slice(&self.sqlite_version.to_be_bytes());
             header[JOURNAL_BYTES_AT..][..ROLLBACK_BYTES.len()].copy_from_slice(&ROLLBACK_BYTES);
         }
         if self.passes == 1 {

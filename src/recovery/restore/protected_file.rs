@@ -14,7 +14,9 @@ use crate::common::encrypt::Identities;
 use crate::common::os::fs::File;
 use crate::engine::export::start::Start;
 use crate::engine::export::stored_record::{FilePlace, HeaderFields, StoredRecord};
-use crate::engine::files::header::{HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
+use crate::engine::files::header::{
+    HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, SQLITE_VERSION_AT, WAL_BYTES,
+};
 use crate::replication::command::Command;
 use crate::replication::command::sender::find_file_record;
 use crate::replication::storage::checked_file::CheckedFile;
@@ -22,9 +24,6 @@ use crate::replication::storage::durable;
 
 /// The start of the only request in an entry of `protect`.
 pub(crate) const CHANGE_COMMENT: &str = "-- changed: ";
-
-/// The offset of the last field of the header.
-const SQLITE_VERSION_AT: usize = 96;
 
 /// A state of a protected file.
 #[derive(Clone, Debug, Default)]
