@@ -12,6 +12,7 @@ const UNATTENDED: &[&str] = &["--restore-if-missing"];
 fn client_protect_restores_a_missing_file_and_continues_from_it() {
     let machine = Machine::new("");
     fs::remove_file(machine.path("app.db")).unwrap();
+    fs::write(machine.path("nas/.quorlite-new"), "").unwrap();
     machine.once(UNATTENDED).expect();
     let service = machine.start(UNATTENDED);
     service.await_line("does not exist");
