@@ -84,6 +84,35 @@ fn the_service_needs_the_disk_that_held_its_data() {
 }
 
 #[test]
+fn an_application_waits_for_the_disk_of_its_protected_file() {
+    let unit = include_str!("../../scripts/packaging/quorlite.protect");
+    for line in ["ExecStartPre=+PREPARE --protect %i ", "ExecStartPost=+PREPARE --protected %i "] {
+        assert!(unit.contains(&line.replace("PREPARE", "/usr/local/libexec/quorlite/prepare")));
+    }
+    let script = r#"
+        sed -i "s|/run/quorlite-protect|$PWD/run|" prepare
+        mkdir etc/protect
+        # An outdated file stays below the mount point.
+        touch data/app.db
+        mount -t tmpfs none data
+        sh prepare --protect app $PWD/data/app.db
+        test ! -e run/app.ready
+        sh prepare --protected app $PWD/data/app.db
+        test -e run/app.ready
+        umount data
+        for remedy in 'mount -t tmpfs none data' 'eval "$(grep -o "sudo .*" said)"'; do
+            : >said
+            timeout 120 sh prepare --protect app $PWD/data/app.db 2>said &
+            timeout 120 sh -c 'until grep "which is not mounted" said; do sleep 0.1; done'
+            test ! -e run/app.ready
+            eval "$remedy"
+            wait $!
+            umount data || test -e run/app.ready
+        done"#;
+    run_with_own_mounts(&format!("{INSTALL_PREPARE}{script}"));
+}
+
+#[test]
 fn an_upgrade_records_the_disk_behind_a_link() {
     let script = r#"
         mkdir 'my disk'
