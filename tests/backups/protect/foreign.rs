@@ -65,6 +65,9 @@ const REWRITES: [(&str, &str); 5] = [
 const ROWS: &str = "WITH n(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM n WHERE i < 120)
     INSERT INTO t@(a, b) SELECT char(196 + i % 3 * 32) || 'Apples' || i, i / 1000.0 FROM n";
 
+/// Only a small file is checked at each start, or gets a full backup after a small change.
+const LARGE: &str = "CREATE TABLE first AS SELECT zeroblob(9000000), randomblob(1000000)";
+
 /// Opens the database as its application does.
 fn application(machine: &Machine) -> Connection {
     let connection = machine.connect();
@@ -141,13 +144,25 @@ fn reserved_bytes_come_back() {
 }
 
 #[test]
+fn the_syntax_of_a_newer_sqlite_is_not_damage() {
+    let machine = Machine::new(
+        "CREATE TABLE t(a UNIQUE); INSERT INTO t VALUES(1); PRAGMA writable_schema=ON;
+         UPDATE sqlite_schema SET sql = sql || ' WITH FUTURE' WHERE name = 't'",
+    );
+    let mut bytes = read(&machine.path("app.db"));
+    bytes[96..100].copy_from_slice(&3_999_000_u32.to_be_bytes());
+    fs::write(machine.path("app.db"), bytes).unwrap();
+    assert_round_trip(&machine, &[]);
+}
+
+#[test]
 fn a_migration_in_the_log_leaves_the_backups_usable() {
-    // The file is large enough that the migrations do not make a full backup due.
-    let machine = Machine::new("CREATE TABLE first AS SELECT randomblob(3000000)");
+    let machine = Machine::new(LARGE);
     machine.once(&[]).expect();
     migrate(&machine, 0, SCHEMAS);
     assert_round_trip(&machine, &[]);
-    machine.read(&["diff", "before:2", "latest"]).fails(1, "");
+    let changes = machine.read(&["diff", "before:3", "at:latest", "--table=t7"]).expect();
+    assert!(changes.contains("120"), "{changes}");
     migrate(&machine, 100, UNPARSABLE);
     assert_round_trip(&machine, &[]);
     assert_eq!(machine.backups().len(), 1);
@@ -179,18 +194,15 @@ fn a_query_finds_the_same_rows_through_an_index_as_in_its_table() {
 
 #[test]
 fn a_damaged_state_is_refused_unless_the_user_asks_for_its_bytes() {
-    let machine = Machine::new("CREATE TABLE first AS SELECT randomblob(500000)");
+    let machine = Machine::new(LARGE);
     migrate(&machine, 0, &SCHEMAS[1..2]);
+    machine.write("CREATE INDEX by_b ON t0(b) WHERE b > 0.1");
     machine.once(&[]).expect();
-    // The application commits a row that its index does not get.
-    let rename = |from: &str, to: &str| {
-        let sql = format!(
-            "PRAGMA writable_schema=ON; UPDATE sqlite_schema SET sql = replace(sql, '{from}', '{to}')"
-        );
-        application(&machine).execute_batch(&sql).unwrap();
-    };
-    application(&machine).execute_batch("CREATE INDEX by_b ON t0(b) WHERE b > 0.1").unwrap();
-    rename(" WHERE b > 0.1", "");
+    // The index now lacks most rows. This reaches the log, because no check is due.
+    machine.write(
+        "PRAGMA writable_schema=ON;
+         UPDATE sqlite_schema SET sql = 'CREATE INDEX by_b ON t0(b)' WHERE name = 'by_b'",
+    );
     machine.once(&[]).expect();
     for command in [&["verify"][..], &["restore", "-o", "a.db"], &["query", "SELECT 1"]] {
         machine.read(command).fails(7, "by_b does not have one entry for each row");

@@ -2,6 +2,7 @@
 //! implementation is `PRAGMA integrity_check` on that application's connection.
 
 use std::fs;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use rusqlite::Connection;
@@ -73,7 +74,8 @@ fn reference_check(connection: &Connection) -> Vec<String> {
         Ok(messages)
     };
     let mut messages = run().unwrap_or_else(|error| vec![error.to_string()]);
-    messages.retain(|message| message != "ok" && !is_about_rows(message));
+    // SQLite also reports a misplaced entry of an expression index as an imprecise value.
+    messages.retain(|text| text != "ok" && (text.starts_with("index ") || !is_about_rows(text)));
     messages
 }
 
@@ -106,15 +108,16 @@ fn make(path: &Path, form: &str, schema: &str, rng: &mut Rng<'_>) -> [Vec<u8>; 2
     [before, fs::read(path).unwrap()]
 }
 
-/// Changes a bit, a byte, the order of two cells or whole pages. Spares the schema's text.
-fn mutated([before, intact]: &[Vec<u8>; 2], rng: &mut Rng<'_>) -> Vec<u8> {
+/// Changes a bit, a byte, the order of two cells or whole pages, depending on `kind`. Spares the
+/// text of the schema.
+fn mutated([before, intact]: &[Vec<u8>; 2], kind: usize, rng: &mut Rng<'_>) -> Vec<u8> {
     let mut bytes = intact.clone();
     let mut pages: Vec<_> = (PAGE_BYTES..bytes.len()).step_by(PAGE_BYTES).collect();
     pages.retain(|page| !has_sql(&intact[*page..][..PAGE_BYTES]));
     let [page, other] = [(); 2].map(|()| pages[rng.below(pages.len())]);
     let pointers = page + if bytes[page] < 10 { 12 } else { 8 };
     let small = u8::try_from(rng.below(pages.len().min(256))).unwrap();
-    match rng.below(9) {
+    match kind {
         0..=2 => bytes[page + rng.below(PAGE_BYTES)] ^= 1 << rng.below(8),
         3 => bytes[page + PAGE_BYTES - 1 - rng.below(PAGE_BYTES / 2)] = small,
         4 => bytes[page + rng.below(16)] = small,
@@ -142,32 +145,36 @@ fn compare(rounds: usize, times: usize) {
     let path = dir.path().join("a.db");
     let schemas = [PORTABLE, FOREIGN].concat();
     let (mut harmless, mut found, mut unchecked) = (0, 0, 0);
+    let mut disagreements = Vec::new();
     for seed in 0..rounds * FILE_FORMATS.len() * schemas.len() {
         let mut rng = Rng(seed as u64, VALUES);
         let (form, schema) =
             (FILE_FORMATS[seed / schemas.len() % 4], schemas[seed % schemas.len()]);
         let versions = make(&path, form, schema, &mut rng);
         for time in 0..times {
-            fs::write(&path, mutated(&versions, &mut rng)).unwrap();
+            fs::write(&path, mutated(&versions, time % 9, &mut rng)).unwrap();
             let (expected, damage) = (reference_check(&application(&path)), damage_of(&path));
             let is_about_pages = expected.iter().any(|message| message.starts_with("*** in"));
             match damage {
                 None if expected.is_empty() => harmless += 1,
                 None if FOREIGN.contains(&schema) && !is_about_pages => unchecked += 1,
                 Some(_) if !expected.is_empty() => found += 1,
-                // SQLite tolerates some records that it would never write, and looks up only the
-                // entries that an index should have.
-                Some(damage) if damage.contains("malformed record") => found += 1,
-                _ => panic!("seed {seed}, time {time}: {damage:?}, but SQLite says {expected:?}"),
+                // SQLite tolerates some records that it would never write.
+                Some(text) if text.contains("malformed record") => found += 1,
+                _ => disagreements
+                    .push(format!("seed {seed}, time {time}: {damage:?}, {expected:?}")),
             }
         }
     }
-    assert!(found > harmless && found > 5 * unchecked, "{harmless}, {found}, {unchecked}");
+    assert_eq!(disagreements, [""; 0]);
+    let counts = format!("{harmless} pass, {found} are found, {unchecked} cannot be checked");
+    assert!(found > harmless && found > 5 * unchecked, "{counts}");
+    writeln!(io::stdout(), "{counts}").unwrap();
 }
 
 #[test]
 fn the_check_agrees_with_the_integrity_check_of_the_application() {
-    compare(1, 15);
+    compare(1, 18);
 }
 
 #[test]
