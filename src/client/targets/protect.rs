@@ -68,9 +68,9 @@ pub(crate) struct ProtectCommand {
     /// Make FILE the newest state, even if the target has writes that it lacks
     #[arg(long)]
     supersede: bool,
-    /// Never block the application's commits, even if FILE then cannot be backed up
+    /// Block the application's commits during a scan, if FILE cannot be read otherwise
     #[arg(long)]
-    never_lock: bool,
+    allow_lock: bool,
     /// Keep the page checksums and temporary copies here, instead of next to FILE
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
@@ -101,7 +101,7 @@ impl ProtectCommand {
             target: self.target.clone(),
             state: self.state.clone(),
             heartbeat: self.heartbeat.clone().or_else(from_environment),
-            may_lock: !self.never_lock,
+            may_lock: self.allow_lock,
             supersedes: self.supersede,
             awaits_file: self.restore_if_missing,
             is_once: self.once,
@@ -215,8 +215,11 @@ impl From<ProtectError> for Failure {
         let status = match error {
             ProtectError::Target(error) => return error.into(),
             ProtectError::Usage(_) => Status::Usage,
-            ProtectError::Diverged { .. } | ProtectError::Emptied { .. } => Status::Refused,
+            ProtectError::Diverged { .. }
+            | ProtectError::Earlier { .. }
+            | ProtectError::Emptied { .. } => Status::Refused,
             ProtectError::Corrupt { .. }
+            | ProtectError::Uncommitted { .. }
             | ProtectError::Unreadable { error: FollowError::NotDatabase(_), .. } => {
                 Status::BadFile
             }

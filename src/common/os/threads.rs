@@ -100,6 +100,23 @@ pub(crate) fn wake_without_preempting() {
     }
 }
 
+/// Makes the calling thread interrupt another one when it wakes, by asking for the shortest time
+/// slice. Its share of the CPU stays the same. This needs no privilege, and works since Linux 6.12.
+#[expect(unsafe_code, reason = "rustix has no wrapper (sched_setattr(2))")]
+pub(crate) fn wake_promptly() {
+    const SLICE_NANOSECONDS: u64 = 100_000;
+    // SAFETY: the attributes are a plain struct, for which zeros are valid, and outlive the calls.
+    // Errors are ignored, because the thread works with any slice.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        let bytes = size_of_val(&attributes);
+        if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, bytes, 0) == 0 {
+            attributes.sched_runtime = SLICE_NANOSECONDS;
+            libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+        }
+    }
+}
+
 /// The kernel's ID of the calling thread; 0 if unavailable.
 pub fn thread_id() -> u64 {
     let link = std::fs::read_link("/proc/thread-self").ok();

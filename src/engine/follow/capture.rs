@@ -2,13 +2,14 @@
 //!
 //! A *pass* reads the changed pages as of one view. It has succeeded if the database file was not
 //! written meanwhile, or if the watcher shows that none of the pages that were read from that file
-//! has changed. Otherwise the next pass reads what has changed since the first one began. With a
-//! WAL, those are few pages, and they are all in the WAL, so the second pass nearly always succeeds.
+//! has changed. A page that has changed is no obstacle either if a rollback journal had its original,
+//! which then replaces what was read. Otherwise the next pass reads what has changed since the first
+//! one began. Those are few pages, so the second pass nearly always succeeds.
 //!
-//! If the watcher loses track during each pass, no pass ever succeeds. That happens in
-//! rollback-journal mode if the pauses between commits are shorter than a scan of the file. The last
-//! resort is the lock of an ordinary SQLite reader, held until a pass has succeeded. The lock only
-//! ensures progress: a pass is validated in the same way with and without it.
+//! If the watcher loses track during each pass, no pass ever succeeds. That happens if the journals
+//! cannot be followed, and the pauses between commits are shorter than a scan of the file. The user
+//! may then permit the lock of an ordinary SQLite reader, held until a pass has succeeded. The lock
+//! only ensures progress: a pass is validated in the same way with and without it.
 
 use std::io;
 use std::path::Path;
@@ -16,14 +17,17 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::error::FollowError;
+use super::freelist::{FIRST_TRUNK_AT, leaves_from};
 use super::hints::ChangeHints;
 use super::page_set::PageSet;
 use super::record::FileRecord;
 use super::view::{FileView, PENDING_LOCK, SHARED_LOCK, normalise};
 use super::watcher::FileWatcher;
+use super::written::WrittenPages;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
+use crate::engine::files::header::word;
 use crate::engine::files::wal;
 use crate::engine::files::wal_index::CHECKPOINT_BLOCKER_AT;
 
@@ -33,7 +37,7 @@ pub(super) const CHUNK_BYTES: u32 = 256 << 10;
 /// A pass polls the watcher after this many bytes, so that it keeps up with the WAL.
 const POLL_BYTES: usize = 2 << 20;
 
-/// The lock is taken after this many attempts, if passes have wasted `WASTED_MAX` or the capture
+/// A permitted lock is taken after this many attempts, if passes have wasted `WASTED_MAX` or the capture
 /// has taken `UNLOCKED_MAX`.
 const UNLOCKED_ATTEMPTS: u32 = 4;
 const WASTED_MAX: Duration = Duration::from_secs(1);
@@ -70,6 +74,8 @@ pub(crate) struct Captured {
     /// The state that the sink has received.
     pub(crate) view: FileView,
     pub(crate) record: FileRecord,
+    /// The pages that commits have written since the last accepted capture, if all were followed.
+    pub(crate) followed: Option<PageSet>,
     /// The time spent on reading pages, without the attempts before the lock was taken.
     pub(crate) busy: Duration,
     /// How long commits were blocked, if they were.
@@ -131,14 +137,24 @@ impl FileWatcher {
             let view = self.await_view(&mut lock, stop)?;
             // With a rollback journal, the lock keeps the stamp from hiding a write.
             let is_frozen = lock.is_some() && view.change_counter().is_some();
-            if view.is_settled || view.index.is_some() || is_frozen {
+            let has_wal = view.index.is_some() || view.wal.is_some();
+            if view.is_settled || has_wal || is_frozen || self.sees_writes() {
                 let started = os::now();
-                let has_succeeded = self.pass(&view, sink, is_frozen, stop)?;
+                let from_file = self.pass(&view, sink, is_frozen, stop)?;
                 busy += os::since(started);
-                if has_succeeded {
+                let is_valid = match from_file {
+                    None => false,
+                    Some(_) if (view.is_settled || is_frozen) && view.has_same_stamp()? => true,
+                    Some(from_file) => {
+                        self.await_view(&mut lock, stop)?;
+                        self.repair(&view, &from_file, sink)?
+                    }
+                };
+                if is_valid {
                     let record = FileRecord::read(&view.path, &self.header)?;
-                    let blocked = is_frozen.then(|| os::since(began));
-                    return Ok(Captured { view, record, busy, blocked });
+                    let (followed, blocked) =
+                        (self.followed.clone(), is_frozen.then(|| os::since(began)));
+                    return Ok(Captured { view, record, followed, busy, blocked });
                 }
             } else {
                 sleep(PAUSE);
@@ -187,19 +203,23 @@ impl FileWatcher {
         }
     }
 
-    /// Reads the changed pages as of `view`, which is the last one, and returns whether they are
-    /// valid. If not, `self.changed` has the pages that must be read again.
+    /// Reads the changed pages as of `view`, which is the last one. Returns those that came from the
+    /// database file, or `None` if the pass was given up. Afterwards, `self.changed` has the pages
+    /// that must be read again.
     fn pass(
         &mut self,
         view: &FileView,
         sink: &mut dyn PageSink,
         is_frozen: bool,
         stop: &Stop,
-    ) -> Result<bool, FollowError> {
+    ) -> Result<Option<PageSet>, FollowError> {
         sink.begin(view)?;
-        let wanted = self.changed.replace(PageSet::default());
-        let is_wanted = |page: &u32| wanted.as_ref().is_none_or(|wanted| wanted.contains(*page));
-        let mut pages = (1..=view.pages).filter(is_wanted).peekable();
+        let (changed, must_scan) =
+            (self.changed.replace(WrittenPages::default()), std::mem::take(&mut self.must_scan));
+        let wanted = if must_scan { None } else { changed.map(|changed| changed.pages) };
+        let all = wanted.is_none().then_some(1..=view.pages).into_iter().flatten();
+        let some = wanted.iter().flat_map(PageSet::iter).take_while(|page| *page <= view.pages);
+        let mut pages = all.chain(some).peekable();
         let (mut from_file, mut chunk, mut unpolled) = (PageSet::default(), Vec::new(), 0);
         while let Some(first) = pages.next() {
             let mut count = 1;
@@ -210,11 +230,7 @@ impl FileWatcher {
             }
             chunk.resize((count * view.page_bytes) as usize, 0);
             view.read_pages(first, &mut chunk, &mut from_file)?;
-            if first == 1 {
-                self.header = *chunk.first_chunk().expect("a page is longer than the header");
-                normalise(&mut chunk, view.pages);
-            }
-            sink.put(first, &chunk, &self.hints)?;
+            self.deliver(view, first, &mut chunk, sink)?;
             unpolled += chunk.len();
             if unpolled >= POLL_BYTES && !is_frozen {
                 unpolled = 0;
@@ -222,14 +238,48 @@ impl FileWatcher {
                 // The next poll makes up for one that fails.
                 self.poll().ok();
                 if self.changed.is_none() && !sink.wants_whole_pass() {
-                    return Ok(false);
+                    return Ok(None);
                 }
             }
         }
-        if (view.is_settled || is_frozen) && view.has_same_stamp()? {
-            return Ok(true);
+        Ok(Some(from_file))
+    }
+
+    /// Replaces the pages that were overwritten during a pass with their originals. Returns false if
+    /// one of them has none. A poll must have succeeded since the pass.
+    fn repair(
+        &mut self,
+        view: &FileView,
+        from_file: &PageSet,
+        sink: &mut dyn PageSink,
+    ) -> Result<bool, FollowError> {
+        let Some(later) = &mut self.changed else { return Ok(false) };
+        let mut originals = std::mem::take(&mut later.originals);
+        originals.retain(|_, original| original.len() == view.page_bytes as usize);
+        // A leaf that was free in the view may hold anything. Its trunk has changed with it.
+        let first_trunk = originals.get(&1).map_or(0, |first| word(first, FIRST_TRUNK_AT));
+        let free =
+            leaves_from(first_trunk, view.pages, |trunk| Ok(originals.get(&trunk).cloned()))?;
+        let is_lost = |page| !originals.contains_key(&page) && !free.contains(page);
+        if later.pages.iter().any(|page| from_file.contains(page) && is_lost(page)) {
+            return Ok(false);
         }
-        let is_polled = self.poll().is_ok();
-        Ok(is_polled && self.changed.as_ref().is_some_and(|later| later.is_disjoint(&from_file)))
+        let mut read = originals.into_iter().filter(|(page, _)| from_file.contains(*page));
+        read.try_for_each(|(page, mut bytes)| self.deliver(view, page, &mut bytes, sink))?;
+        Ok(true)
+    }
+
+    fn deliver(
+        &mut self,
+        view: &FileView,
+        first: u32,
+        pages: &mut [u8],
+        sink: &mut dyn PageSink,
+    ) -> Result<(), FollowError> {
+        if first == 1 {
+            self.header = *pages.first_chunk().expect("a page is longer than the header");
+            normalise(pages, view.pages);
+        }
+        sink.put(first, pages, &self.hints)
     }
 }

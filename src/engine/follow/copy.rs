@@ -11,16 +11,16 @@ use std::path::Path;
 use super::capture::{CHUNK_BYTES, PageSink};
 use super::error::FollowError;
 use super::hints::ChangeHints;
-use super::page_set::PageSet;
 use super::view::{FileView, normalise};
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::check::load::{self, LoadError};
 use crate::engine::export::start::{PagesDigest, Start};
 use crate::engine::files::header::{
-    HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, SQLITE_VERSION_AT, reset_counters, word,
+    HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, SQLITE_VERSION_AT, reset_counters,
 };
 use crate::engine::files::mark::AppliedState;
+use crate::engine::state_pages::StatePages;
 use crate::engine::temporary_vfs;
 use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::durable::{self, TemporaryPath};
@@ -95,28 +95,45 @@ impl WholeCopy {
         Ok((self.file, Start::new(applied_state, header, digest.finish())))
     }
 
+    /// Fails unless the disk has space for this many more bytes.
+    fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let (needed, free) = (bytes.saturating_add(self.min_free), os::free_bytes(&self.path)?);
+        if free >= needed {
+            return Ok(());
+        }
+        let dir = self.path.parent().unwrap_or(&self.path).display();
+        let text = format!(
+            "a temporary copy needs {needed} bytes in {dir} (including min_free), but only {free} \
+             are free. Free some space there, or choose another disk with --state"
+        );
+        Err(io::Error::new(io::ErrorKind::StorageFull, text))
+    }
+
     fn offset(&self, page: u32) -> u64 {
         u64::from(page - 1) * u64::from(self.page_bytes)
     }
 }
 
+impl StatePages for WholeCopy {
+    fn page_bytes(&self) -> u32 {
+        self.page_bytes
+    }
+
+    fn pages(&self) -> u32 {
+        self.pages
+    }
+
+    fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        self.file.read_at(into, self.offset(number)).map(drop)
+    }
+}
+
 impl PageSink for WholeCopy {
     fn begin(&mut self, view: &FileView) -> Result<(), FollowError> {
-        let needed = view.bytes().saturating_sub(self.file.length()).saturating_add(self.min_free);
-        let free = os::free_bytes(&self.path)?;
-        if free < needed {
-            let dir = self.path.parent().unwrap_or(&self.path).display();
-            let text = format!(
-                "a temporary copy needs {needed} bytes in {dir} (including min_free), but only \
-                 {free} are free. Free some space there, or choose another disk with --state"
-            );
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text).into());
-        }
+        self.check_space(view.bytes().saturating_sub(self.file.length()))?;
+        self.sqlite_version = view.sqlite_version();
         (self.page_bytes, self.pages) = (view.page_bytes, view.pages);
         self.passes += 1;
-        let mut first = vec![0; view.page_bytes as usize];
-        view.read_pages(1, &mut first, &mut PageSet::default())?;
-        self.sqlite_version = word(&first, SQLITE_VERSION_AT);
         Ok(self.file.set_length(view.bytes())?)
     }
 
@@ -130,6 +147,8 @@ impl PageSink for WholeCopy {
             header[JOURNAL_BYTES_AT..][..ROLLBACK_BYTES.len()].copy_from_slice(&ROLLBACK_BYTES);
         }
         if self.passes == 1 {
+            // The application may have used the space since the pass began.
+            self.check_space(pages.len() as u64)?;
             return Ok(self.file.write_at(&pages, self.offset(first))?);
         }
         let (mut stored, page_bytes) = (vec![0; pages.len()], self.page_bytes as usize);

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::capture::PageSink;
+use super::capture::{CHUNK_BYTES, PageSink};
 use super::error::FollowError;
 use super::hints::{ALL_LINES, ChangeHints, LINES};
 use super::sums::{PageSum, PageSums};
 use super::view::FileView;
+use crate::common::os;
 use crate::engine::btree_page::{BtreePage, RESERVED_AT};
 use crate::engine::files::header::word;
 use crate::engine::write::changes::{ChainChecksum, ChangeEncoder};
@@ -59,13 +60,15 @@ pub(crate) struct Delta<'s> {
     changed: BTreeMap<u32, ChangedPage>,
     spool: SpooledFile,
     spool_bytes: u64,
+    dir: PathBuf,
+    min_free: u64,
     /// One row id from each changed page of a table.
     pub(super) row_ids: Vec<i64>,
 }
 
 impl<'s> Delta<'s> {
-    /// Temporary files go to `dir`.
-    pub(crate) fn new(before: &'s mut PageSums, dir: &Path) -> Self {
+    /// Temporary files go to `dir`, where they must leave `min_free` bytes.
+    pub(crate) fn new(before: &'s mut PageSums, dir: &Path, min_free: u64) -> Self {
         Self {
             pages: before.pages,
             usable_bytes: before.page_bytes as usize,
@@ -74,6 +77,8 @@ impl<'s> Delta<'s> {
             changed: BTreeMap::new(),
             spool: SpooledFile::with_memory(dir, MEMORY_BYTES_MAX),
             spool_bytes: 0,
+            dir: dir.to_owned(),
+            min_free,
             row_ids: Vec::new(),
         }
     }
@@ -88,7 +93,19 @@ impl<'s> Delta<'s> {
         self.spool_bytes + 32 + 6 * runs.sum::<u64>()
     }
 
-    pub(super) fn contains(&self, page: u32) -> bool {
+    pub(crate) fn changed_pages(&self) -> impl Iterator<Item = u32> {
+        self.changed.keys().copied()
+    }
+
+    /// Returns what [`PageSums::content_sum`] will be after this change.
+    pub(crate) fn content_sum(&mut self) -> io::Result<u64> {
+        let resized = self.pages.min(self.before.pages)..self.pages.max(self.before.pages);
+        let old = resized.map(|page| page + 1).chain(self.changed.keys().copied());
+        let rest = self.before.content_sum()? ^ self.before.shares(old)?;
+        Ok(self.changed.iter().fold(rest, |sum, (number, page)| sum ^ page.sum.share(*number)))
+    }
+
+    pub(crate) fn contains(&self, page: u32) -> bool {
         self.changed.contains_key(&page)
     }
 
@@ -187,7 +204,15 @@ impl PageSink for Delta<'_> {
 
     fn put(&mut self, first: u32, pages: &[u8], hints: &ChangeHints) -> Result<(), FollowError> {
         let pages = pages.chunks(self.before.page_bytes as usize);
-        (first..).zip(pages).try_for_each(|(number, page)| self.add(number, page, hints))
+        let spooled = self.spool_bytes;
+        (first..).zip(pages).try_for_each(|(number, page)| self.add(number, page, hints))?;
+        // The entry's body will need as much space again as the spool.
+        let needed = self.min_free + self.spool_bytes + 2 * u64::from(CHUNK_BYTES);
+        let has_grown = self.spool_bytes > spooled.max(MEMORY_BYTES_MAX as u64);
+        if has_grown && os::free_bytes(&self.dir)? < needed {
+            return Err(FollowError::TooManyChanges);
+        }
+        Ok(())
     }
 }
 

@@ -15,28 +15,29 @@ pub(crate) enum FollowError {
     NotDatabase(LoadError),
     #[error(
         "is locked exclusively. Either a write takes a long time, or the application uses PRAGMA \
-         locking_mode=EXCLUSIVE, with which no other program can read the file"
+         locking_mode=EXCLUSIVE, under which the file can be read only with PRAGMA journal_mode=WAL"
     )]
     Locked,
     #[error(
-        "has the journal of an interrupted transaction. Start the application, or read the file \
-         once with sqlite3, so that SQLite rolls that transaction back"
+        "has the journal of an unfinished transaction. If the application has crashed, start it \
+         again, so that SQLite rolls that transaction back. Do not remove the journal"
     )]
     HotJournal,
     #[error(
-        "has a WAL that belongs to another database, because the file was replaced while it was \
-         open. Stop the application, and remove the -wal and -shm files"
+        "has the WAL of another database, because the file was replaced while it was in use. That \
+         WAL may hold commits that exist nowhere else, so do not remove it. Stop the application, \
+         and put the previous file back or run quorlite restore with --replace, which keeps the WAL"
     )]
     ForeignWal,
     #[error(
         "is open in a program whose WAL is not next to it, so its commits cannot be seen. In a \
          container, mount the directory instead of the file. If the -wal or -shm file was deleted, \
-         restart the application"
+         let the application shut down cleanly, because killing it would lose those commits"
     )]
     HiddenWal,
     #[error(
-        "has several hard links, and its journal may be next to any of them. Remove the other \
-         names, or replace them with symbolic links"
+        "has several hard links, and its journal may be next to any of them. Stop the application, \
+         and replace the names that it does not use with symbolic links"
     )]
     HardLinks,
     #[error(
@@ -45,11 +46,13 @@ pub(crate) enum FollowError {
     )]
     MountPoint,
     /// This is normally over within microseconds.
-    #[error("has a WAL that does not match its index. Restart the application")]
+    #[error("is being overwritten, or has a WAL that does not match its index")]
     Changing,
     #[error(
-        "changes too often to be read without a lock. Let the application use PRAGMA \
-         journal_mode=WAL and keep a connection open"
+        "changes too often to be read without a lock, because its journals cannot be followed. Let \
+         the application use PRAGMA journal_mode=WAL and keep a connection open, without \
+         locking_mode=EXCLUSIVE. If it has a busy timeout, you can instead add --allow-lock, which \
+         blocks its commits during each scan"
     )]
     TooBusy,
     /// The caller must take a whole copy instead.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::view::CHANGE_COUNTER_AT;
 use crate::common::os::fs;
 use crate::common::util::hex;
 use crate::engine::files::header::HEADER_BYTES;
@@ -40,6 +41,12 @@ pub(crate) struct Access {
 }
 
 impl FileRecord {
+    /// The header's change counter. In WAL mode, only some commits increase it.
+    pub(crate) fn counter(&self) -> Option<u32> {
+        let digits = self.header.get(2 * CHANGE_COUNTER_AT..)?.get(..2 * size_of::<u32>())?;
+        u32::from_str_radix(digits, 16).ok()
+    }
+
     /// Describes the file at the canonical `path`.
     pub(super) fn read(path: &Path, header: &[u8; HEADER_BYTES]) -> io::Result<Self> {
         Ok(Self {

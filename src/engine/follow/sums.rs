@@ -8,6 +8,7 @@ use std::io;
 
 use crate::common::os::fs::File;
 use crate::engine::files::checksum::read_up_to;
+use crate::engine::run::random::mix;
 
 /// The size of a checksum in the file, where page 1 comes first.
 pub(crate) const SUM_BYTES: usize = size_of::<u64>();
@@ -27,6 +28,11 @@ impl PageSum {
         Self(u64::from(second.sum()) << 32 | u64::from(crc32c::crc32c(page)))
     }
 
+    /// What this page adds to the checksum of a whole database, which a change can thus update.
+    pub(super) fn share(self, page: u32) -> u64 {
+        mix(self.0 ^ mix(page.into()))
+    }
+
     pub(super) fn crc32c(self) -> u64 {
         self.0 & u64::from(u32::MAX)
     }
@@ -43,12 +49,23 @@ pub(crate) struct PageSums {
     block: Option<(usize, Vec<u8>)>,
     /// The checksum of a page of zeros, which a new page is compared with.
     pub(super) zeros: PageSum,
+    /// The result of [`Self::content_sum`], if it is known.
+    content: Option<u64>,
 }
 
 impl PageSums {
     pub(crate) fn new(file: File, page_bytes: u32, pages: u32) -> Self {
         let zeros = PageSum::from_page(&vec![0; page_bytes as usize]);
-        Self { page_bytes, pages, file, stored: pages, recent: BTreeMap::new(), block: None, zeros }
+        Self {
+            page_bytes,
+            pages,
+            file,
+            stored: pages,
+            recent: BTreeMap::new(),
+            block: None,
+            zeros,
+            content: None,
+        }
     }
 
     pub(crate) fn get(&mut self, page: u32) -> io::Result<PageSum> {
@@ -76,7 +93,24 @@ impl PageSums {
     pub(crate) fn apply(&mut self, pages: u32, changed: impl Iterator<Item = (u32, PageSum)>) {
         self.recent.split_off(&pages.saturating_add(1));
         self.recent.extend(changed);
-        (self.pages, self.stored) = (pages, self.stored.min(pages));
+        (self.pages, self.stored, self.content) = (pages, self.stored.min(pages), None);
+    }
+
+    /// Like [`Self::apply`], for a caller that knows the next [`Self::content_sum`].
+    pub(crate) fn advance(&mut self, pages: u32, changed: Vec<(u32, PageSum)>, content: u64) {
+        self.apply(pages, changed.into_iter());
+        self.content = Some(content);
+    }
+
+    /// Returns the checksum of all pages together.
+    pub(crate) fn content_sum(&mut self) -> io::Result<u64> {
+        let content = self.content.map_or_else(|| self.shares(1..=self.pages), Ok)?;
+        Ok(*self.content.insert(content))
+    }
+
+    /// Combines the [`PageSum::share`] of these pages.
+    pub(super) fn shares(&mut self, mut pages: impl Iterator<Item = u32>) -> io::Result<u64> {
+        pages.try_fold(0, |sum, page| Ok(sum ^ self.get(page)?.share(page)))
     }
 
     /// The number of checksums that are only in memory.

@@ -6,7 +6,8 @@
 //! the clock had already moved on, so that any later write would change it.
 //!
 //! The locks of other programs are only tested. They show whether the file has uncommitted pages
-//! (SQLite: lockingv3.html).
+//! (SQLite: lockingv3.html). A missing lock proves nothing, because a program loses its locks
+//! whenever it closes any descriptor of the file.
 
 use std::io;
 use std::ops::Range;
@@ -25,10 +26,11 @@ use crate::common::os;
 use crate::common::os::fs::{self, File, Metadata};
 use crate::engine::files::checksum::read_up_to;
 use crate::engine::files::header::{
-    DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, WAL_BYTES, word,
+    DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, SQLITE_VERSION_AT, WAL_BYTES, word,
 };
 use crate::engine::files::wal;
 use crate::engine::files::wal_index::{IndexState, SharedHeader};
+use crate::engine::run::random::mix;
 use crate::engine::state_pages::StatePages;
 use crate::engine::write::changes::{PAGE_COUNT, without_counters};
 use crate::replication::storage::durable;
@@ -39,9 +41,8 @@ const RESERVED_LOCK: i32 = PENDING_LOCK + 1;
 pub(super) const SHARED_LOCK: Range<i32> = PENDING_LOCK + 2..PENDING_LOCK + 512;
 
 /// Header offsets (SQLite: fileformat2.html, section 1.3).
-const CHANGE_COUNTER_AT: usize = 24;
+pub(super) const CHANGE_COUNTER_AT: usize = 24;
 const FREE_PAGES_AT: usize = 36;
-const SCHEMA_COOKIE_AT: usize = 40;
 const LAST_ROOT_AT: usize = 52;
 
 /// A timestamp that is a multiple of this is assumed to be from a file system such as FAT, whose
@@ -73,6 +74,8 @@ pub(crate) struct FileView {
     file: Arc<File>,
     pub(super) stamp: FileStamp,
     pub(super) is_settled: bool,
+    /// Whether a program in WAL mode has locked the file exclusively, and so may use no index.
+    is_exclusive: bool,
     /// The header in the database file. The WAL may have a later one.
     header: [u8; HEADER_BYTES],
     /// The header of the WAL index, if a program has it open.
@@ -82,6 +85,13 @@ pub(crate) struct FileView {
     pub(crate) pages: u32,
     /// A time at which this was the current state, in milliseconds since 1970.
     pub(crate) time: i64,
+}
+
+impl FileIdentity {
+    /// Returns `None` if a later file could have the same identity.
+    pub(crate) fn fingerprint(self) -> Option<u64> {
+        (self.created != 0).then(|| mix(mix(self.inode) ^ self.created))
+    }
 }
 
 impl FileStamp {
@@ -132,21 +142,33 @@ impl FileView {
         }
         let stamp = FileStamp::new(&metadata);
         let is_settled = stamp.is_settled();
-        check_committed(&file, &path)?;
         let mut header = [0; HEADER_BYTES];
-        if read_up_to(&file, 0, &mut header)? == 0 {
+        let count = read_up_to(&file, 0, &mut header)?;
+        let is_exclusive = check_committed(&file, &path, &header)?;
+        if count == 0 {
             return Err(FollowError::Empty);
         }
         let parsed = DatabaseHeader::parse(&header).map_err(FollowError::NotDatabase)?;
-        let index = shared_header(&file, &path)?;
+        let index = shared_header(&path)?;
         let earlier = earlier.and_then(|earlier| earlier.wal.as_ref());
         let (wal, added) = WalView::read(&wal::path_of(&path), index, earlier)?.unzip();
         let page_bytes = parsed.page_bytes;
         let in_file = parsed.pages.or((stamp.bytes / u64::from(page_bytes)).try_into().ok());
         let pages = wal.as_ref().map_or(in_file.unwrap_or(u32::MAX), |wal| wal.pages);
         let (file, time) = (Arc::new(file), os::unix_milliseconds());
-        let view =
-            Self { path, file, stamp, is_settled, header, index, wal, page_bytes, pages, time };
+        let view = Self {
+            path,
+            file,
+            stamp,
+            is_settled,
+            is_exclusive,
+            header,
+            index,
+            wal,
+            page_bytes,
+            pages,
+            time,
+        };
         view.check_consistent(&parsed).map(|()| (view, added.unwrap_or_default()))
     }
 
@@ -154,10 +176,6 @@ impl FileView {
     fn check_consistent(&self, header: &DatabaseHeader) -> Result<(), FollowError> {
         match &self.wal {
             Some(wal) if wal.header.page_bytes != self.page_bytes => Err(FollowError::ForeignWal),
-            // A program that has opened the database meanwhile may have written uncommitted frames.
-            Some(_) if self.index.is_none() && shared_header(&self.file, &self.path)?.is_some() => {
-                Err(FollowError::Changing)
-            }
             Some(_) => Ok(()),
             // The size of the database comes from the header, which must still be the current one.
             None if !self.has_same_stamp()? => Err(FollowError::Changing),
@@ -177,6 +195,19 @@ impl FileView {
             == (other.stamp.device, other.stamp.identity, other.page_bytes)
     }
 
+    pub(super) fn continues_wal_of(&self, earlier: &Self) -> bool {
+        let both = earlier.wal.as_ref().zip(self.wal.as_ref());
+        both.is_some_and(|(old, new)| old.header == new.header && old.frames <= new.frames)
+    }
+
+    /// Whether a program still uses the WAL of the `replaced` file, next to this other one.
+    pub(super) fn has_wal_of_replaced(&self, replaced: &Self) -> bool {
+        self.identity() != replaced.identity()
+            && self.index.is_some()
+            && replaced.wal.as_ref().is_some_and(|wal| wal.is_at(&wal::path_of(&self.path)))
+            && os::is_locked(&replaced.file, SHARED_LOCK.start)
+    }
+
     pub(crate) fn identity(&self) -> FileIdentity {
         self.stamp.identity
     }
@@ -185,25 +216,26 @@ impl FileView {
         u64::from(self.pages) * u64::from(self.page_bytes)
     }
 
-    pub(super) fn is_wal(&self) -> bool {
-        self.header[JOURNAL_BYTES_AT..].starts_with(&WAL_BYTES)
-    }
-
     /// Whether a program has the database open in WAL mode, but not the index that is next to it.
     /// That is also true for a moment while a connection opens or closes.
     pub(super) fn has_hidden_wal(&self) -> bool {
-        self.is_wal() && self.index.is_none() && os::is_locked(&self.file, SHARED_LOCK.start)
+        is_wal(&self.header)
+            && self.index.is_none()
+            && !self.is_exclusive
+            && os::is_locked(&self.file, SHARED_LOCK.start)
     }
 
     /// The number that each commit increases, if the database has a rollback journal.
     pub(crate) fn change_counter(&self) -> Option<u32> {
-        (!self.is_wal() && self.wal.is_none() && self.index.is_none())
+        (!is_wal(&self.header) && self.wal.is_none() && self.index.is_none())
             .then(|| word(&self.header, CHANGE_COUNTER_AT))
     }
 
-    /// The number that each change of the schema and each VACUUM increases. A failed read gives 0.
-    pub(crate) fn schema_cookie(&self) -> u32 {
-        self.header_word(SCHEMA_COOKIE_AT).unwrap_or(0)
+    /// The version of the SQLite that has last written the header. A failed read gives 0.
+    pub(super) fn sqlite_version(&self) -> u32 {
+        let mut page = vec![0; self.page_bytes as usize];
+        let read = self.read_pages(1, &mut page, &mut PageSet::default());
+        read.map_or(0, |()| word(&page, SQLITE_VERSION_AT))
     }
 
     pub(crate) fn has_pointer_maps(&self) -> bool {
@@ -220,8 +252,8 @@ impl FileView {
         self.header_word(FREE_PAGES_AT)
     }
 
-    /// Fills `into` with the pages from `first` on. Those that come from the database file are
-    /// added to `from_file`, because the caller must validate them.
+    /// Fills `into` with the pages from `first` on, as they are stored. Those from the database file
+    /// are added to `from_file`, because the caller must validate them.
     pub(super) fn read_pages(
         &self,
         first: u32,
@@ -282,9 +314,19 @@ fn is_mount_point(path: &Path) -> bool {
         .is_ok_and(|file| file.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// Fails if the database file may have pages of a transaction that is not committed.
-fn check_committed(file: &File, path: &Path) -> Result<(), FollowError> {
-    if os::is_write_locked(file, SHARED_LOCK.start)? {
+fn is_wal(header: &[u8; HEADER_BYTES]) -> bool {
+    header[JOURNAL_BYTES_AT..].starts_with(&WAL_BYTES)
+}
+
+/// Fails if the database file may have pages of a transaction that is not committed. Returns whether
+/// it is locked exclusively, which is harmless in WAL mode, where only checkpoints write to it.
+fn check_committed(
+    file: &File,
+    path: &Path,
+    header: &[u8; HEADER_BYTES],
+) -> Result<bool, FollowError> {
+    let is_exclusive = os::is_write_locked(file, SHARED_LOCK.start)?;
+    if is_exclusive && !(is_wal(header) && fs::is_present(&wal::path_of(path))) {
         return Err(FollowError::Locked);
     }
     let path = wal::with_suffix(path, "-journal");
@@ -293,21 +335,17 @@ fn check_committed(file: &File, path: &Path) -> Result<(), FollowError> {
         read_up_to(&journal, 0, &mut first)?;
     }
     // A transaction that has only reserved the database has not written to it yet.
-    if first != [0] && !os::is_write_locked(file, RESERVED_LOCK)? {
+    if first != [0] && (is_exclusive || !os::is_write_locked(file, RESERVED_LOCK)?) {
         return Err(FollowError::HotJournal);
     }
-    Ok(())
+    Ok(is_exclusive)
 }
 
 /// Returns the header of the WAL index, if a program has the index open.
-fn shared_header(file: &File, path: &Path) -> Result<Option<SharedHeader>, FollowError> {
+fn shared_header(path: &Path) -> Result<Option<SharedHeader>, FollowError> {
     match IndexState::read(path)? {
         IndexState::Unused => Ok(None),
         IndexState::Changing => Err(FollowError::Changing),
-        // Each connection that has the index open also holds a lock on its database.
-        IndexState::Shared(_) if !os::is_locked(file, SHARED_LOCK.start) => {
-            Err(FollowError::ForeignWal)
-        }
         IndexState::Shared(header) => Ok(Some(header)),
     }
 }

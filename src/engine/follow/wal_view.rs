@@ -1,8 +1,8 @@
 //! The committed frames of a WAL that another program writes, read without a lock.
 //!
 //! While a program has the database open, the header of the WAL index (`-shm`) tells how many
-//! frames are committed. Otherwise the index is stale, and the valid frames up to the last commit
-//! count, as in SQLite's recovery (SQLite: walformat.html).
+//! frames are committed. Otherwise the index is stale, or private under `locking_mode=EXCLUSIVE`,
+//! and the valid frames up to the last commit count, as in SQLite's recovery (SQLite: walformat.html).
 //!
 //! The frames between two restarts of the WAL are a *generation*, which its salts identify. Within
 //! a generation, committed frames never change. After a restart they are overwritten, but only once
@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::error::FollowError;
+use super::written::WrittenPages;
 use crate::common::os::fs::File;
 use crate::engine::files::checksum::read_up_to;
 use crate::engine::files::header::word;
@@ -42,6 +43,13 @@ pub(super) struct NewFrames {
     pub(super) smallest: Option<u32>,
 }
 
+impl NewFrames {
+    pub(super) fn add_to(&self, written: &mut WrittenPages) {
+        written.pages.extend(self.pages.iter().copied());
+        self.smallest.into_iter().for_each(|pages| written.add_size(pages));
+    }
+}
+
 impl WalView {
     /// Returns the committed frames of the WAL at `path`, or `None` if it has none. `index` is the
     /// header of an index that is in use. If `earlier` is of the same generation, only the frames
@@ -55,23 +63,13 @@ impl WalView {
         if limit == 0 {
             return Ok(None);
         }
-        let mut found = None;
-        if let Some(file) = durable::optional(path, File::open(path))?
-            && let Some(header) = Header::read(&file)?
+        let file = durable::optional(path, File::open(path))?;
+        let found = file.map_or(Ok(None), |file| Self::read_file(file, limit, earlier))?;
+        // After a restart during the read, the frames may end before those that were checkpointed.
+        if let Some((view, _)) = &found
+            && Header::read(&view.file)? != Some(view.header)
         {
-            let length = file.metadata()?.len();
-            let earlier = earlier.filter(|earlier| {
-                earlier.header == header
-                    && earlier.frames <= limit
-                    && frame_offset(header.page_bytes, earlier.frames) <= length
-            });
-            let file = Arc::new(file);
-            let mut view = match earlier {
-                Some(earlier) => Self { file, ..earlier.clone() },
-                None => Self { file, header, frames: 0, pages: 0, latest: Arc::default() },
-            };
-            let added = view.extend(limit)?;
-            found = (view.frames > 0).then_some((view, added));
+            return Err(FollowError::Changing);
         }
         let matches = |index: SharedHeader| {
             let view = found.as_ref().map(|(view, _)| view);
@@ -80,12 +78,37 @@ impl WalView {
         if index.is_none_or(matches) { Ok(found) } else { Err(FollowError::Changing) }
     }
 
+    /// Like [`Self::read`], for an open WAL of which at most `limit` frames are committed.
+    pub(super) fn read_file(
+        file: File,
+        limit: u32,
+        earlier: Option<&Self>,
+    ) -> io::Result<Option<(Self, NewFrames)>> {
+        let Some(header) = Header::read(&file)? else { return Ok(None) };
+        let length = file.metadata()?.len();
+        let earlier = earlier.filter(|earlier| {
+            earlier.header == header
+                && earlier.frames <= limit
+                && frame_offset(header.page_bytes, earlier.frames) <= length
+        });
+        let file = Arc::new(file);
+        let mut view = match earlier {
+            Some(earlier) => Self { file, ..earlier.clone() },
+            None => Self { file, header, frames: 0, pages: 0, latest: Arc::default() },
+        };
+        let added = view.extend(limit)?;
+        Ok((view.frames > 0).then_some((view, added)))
+    }
+
     /// Adds the following transactions, as far as they are intact and within `limit` frames.
     pub(super) fn extend(&mut self, limit: u32) -> io::Result<NewFrames> {
         let (first, mut added, mut written) = (self.frames, NewFrames::default(), Vec::new());
-        let mut buffer = Vec::new();
+        // One running checksum covers all these frames, so they cannot mix a transaction that was
+        // rolled back with the one that has overwritten it.
+        let (mut buffer, mut sum) = (Vec::new(), self.header.sum_before(&self.file, first)?);
         for number in first..limit {
-            let Some(frame) = self.frame(number, &mut buffer)? else { break };
+            sum = self.frame(number, sum, &mut buffer)?;
+            let Some(frame) = sum.map(|_| &buffer) else { break };
             written.push((word(frame, 0), number));
             if let pages @ 1.. = word(frame, 4) {
                 (self.frames, self.pages) = (number + 1, pages);
@@ -104,16 +127,19 @@ impl WalView {
         Ok(added)
     }
 
-    /// Reads a frame into `buffer` and returns it, unless it is missing or has been overwritten.
-    fn frame<'b>(&self, number: u32, buffer: &'b mut Vec<u8>) -> io::Result<Option<&'b [u8]>> {
-        let page_bytes = self.header.page_bytes;
+    /// Reads the frame that follows the checksum `before` into `buffer`. Returns its own checksum,
+    /// unless it is missing or has been overwritten.
+    fn frame(
+        &self,
+        number: u32,
+        before: Option<[u32; 2]>,
+        buffer: &mut Vec<u8>,
+    ) -> io::Result<Option<[u32; 2]>> {
+        let (Some(before), page_bytes) = (before, self.header.page_bytes) else { return Ok(None) };
         buffer.resize(FRAME_HEADER_BYTES + page_bytes as usize, 0);
         let count = read_up_to(&self.file, frame_offset(page_bytes, number), buffer)?;
-        let Some(before) = self.header.sum_before(&self.file, number)? else { return Ok(None) };
-        let is_valid = count == buffer.len()
-            && self.header.check_frame(buffer, before).1
-            && word(buffer, 0) != 0;
-        Ok(is_valid.then_some(buffer))
+        let (sum, is_valid) = self.header.check_frame(buffer, before);
+        Ok((is_valid && count == buffer.len() && word(buffer, 0) != 0).then_some(sum))
     }
 
     /// Reads the last version of a page. Returns false if the database file must be read instead.
@@ -121,9 +147,14 @@ impl WalView {
         let Ok(at) = self.latest.binary_search_by_key(&page, |(page, _)| *page) else {
             return Ok(false);
         };
-        let mut buffer = Vec::new();
-        let frame = self.frame(self.latest[at].1, &mut buffer)?;
-        Ok(frame.map(|frame| into.copy_from_slice(&frame[FRAME_HEADER_BYTES..])).is_some())
+        let (number, mut frame) = (self.latest[at].1, Vec::new());
+        let sum = self.frame(number, self.header.sum_before(&self.file, number)?, &mut frame)?;
+        Ok(sum.map(|_| into.copy_from_slice(&frame[FRAME_HEADER_BYTES..])).is_some())
+    }
+
+    /// Whether this WAL's file is still the one at `path`.
+    pub(super) fn is_at(&self, path: &Path) -> bool {
+        !self.file.is_gone_from(path)
     }
 
     pub(super) fn written_pages(&self) -> impl Iterator<Item = u32> {

@@ -6,6 +6,9 @@
 //! transactions the writers roll back, checkpoint, vacuum and reconnect. The test kills them and
 //! `protect`, replaces the file, and takes the target away.
 //!
+//! Except with lasting WAL connections, the writers have no busy timeout and take turns by a lock
+//! file, so that any lock of `protect` would make them fail.
+//!
 //! `PROTECT_SEED` selects the first seed, and `PROTECT_SEEDS` their number.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +25,9 @@ use crate::support::{Random, database, environment_number, eventually};
 
 /// Makes the test act as a writer. The value is `SEED CHANCE MODE FILE`.
 const WRITER: &str = "PROTECT_WRITER";
+
+/// WAL mode with one connection for each transaction.
+const SHORT_WAL: &str = "SHORT-WAL";
 
 const ROWS_MAX: u64 = 1500;
 
@@ -67,6 +73,12 @@ fn commit_next(connection: &Connection, seed: u64) {
     connection.execute_batch("COMMIT").unwrap();
 }
 
+/// Waits until no other part of the test uses the database, unless they may do so concurrently.
+fn take_turn(file: &Path, mode: &str) -> Option<fs::File> {
+    let turn = (mode != "WAL").then(|| fs::File::create(file.with_extension("turn")).unwrap());
+    turn.inspect(|turn| turn.lock().unwrap())
+}
+
 fn write_until_killed(description: &str) {
     let [seed, chance, mode, file] = description.splitn(4, ' ').collect::<Vec<_>>()[..] else {
         panic!("{description}");
@@ -74,7 +86,7 @@ fn write_until_killed(description: &str) {
     let (seed, mut random) = (seed.parse().unwrap(), Random(chance.parse().unwrap()));
     let connect = |random: &mut Random| {
         let connection = database::open(Path::new(file));
-        connection.busy_timeout(WAIT_MAX).unwrap();
+        connection.busy_timeout(if mode == "WAL" { WAIT_MAX } else { Duration::ZERO }).unwrap();
         let settings = format!(
             "PRAGMA synchronous = {}; PRAGMA cache_size = {}; PRAGMA wal_autocheckpoint = {};
              PRAGMA journal_size_limit = {}; PRAGMA secure_delete = {}",
@@ -85,13 +97,15 @@ fn write_until_killed(description: &str) {
             random.below(2),
         );
         connection.execute_batch(&settings).unwrap();
-        if mode != "WAL" {
+        if !mode.ends_with("WAL") {
             connection.pragma_update(None, "journal_mode", mode).unwrap();
         }
         connection
     };
-    let mut connection = connect(&mut random);
+    let mut lasting = None;
     for _ in 0..STEPS_MAX {
+        let turn = take_turn(Path::new(file), mode);
+        let connection = lasting.take().unwrap_or_else(|| connect(&mut random));
         let sql = match random.below(60) {
             0 => "PRAGMA wal_checkpoint(PASSIVE)",
             1 => "PRAGMA wal_checkpoint(FULL)",
@@ -102,7 +116,6 @@ fn write_until_killed(description: &str) {
             6 | 7 => "BEGIN IMMEDIATE; UPDATE t SET value = x'00' WHERE id % 5 = 0; ROLLBACK",
             8 => {
                 drop(connection);
-                connection = connect(&mut random);
                 continue;
             }
             _ => {
@@ -111,6 +124,8 @@ fn write_until_killed(description: &str) {
             }
         };
         connection.execute_batch(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
+        lasting = (mode != SHORT_WAL).then_some(connection);
+        drop(turn);
         std::thread::sleep(Duration::from_millis([0, 1, 5, 30][random.index(4)]));
     }
 }
@@ -133,16 +148,31 @@ impl Trial {
         self.writers.push(Running(writer.spawn().unwrap()));
     }
 
-    /// SQLite does not wait for any reader here, and `protect` may be holding its last resort.
     fn set_mode(&mut self, mode: &'static str) {
-        let set = || self.machine.connect().pragma_update(None, "journal_mode", mode).ok();
-        eventually("the journal mode changes", WAIT_MAX, set);
+        let pragma = if mode == SHORT_WAL { "WAL" } else { mode };
+        self.machine.connect().pragma_update(None, "journal_mode", pragma).unwrap();
         self.mode = mode;
+    }
+
+    /// Kills a writer, which must not have ended by an error.
+    fn kill_writer(&mut self) {
+        let status = self.writers.remove(0).0.try_wait().unwrap();
+        assert_eq!(status, None, "seed {}: a writer has failed in {}", self.seed, self.mode);
+    }
+
+    fn kill_writers(&mut self) {
+        (0..self.writers.len()).for_each(|_| self.kill_writer());
+    }
+
+    fn last_number(&self) -> u64 {
+        let _turn = take_turn(&self.machine.path("app.db"), self.mode);
+        let connection = self.machine.connect();
+        last_number(&connection)
     }
 
     /// Kills the application, changes the file while nothing has it open, and starts it again.
     fn restart_with(&mut self, change: impl FnOnce(&Machine), mode: &'static str) {
-        self.writers.clear();
+        self.kill_writers();
         self.set_mode("DELETE");
         change(&self.machine);
         self.set_mode(mode);
@@ -152,9 +182,9 @@ impl Trial {
 
     /// Waits for more transactions, and returns the number of the last one.
     fn await_writes(&self) -> u64 {
-        let goal = last_number(&self.machine.connect()) + TRANSACTIONS;
+        let goal = self.last_number() + TRANSACTIONS;
         eventually("the writers commit", WAIT_MAX, || {
-            Some(last_number(&self.machine.connect())).filter(|number| *number >= goal)
+            Some(self.last_number()).filter(|number| *number >= goal)
         })
     }
 
@@ -203,7 +233,7 @@ fn run(seed: u64) {
     machine.once(&[]).expect();
     let mut service = machine.start(&[]);
     let mut trial = Trial { machine, seed, random, mode: "WAL", writers: Vec::new() };
-    for mode in ["WAL", ["DELETE", "TRUNCATE", "PERSIST"][trial.random.index(3)]] {
+    for mode in ["WAL", "DELETE", [SHORT_WAL, "TRUNCATE", "PERSIST"][trial.random.index(3)]] {
         trial.restart_with(|_| (), mode);
         let mut events = vec![0, 1, 2, 3, 4];
         while !events.is_empty() {
@@ -213,7 +243,7 @@ fn run(seed: u64) {
                     service = trial.machine.start(&[]);
                 }
                 1 => {
-                    drop(trial.writers.remove(0));
+                    trial.kill_writer();
                     trial.start_writer();
                 }
                 2 => trial.restart_with(replace_file, mode),
@@ -230,8 +260,8 @@ fn run(seed: u64) {
             trial.await_archived_writes();
         }
     }
-    trial.writers.clear();
-    let last = last_number(&trial.machine.connect());
+    trial.kill_writers();
+    let last = trial.last_number();
     drop(service);
     trial.machine.once(&[]).expect();
     let numbers = trial.check_all_states();

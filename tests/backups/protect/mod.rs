@@ -9,6 +9,8 @@ mod foreign;
 mod hostile;
 mod restores;
 mod running;
+mod unharmed;
+mod verdicts;
 mod targets;
 mod times;
 

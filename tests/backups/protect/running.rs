@@ -28,7 +28,7 @@ fn an_application_without_a_busy_timeout_notices_nothing() {
         let application = machine.connect();
         application.pragma_update(None, "journal_mode", mode).unwrap();
         application.busy_timeout(Duration::ZERO).unwrap();
-        let service = machine.start(&["--never-lock"]);
+        let service = machine.start(&[]);
         for step in ["", "VACUUM", "DELETE FROM t WHERE id > 600; VACUUM"] {
             for _ in 0..200 {
                 application.execute_batch(CHANGE).unwrap();
@@ -92,7 +92,7 @@ fn what_a_crashed_application_has_left_is_read_as_sqlite_would() {
             fs::copy(running.path(name), crashed.path(name)).unwrap();
         }
         if mode == "DELETE" {
-            crashed.once(&[]).fails(8, "interrupted transaction");
+            crashed.once(&[]).fails(8, "unfinished transaction");
             crashed.write("SELECT count(*) FROM t");
         }
         crashed.once(&[]).expect();

@@ -71,7 +71,6 @@ impl EntryWriter {
             pages: view.pages,
             file: view.identity(),
             counter: view.change_counter(),
-            schema_cookie: view.schema_cookie(),
             record: Some(record.clone()),
             ..before
         };

@@ -21,9 +21,23 @@ pub(crate) enum ProtectError {
     )]
     Corrupt { file: String, damage: String, restore: Advice },
     #[error(
-        "{file} was replaced by a database that is nearly empty, so it is not backed up. To get \
-         the data back, stop the application and protect, and run `{restore}`. If the new file is \
-         the right one, add --supersede"
+        "{file} has changed without a commit, so it is not backed up. The cause may be a bad disk, a \
+         file that was copied over it, or a transaction that was interrupted in another container, \
+         whose next start rolls it back. To go back to the backups, stop the application and \
+         protect, and run `{restore}`, which keeps this file. If this file is the right one, run \
+         protect once with --supersede"
+    )]
+    Uncommitted { file: String, restore: Advice },
+    #[error(
+        "{file} was replaced by an earlier version, which lacks writes that the backups have, so it \
+         is not backed up. To get them back, stop the application and protect, and run `{restore}`, \
+         which keeps this file. If this file is the right one, run protect once with --supersede"
+    )]
+    Earlier { file: String, restore: Advice },
+    #[error(
+        "{file} is now nearly empty, as if a template had replaced it, so it is not backed up. To \
+         get the data back, stop the application and protect, and run `{restore}`, which keeps this \
+         file. If the rows were deleted on purpose, run protect once with --supersede"
     )]
     Emptied { file: String, restore: Advice },
     #[error(
@@ -44,13 +58,23 @@ impl ProtectError {
         Self::Target(ArchiveError::Target(error.to_string()))
     }
 
+    /// Whether the file was read, and found unfit for the backups.
+    pub(super) fn is_rejection(&self) -> bool {
+        matches!(
+            self,
+            Self::Corrupt { .. }
+                | Self::Uncommitted { .. }
+                | Self::Earlier { .. }
+                | Self::Emptied { .. }
+        )
+    }
+
     /// Whether a start that fails with this error should wait instead of giving up.
     pub(super) fn may_pass(&self) -> bool {
         match self {
-            Self::Unreadable { error, .. } => !matches!(
-                error,
-                FollowError::NotDatabase(_) | FollowError::Locked | FollowError::MountPoint
-            ),
+            Self::Unreadable { error, .. } => {
+                !matches!(error, FollowError::NotDatabase(_) | FollowError::MountPoint)
+            }
             Self::Target(error) => matches!(error, ArchiveError::Target(_)),
             _ => false,
         }

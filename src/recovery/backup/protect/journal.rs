@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::verdict::Rejection;
 use crate::common::os::fs::{self, File};
 use crate::engine::files::mark::AppliedState;
 use crate::engine::follow::record::FileRecord;
@@ -52,19 +53,16 @@ pub(super) struct SavedState {
     pub(super) file: FileIdentity,
     /// SQLite's change counter, if the file has a rollback journal.
     pub(super) counter: Option<u32>,
-    pub(super) schema_cookie: u32,
     /// Release 0.8.0 has not recorded this.
     pub(super) record: Option<FileRecord>,
     pub(super) checked: PassedCheck,
     pub(super) rejection: Option<Rejection>,
 }
 
-/// Why the file is not backed up, although it can be read.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) enum Rejection {
-    Corrupt(String),
-    /// This file stays rejected however much it grows.
-    Emptied(FileIdentity),
+impl SavedState {
+    pub(super) fn bytes(&self) -> u64 {
+        u64::from(self.pages) * u64::from(self.page_bytes)
+    }
 }
 
 /// The last integrity check.

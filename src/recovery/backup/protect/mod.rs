@@ -14,7 +14,9 @@
 //! | `confirmation` | whether a restore would give the file, before a heartbeat or an exit |
 //! | `vigil` | when the file was seen, and when it was out of sight |
 //! | `source` | presents the file to those threads |
-//! | `recorder` | captures changes, and keeps a corrupt file out of the backups |
+//! | `recorder` | captures the changes, as a difference or as a whole copy |
+//! | `judge`, `verdict` | keep a corrupt, earlier or emptied file out of the backups |
+//! | `past_states` | the fingerprints by which an earlier file is recognised |
 //! | `entries`, `journal` | builds the log entries; stores them until they are uploaded |
 //! | `error` | why a file is not protected |
 
@@ -22,10 +24,13 @@ mod confirmation;
 mod entries;
 mod error;
 mod journal;
+mod judge;
+mod past_states;
 mod recorder;
 mod running;
 mod source;
 mod start;
+mod verdict;
 mod vigil;
 
 use std::cell::Cell;
@@ -36,7 +41,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::error::ProtectError;
-use self::recorder::ChangeJudge;
+use self::judge::ChangeJudge;
 use self::running::RunningProtection;
 use self::source::ProtectedFile;
 use super::config::{self, BackupPlan};
@@ -221,8 +226,8 @@ impl Protection {
             .map_err(|error| ProtectError::Usage(format!("cannot use the target: {error}")))?;
         let options = Arc::new(options);
         let min_free = os::FreeMargin::new(plan.min_free.bytes(), Some(&dir));
-        let judge = ChangeJudge::new(Arc::clone(&options), min_free, Stop::default());
-        let source = Arc::new(ProtectedFile::open(&dir, judge)?);
+        let judge = ChangeJudge::new(Arc::clone(&options), Stop::default());
+        let source = Arc::new(ProtectedFile::open(&dir, judge, min_free)?);
         Ok(Self { options, plan, target, source, every, finish, lock: Some(lock) })
     }
 

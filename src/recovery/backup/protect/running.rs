@@ -266,8 +266,8 @@ impl RunningProtection {
         {
             schedule.has_reported_delay = true;
             log::warn!(
-                "reading the file took {}, so the next changes wait for up to {}. That is the rule \
-                 unless the application uses PRAGMA journal_mode=WAL and keeps a connection open",
+                "reading the file took {}, so the next changes wait for up to {}. Such scans are \
+                 rare if the application uses PRAGMA journal_mode=WAL and keeps a connection open",
                 duration::print(pause / SCAN_SHARE),
                 duration::print(pause)
             );

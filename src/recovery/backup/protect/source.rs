@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::entries::EntryWriter;
 use super::error::ProtectError;
 use super::journal::{Journal, SavedState};
-use super::recorder::{ChangeJudge, RecordedCopy, Recorder};
+use super::judge::ChangeJudge;
+use super::recorder::{RecordedCopy, Recorder};
 use super::vigil::Vigil;
 use crate::common::os;
 use crate::common::os::fs::File;
@@ -17,7 +18,6 @@ use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
-use crate::engine::follow::watcher::FileWatcher;
 use crate::recovery::archive::{LogSource, NotLeading};
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::backup::error::BackupError;
@@ -45,15 +45,15 @@ impl SavedState {
     fn tag(&self) -> String {
         DataVersion::tag(&self.cluster, self.applied_state.changed, self.applied_state.changed_seed)
     }
-
-    fn bytes(&self) -> u64 {
-        u64::from(self.pages) * u64::from(self.page_bytes)
-    }
 }
 
 impl ProtectedFile {
     /// Reads the local state in `dir`.
-    pub(super) fn open(dir: &Path, mut judge: ChangeJudge) -> std::io::Result<Self> {
+    pub(super) fn open(
+        dir: &Path,
+        mut judge: ChangeJudge,
+        min_free: os::FreeMargin,
+    ) -> std::io::Result<Self> {
         let (journal, sums) = Journal::open(dir)?;
         judge.rejection.clone_from(&journal.state.rejection);
         let (term, stop) = (journal.state.applied_state.applied.term + 1, judge.stop.clone());
@@ -61,8 +61,7 @@ impl ProtectedFile {
         let (dir, tables) = (dir.to_owned(), TableRoots::default());
         let entries = EntryWriter { journal: Arc::clone(&journal), dir, term, tables };
         let vigil = Mutex::new(Vigil::new(!judge.options.is_once));
-        let watcher = FileWatcher::new(&judge.options.file);
-        let recorder = Mutex::new(Recorder { watcher, sums, entries, judge, loaded: None });
+        let recorder = Mutex::new(Recorder::new(sums, entries, judge, min_free));
         Ok(Self {
             recorder,
             journal,
