@@ -156,7 +156,7 @@ fn unused_and_doubly_used_pages_are_found_when_the_schema_ends_with_a_view() {
         ("NONE", leave_out_one, "is never used"),
         ("NONE", list_one_in_use, "is used twice"),
         ("INCREMENTAL", leave_out_one, "is never used"),
-        ("INCREMENTAL", make_leaf_of_root, "for something else than a root"),
+        ("INCREMENTAL", make_leaf_of_root, "pointer map has a wrong entry for page 3"),
     ];
     for (kind, corrupt, expected) in cases {
         let home = temp_dir();
