@@ -91,6 +91,19 @@ pub(crate) struct ListedBackup {
     pub(crate) health: String,
 }
 
+impl ListedTarget {
+    fn unusable(location: &TargetLocation, error: &ArchiveError) -> Self {
+        Self {
+            label: location.label.clone(),
+            place: location.address.kind.clone(),
+            error: Some(error.to_string()),
+            retention: None,
+            timelines: Vec::new(),
+            pins: Vec::new(),
+        }
+    }
+}
+
 impl ListedBackup {
     pub(crate) fn is_damaged(&self) -> bool {
         matches!(&*self.health, "missing" | "broken")
@@ -129,14 +142,7 @@ pub(crate) fn inventory(
     for (location, known) in targets {
         match BackupListing::for_location(&location, stop) {
             Ok(listing) => listings.push(BackupListing { node_catalogue: known, ..listing }),
-            Err(error) => unusable.push(ListedTarget {
-                label: location.label.clone(),
-                place: location.address.kind.clone(),
-                error: Some(error.to_string()),
-                retention: None,
-                timelines: Vec::new(),
-                pins: Vec::new(),
-            }),
+            Err(error) => unusable.push(ListedTarget::unusable(&location, &error)),
         }
     }
     let contents = TargetContents::with_logs(&mut listings, stop);

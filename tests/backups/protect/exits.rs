@@ -81,12 +81,13 @@ fn a_stop_fails_if_another_machine_has_begun_to_write() {
 fn the_heartbeat_ends_when_another_machine_has_begun_to_write() {
     let monitor = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/ping", monitor.local_addr().unwrap());
-    std::thread::spawn(move || {
+    let answer = move || {
         for mut call in monitor.incoming().flatten() {
             BufReader::new(&call).lines().map_while(Result::ok).find(String::is_empty);
             call.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").ok();
         }
-    });
+    };
+    crate::backups::bucket::start(answer);
     let first = Machine::new(SCHEMA);
     let service = first.start(&["--heartbeat", &url]);
     service.await_line("the file is protected");
