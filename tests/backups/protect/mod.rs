@@ -9,10 +9,10 @@ mod foreign;
 mod hostile;
 mod restores;
 mod running;
-mod unharmed;
-mod verdicts;
 mod targets;
 mod times;
+mod unharmed;
+mod verdicts;
 
 use std::fs::{self, File};
 use std::path::PathBuf;

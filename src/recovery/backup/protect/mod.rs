@@ -18,6 +18,7 @@
 //! | `judge`, `verdict` | keep a corrupt, earlier or emptied file out of the backups |
 //! | `past_states` | the fingerprints by which an earlier file is recognised |
 //! | `entries`, `journal` | builds the log entries; stores them until they are uploaded |
+//! | `reserve` | the disk space that is left to the application |
 //! | `error` | why a file is not protected |
 
 mod confirmation;
@@ -27,6 +28,7 @@ mod journal;
 mod judge;
 mod past_states;
 mod recorder;
+mod reserve;
 mod running;
 mod source;
 mod start;
@@ -42,6 +44,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use self::error::ProtectError;
 use self::judge::ChangeJudge;
+use self::reserve::SpaceReserve;
 use self::running::RunningProtection;
 use self::source::ProtectedFile;
 use super::config::{self, BackupPlan};
@@ -96,7 +99,8 @@ pub(crate) struct Protection {
     every: Duration,
     /// Set when the process is asked to stop.
     finish: Stop,
-    lock: Option<DirectoryLock>,
+    /// The lock on the state directory, and the reserve on its disk.
+    held: Option<(DirectoryLock, Arc<SpaceReserve>)>,
 }
 
 /// Logs each problem once, and its end.
@@ -226,15 +230,16 @@ impl Protection {
             .map_err(|error| ProtectError::Usage(format!("cannot use the target: {error}")))?;
         let options = Arc::new(options);
         let min_free = os::FreeMargin::new(plan.min_free.bytes(), Some(&dir));
+        let held = Some((lock, SpaceReserve::hold(&dir, min_free.clone())));
         let judge = ChangeJudge::new(Arc::clone(&options), Stop::default());
         let source = Arc::new(ProtectedFile::open(&dir, judge, min_free)?);
-        Ok(Self { options, plan, target, source, every, finish, lock: Some(lock) })
+        Ok(Self { options, plan, target, source, every, finish, held })
     }
 
     /// Protects the file until `finish` is set, or until its present state is at the target. Succeeds
     /// only if a restore then gives the file, or if the application has not created it yet.
     pub(crate) fn run(mut self) -> Result<(), ProtectError> {
-        let _lock = self.lock.take();
+        let _held = self.held.take();
         let has_existed = Cell::new(false);
         let start = || {
             // A file that appears later may be a restored one, so the decision waits for it.
