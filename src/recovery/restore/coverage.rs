@@ -11,8 +11,9 @@ use super::catalogue::{BackupRecord, LogAnchor};
 use super::descent::StoredState;
 use super::index::BaseBackup;
 use super::log_file::time_of;
-use super::moment::Point;
+use super::moment::{Point, local_time};
 use super::reader::{Archive, point_of};
+use super::sightings::Sightings;
 use super::store::ArchiveError;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
@@ -195,6 +196,40 @@ impl Archive {
         let time =
             if entry > base.entry() { entries().and_then(|all| time_of(&all[0])) } else { None };
         Point { entry, time: time.unwrap_or(base.time) }
+    }
+
+    /// Fails unless a protected file is known to have had `state` at `time`. `state` is the last one
+    /// before that time, and `is_end` means that the archive has no later one.
+    pub(super) fn check_seen(
+        &self,
+        sightings: &Sightings,
+        (state, is_end): (Point, bool),
+        time: i64,
+    ) -> Result<(), ArchiveError> {
+        let until = sightings.until(state);
+        let next = match sightings.blind_after(state.entry) {
+            _ if time <= until => return Ok(()),
+            Some(period) if !is_end => {
+                Some(self.hint_for(Point { entry: state.entry + 1, time: period.to }))
+            }
+            _ if !is_end || self.is_complete => return Ok(()),
+            _ => self.next_timeline.as_ref().map(|(name, first)| {
+                format!("{first}: get it with --timeline={name} --before {}", first.entry + 1)
+            }),
+        };
+        let (time, until, last) = (local_time(time), local_time(until), self.hint_for(state));
+        Err(ArchiveError::Usage(match next {
+            Some(next) => format!(
+                "the state of {time} is not known. protect could not follow the file after \
+                 {until}, and found it changed afterwards. Choose a state in place of the time:\n  \
+                 the one before is {last}\n  the one after is {next}"
+            ),
+            None => format!(
+                "the state of {time} is not known, because the file was last seen unchanged at \
+                 {until}. If protect still runs, try again after the interval of \"alive\". The \
+                 last archived state is {last}"
+            ),
+        }))
     }
 }
 

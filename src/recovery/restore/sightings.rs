@@ -15,9 +15,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::moment::{Point, local_time};
-use super::reader::Archive;
-use super::store::ArchiveError;
+use super::moment::Point;
 
 /// What the index of a protected file's timeline records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -70,7 +68,7 @@ impl Sightings {
         blind.or(last).map_or(state.time, |time| time.max(state.time))
     }
 
-    fn blind_after(&self, entry: u64) -> Option<&BlindPeriod> {
+    pub(super) fn blind_after(&self, entry: u64) -> Option<&BlindPeriod> {
         self.blind.iter().find(|period| period.entry == entry)
     }
 
@@ -101,42 +99,6 @@ impl Sightings {
         }
         parts.push([first, Point { time: self.until(last), ..last }]);
         parts
-    }
-}
-
-impl Archive {
-    /// Fails unless a protected file is known to have had `state` at `time`. `state` is the last one
-    /// before that time, and `is_end` means that the archive has no later one.
-    pub(super) fn check_seen(
-        &self,
-        sightings: &Sightings,
-        (state, is_end): (Point, bool),
-        time: i64,
-    ) -> Result<(), ArchiveError> {
-        let until = sightings.until(state);
-        let next = match sightings.blind_after(state.entry) {
-            _ if time <= until => return Ok(()),
-            Some(period) if !is_end => {
-                Some(self.hint_for(Point { entry: state.entry + 1, time: period.to }))
-            }
-            _ if !is_end || self.is_complete => return Ok(()),
-            _ => self.next_timeline.as_ref().map(|(name, first)| {
-                format!("{first}: get it with --timeline={name} --before {}", first.entry + 1)
-            }),
-        };
-        let (time, until, last) = (local_time(time), local_time(until), self.hint_for(state));
-        Err(ArchiveError::Usage(match next {
-            Some(next) => format!(
-                "the state of {time} is not known. protect could not follow the file after \
-                 {until}, and found it changed afterwards. Choose a state in place of the time:\n  \
-                 the one before is {last}\n  the one after is {next}"
-            ),
-            None => format!(
-                "the state of {time} is not known, because the file was last seen unchanged at \
-                 {until}. If protect still runs, try again after the interval of \"alive\". The \
-                 last archived state is {last}"
-            ),
-        }))
     }
 }
 
