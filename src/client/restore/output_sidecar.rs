@@ -41,6 +41,12 @@ pub(super) fn pass_on(file: &Path, metadata: &Metadata, kept: &Path) -> io::Resu
     store(kept, facts)
 }
 
+/// Removes what [`pass_on`] has written for `kept`.
+pub(super) fn remove(kept: &Path) -> io::Result<()> {
+    let path = sidecar::path_for(kept);
+    if Sidecar::read_at(&path).is_some() { fs::remove_file(path) } else { Ok(()) }
+}
+
 /// Whoever may read the file must be able to read its sidecar.
 fn store(file: &Path, facts: BackupFacts) -> io::Result<()> {
     let text = Sidecar::new(facts).text();

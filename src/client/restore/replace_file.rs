@@ -98,16 +98,27 @@ impl FileReplacement {
             return copies::rename_new(&self.new_path, &self.path).map(|()| kept).map_err(failed);
         };
         let kept = self.keep(&old).map_err(failed)?;
+        self.swap(&old).inspect_err(|_| {
+            // A second name of a live file is no copy, and would make `protect` refuse that file.
+            if !old.is_gone_from(&self.path) && !old.is_gone_from(&kept) {
+                copies::remove(&kept).and_then(|()| output_sidecar::remove(&kept)).ok();
+            }
+        })?;
+        Ok(Some(kept))
+    }
+
+    /// Renames the new file over the old one, once that has no journals.
+    fn swap(&self, old: &File) -> Result<(), Failure> {
+        let failed = |error| self.failure(&error);
         // A program that has started meanwhile is waiting for the lock.
-        check_closed(&self.path, Some(&old))?;
+        check_closed(&self.path, Some(old))?;
         if self.journals().next().is_some() {
             settle(&self.path).map_err(|error| failed(io::Error::other(error)))?;
-            durable::sync(&old, &self.path).map_err(failed)?;
+            durable::sync(old, &self.path).map_err(failed)?;
         }
         self.remove_side_files().map_err(failed)?;
-        check_closed(&self.path, Some(&old))?;
-        copies::rename(&self.new_path, &self.path).map_err(failed)?;
-        Ok(Some(kept))
+        check_closed(&self.path, Some(old))?;
+        copies::rename(&self.new_path, &self.path).map_err(failed)
     }
 
     /// Opens the file, and locks it against every SQLite connection. Returns `None` if it is missing.
