@@ -7,7 +7,8 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use super::load::{self, LoadError};
+use super::error::LoadError;
+use super::untrusted::open_untrusted;
 use crate::common::os::fs::File;
 use crate::engine::export::dump::{ShadowTables, lossy};
 use crate::engine::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
@@ -97,7 +98,7 @@ pub(crate) fn row_counts(
 
 /// Reads a database file's schema and counts all rows. The file must not change meanwhile.
 pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
-    let connection = load::open_untrusted(path)?;
+    let connection = open_untrusted(path)?;
     // Counting compares nothing, but may open an index that has a collation of the application.
     raw::stub_collations(&connection);
     let damaged = |error: rusqlite::Error| LoadError::Damaged(error.to_string());

@@ -21,21 +21,12 @@ use serde_json::{Value, json};
 
 use super::policy::RetentionPolicy;
 use super::run::BackupRunner;
-use super::safeguards::Safeguards;
+use super::safeguards::{RetentionInForce, Safeguards};
 use crate::common::findings::FindingKind;
 use crate::common::util::stop::Stop;
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
 use crate::recovery::restore::{StoredSettings, TargetLocation};
-
-/// The retention that a leader applies at a target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RetentionInForce {
-    /// The rules, and whether the target is append-only.
-    Known(Safeguards),
-    /// The configuration states none, and the target's record is missing or unreadable.
-    Unknown,
-}
 
 /// What a target records about the retention of a cluster.
 pub(super) enum RecordedRetention {
@@ -67,22 +58,6 @@ pub(super) fn for_pruning(stated: &Safeguards, catalogue: &Catalogue) -> Option<
     }
     let record = catalogue.retention.get(catalogue.newest()?.cluster())?;
     stated.following(&RetentionInForce::from_record(record).known()?)
-}
-
-impl RetentionInForce {
-    fn from_record(record: &Value) -> Self {
-        Safeguards::deserialize(record).map_or(Self::Unknown, Self::Known)
-    }
-
-    pub(super) fn known(self) -> Option<Safeguards> {
-        if let Self::Known(safeguards) = self { Some(safeguards) } else { None }
-    }
-
-    pub(super) fn describe(self) -> String {
-        let Self::Known(known) = self else { return "unknown, so nothing is removed".to_owned() };
-        let suffix = if known.append_only == Some(true) { ", append-only" } else { "" };
-        known.describe_keep() + suffix
-    }
 }
 
 impl RetentionRecords<'_> {

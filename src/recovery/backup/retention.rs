@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 
 use super::error::BackupError;
 use super::policy::{RemovalKind, RetentionPolicy, count_period};
-use super::recorded_retention::RetentionInForce;
 use super::replaced;
 use super::run::BackupRunner;
+use super::safeguards::RetentionInForce;
 use super::target::Found;
 use crate::common::fields::ConfigError;
 use crate::common::os;

@@ -158,3 +158,28 @@ fn explain_minutes(number: u32) -> String {
          minutes"
     )
 }
+
+/// The retention that a leader applies at a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetentionInForce {
+    /// The rules, and whether the target is append-only.
+    Known(Safeguards),
+    /// The configuration states none, and the target's record is missing or unreadable.
+    Unknown,
+}
+
+impl RetentionInForce {
+    pub(super) fn from_record(record: &serde_json::Value) -> Self {
+        Safeguards::deserialize(record).map_or(Self::Unknown, Self::Known)
+    }
+
+    pub(super) fn known(self) -> Option<Safeguards> {
+        if let Self::Known(safeguards) = self { Some(safeguards) } else { None }
+    }
+
+    pub(super) fn describe(self) -> String {
+        let Self::Known(known) = self else { return "unknown, so nothing is removed".to_owned() };
+        let suffix = if known.append_only == Some(true) { ", append-only" } else { "" };
+        known.describe_keep() + suffix
+    }
+}

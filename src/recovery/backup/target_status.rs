@@ -13,8 +13,8 @@ use crossbeam_channel::Sender;
 use serde_json::{Value, json};
 
 use super::config::BackupPlan;
-use super::recorded_retention::RetentionInForce;
 use super::requests::{BackupRequests, LookupFailure, PendingLookup};
+use super::safeguards::RetentionInForce;
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::{duration, os};
 use crate::engine::files::lineage::Lineage;
