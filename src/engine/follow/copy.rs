@@ -11,6 +11,8 @@ use std::path::Path;
 use super::capture::{CHUNK_BYTES, PageSink};
 use super::error::FollowError;
 use super::hints::ChangeHints;
+use super::page_set::PageSet;
+use super::sums::{PageSum, PageSums};
 use super::view::{FileView, normalise};
 use crate::common::os;
 use crate::common::util::stop::Stop;
@@ -69,6 +71,18 @@ impl WholeCopy {
             visit(first, &chunk[..count])?;
         }
         Ok(())
+    }
+
+    /// Returns the pages that differ from those of `sums`.
+    pub(crate) fn compare(&self, sums: &mut PageSums, stop: &Stop) -> io::Result<PageSet> {
+        let mut changed = PageSet::default();
+        self.visit(stop, |first, pages| {
+            for (number, page) in (first..).zip(pages.chunks(self.page_bytes as usize)) {
+                changed.extend((sums.get(number)? != PageSum::from_page(page)).then_some(number));
+            }
+            io::Result::Ok(())
+        })?;
+        Ok(changed)
     }
 
     /// Checks the structure, and returns the number of rows in each table.

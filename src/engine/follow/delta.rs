@@ -26,6 +26,9 @@ const CHANGED_PAGES_MAX: usize = 100_000;
 /// The changed lines go to a temporary file when they exceed this size.
 const MEMORY_BYTES_MAX: usize = 2 << 20;
 
+/// A difference of up to this size is recorded even if it is most of the database.
+const LARGE_BYTES: u64 = 8 << 20;
+
 /// The first byte of a pointer map is at most this (SQLite: fileformat2.html, section 1.8).
 const POINTER_KIND_MAX: u8 = 5;
 
@@ -62,13 +65,15 @@ pub(crate) struct Delta<'s> {
     spool_bytes: u64,
     dir: PathBuf,
     min_free: u64,
+    share: u64,
     /// One row id from each changed page of a table.
     pub(super) row_ids: Vec<i64>,
 }
 
 impl<'s> Delta<'s> {
-    /// Temporary files go to `dir`, where they must leave `min_free` bytes.
-    pub(crate) fn new(before: &'s mut PageSums, dir: &Path, min_free: u64) -> Self {
+    /// Temporary files go to `dir`, where they must leave `min_free` bytes. A large difference may
+    /// be at most one part in `share` of the database.
+    pub(crate) fn new(before: &'s mut PageSums, dir: &Path, min_free: u64, share: u64) -> Self {
         Self {
             pages: before.pages,
             usable_bytes: before.page_bytes as usize,
@@ -79,6 +84,7 @@ impl<'s> Delta<'s> {
             spool_bytes: 0,
             dir: dir.to_owned(),
             min_free,
+            share,
             row_ids: Vec::new(),
         }
     }
@@ -209,7 +215,9 @@ impl PageSink for Delta<'_> {
         // The entry's body will need as much space again as the spool.
         let needed = self.min_free + self.spool_bytes + 2 * u64::from(CHUNK_BYTES);
         let has_grown = self.spool_bytes > spooled.max(MEMORY_BYTES_MAX as u64);
-        if has_grown && os::free_bytes(&self.dir)? < needed {
+        let bytes = u64::from(self.pages) * u64::from(self.before.page_bytes);
+        let is_large = self.spool_bytes > LARGE_BYTES.max(bytes / self.share);
+        if is_large || has_grown && os::free_bytes(&self.dir)? < needed {
             return Err(FollowError::TooManyChanges);
         }
         Ok(())

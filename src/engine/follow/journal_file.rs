@@ -5,7 +5,7 @@
 //! the database's earlier end, and reused free leaves. To take a leaf, SQLite must change its trunk,
 //! so the leaves of each journaled page that can be a trunk count as changed too.
 
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{self, BufReader, Read};
 
 use super::freelist::trunk_leaves;
 use super::view::CHANGE_COUNTER_AT;
@@ -15,11 +15,12 @@ use crate::common::os::fs::File;
 use crate::engine::files::checksum::read_up_to;
 use crate::engine::files::header::word;
 
-const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
+pub(super) const MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 
 /// A header has the magic, the number of records, a nonce, and the three sizes.
 const HEADER_BYTES: usize = 28;
 const RECORDS_AT: usize = 8;
+const NONCE_AT: usize = 12;
 const PAGES_AT: usize = 16;
 const SECTOR_BYTES_AT: usize = 20;
 const PAGE_BYTES_AT: usize = 24;
@@ -27,25 +28,32 @@ const PAGE_BYTES_AT: usize = 24;
 /// A record has the page's number before its content, and a checksum after it.
 const NUMBER_BYTES: usize = 4;
 
+/// The checksum is the nonce plus the bytes at this distance from each other.
+const CHECKSUM_STEP: usize = 200;
+
 /// The offset in a WAL's header of the number of its restarts.
 const RESTARTS_AT: u64 = 12;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The database as it was before a transaction.
+/// What a journal tells about its transaction, apart from the pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TransactionStart {
+pub(super) struct Transaction {
+    /// The size of the database before it.
     pub(super) pages: u32,
-    /// The change counter. Each commit journals it, but a rollback may not have come that far.
+    /// The change counter before it. Each commit journals that, but a rollback may not.
     pub(super) counter: Option<u32>,
+    /// Whether the last segment is unsynced. Under `synchronous=OFF`, a rollback does not show.
+    pub(super) is_rolled_back: bool,
 }
 
-/// Adds the pages of a rollback journal to `written`. Returns `None` if its header is not intact,
-/// as after a transaction under `journal_mode=PERSIST` or `locking_mode=EXCLUSIVE`.
+/// Adds the pages of a rollback journal to `written`. Returns `None` if it is not intact or has the
+/// remains of an earlier transaction, because `locking_mode=EXCLUSIVE` and `journal_mode=PERSIST`
+/// use one file for several.
 pub(super) fn read_journal(
     journal: impl Read,
     written: &mut WrittenPages,
-) -> io::Result<Option<TransactionStart>> {
+) -> io::Result<Option<Transaction>> {
     let (mut journal, mut first) = (BufReader::with_capacity(BUFFER_BYTES, journal), [0; _]);
     if !fill(&mut journal, &mut first)? {
         return Ok(None);
@@ -57,20 +65,28 @@ pub(super) fn read_journal(
         return Ok(None);
     }
     written.add_size(pages);
-    let (mut start, mut leaves) = (TransactionStart { pages, counter: None }, Vec::new());
+    let (mut found, mut leaves) =
+        (Transaction { pages, counter: None, is_rolled_back: false }, Vec::new());
     let mut record = vec![0; page_bytes as usize + 2 * NUMBER_BYTES];
     let mut header: [u8; HEADER_BYTES] = first;
     while header[PAGES_AT..] == first[PAGES_AT..] {
         skip(&mut journal, u64::from(sector_bytes) - HEADER_BYTES as u64)?;
         // A segment gets its magic and its number of records when it is synced.
-        let records = if header.starts_with(&MAGIC) { word(&header, RECORDS_AT) } else { u32::MAX };
+        found.is_rolled_back = !header.starts_with(&MAGIC);
+        let records = if found.is_rolled_back { u32::MAX } else { word(&header, RECORDS_AT) };
         for _ in 0..records {
             if !fill(&mut journal, &mut record)? {
                 break;
             }
             let (number, page) = (word(&record, 0), &record[NUMBER_BYTES..][..page_bytes as usize]);
+            let summed = page.iter().rev().skip(CHECKSUM_STEP - 1).step_by(CHECKSUM_STEP);
+            let sum =
+                summed.fold(word(&header, NONCE_AT), |sum, byte| sum.wrapping_add((*byte).into()));
+            if sum != word(&record, NUMBER_BYTES + page.len()) {
+                return Ok(None);
+            }
             if number == 1 {
-                start.counter.get_or_insert(word(page, CHANGE_COUNTER_AT));
+                found.counter.get_or_insert(word(page, CHANGE_COUNTER_AT));
             }
             if (1..=pages).contains(&number) {
                 written.add_journaled(number, page);
@@ -84,7 +100,15 @@ pub(super) fn read_journal(
         }
     }
     written.pages.extend(leaves);
-    Ok(Some(start))
+    // Only the name of a super-journal may follow, which is shorter than a record.
+    let rest = skip(&mut journal, record.len() as u64)? + HEADER_BYTES as u64;
+    Ok((rest < record.len() as u64).then_some(found))
+}
+
+/// Returns the random number with which the present transaction has begun a rollback journal.
+pub(super) fn read_nonce(journal: &File) -> Option<[u8; 4]> {
+    let mut nonce = [0; 4];
+    read_up_to(journal, NONCE_AT as u64, &mut nonce).ok().map(|_| nonce)
 }
 
 /// Adds the committed pages of a WAL to `written`. Returns whether it has commits, or `None` if a
@@ -107,9 +131,9 @@ fn fill(journal: &mut impl Read, into: &mut [u8]) -> io::Result<bool> {
     }
 }
 
-fn skip(journal: &mut BufReader<impl Read>, bytes: u64) -> io::Result<()> {
-    journal.fill_buf()?;
-    io::copy(&mut journal.take(bytes), &mut io::sink()).map(drop)
+/// Returns the number of bytes that were there to skip.
+fn skip(journal: &mut impl Read, bytes: u64) -> io::Result<u64> {
+    io::copy(&mut journal.take(bytes), &mut io::sink())
 }
 
 #[cfg(test)]
@@ -143,6 +167,7 @@ mod tests {
             let start = read_journal(&*bytes, &mut written).unwrap().unwrap();
             assert_eq!(start.pages as usize * 512, before.len());
             assert!(end == "ROLLBACK" || start.counter == Some(word(&before, CHANGE_COUNTER_AT)));
+            assert_eq!(start.is_rolled_back, end == "ROLLBACK" && sync == "FULL");
             let after = fs::read(&path).unwrap();
             for (number, (old, new)) in (1..).zip(before.chunks(512).zip(after.chunks(512))) {
                 assert!(old == new || written.pages.contains(number), "{round}: page {number}");

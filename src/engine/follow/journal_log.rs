@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
-use super::journal_file::{TransactionStart, read_journal, read_wal};
+use super::journal_file::{Transaction, read_journal, read_nonce, read_wal};
 use super::view::FileView;
 use super::written::WrittenPages;
 use crate::common::os;
@@ -43,6 +43,8 @@ struct OpenJournal {
     /// `None` if the file cannot tell all that was written during its life.
     file: Option<File>,
     created_at: Instant,
+    /// The nonce of a rollback journal at the first write. A second transaction would change it.
+    nonce: Option<[u8; 4]>,
     has_written: bool,
     is_closed_after_write: bool,
 }
@@ -53,7 +55,7 @@ pub(super) struct Interval {
     written: WrittenPages,
     has_written: bool,
     is_lost: bool,
-    /// The first and the last of the consecutive change counters that the journals began with.
+    /// The change counter before the first and after the last of the journals.
     counters: Option<(u32, u32)>,
     /// The size before the last transaction, until a write follows it.
     last_pages: Option<u32>,
@@ -76,9 +78,14 @@ impl JournalLog {
     pub(super) fn apply(&mut self, event: JournalEvent) {
         match event {
             JournalEvent::Created(kind, file) => {
-                let (created_at, has_written, is_closed_after_write) = (os::now(), false, false);
-                let open =
-                    OpenJournal { kind, file, created_at, has_written, is_closed_after_write };
+                let open = OpenJournal {
+                    kind,
+                    file,
+                    created_at: os::now(),
+                    nonce: None,
+                    has_written: false,
+                    is_closed_after_write: false,
+                };
                 self.interval.is_lost |= self.open.replace(open).is_some();
             }
             JournalEvent::Closed(kind) => {
@@ -106,7 +113,9 @@ impl JournalLog {
         (self.is_proven, self.interval.has_written) = (true, true);
         if let Some(open) = &mut self.open {
             open.file.take_if(|_| open.is_closed_after_write);
-            open.has_written = true;
+            if !std::mem::replace(&mut open.has_written, true) {
+                open.nonce = open.file.as_ref().and_then(read_nonce);
+            }
         } else if let Some(pages) = self.interval.last_pages.take() {
             self.interval.must_be_below = Some(pages);
         } else {
@@ -149,27 +158,27 @@ impl Interval {
         Ok(match journal.kind {
             JournalKind::Wal => read_wal(file, &mut self.written)? == Some(journal.has_written),
             JournalKind::Rollback => {
-                read_journal(file, &mut self.written)?.is_some_and(|start| self.continues(start))
+                journal.nonce == read_nonce(&file)
+                    && read_journal(file, &mut self.written)?
+                        .is_some_and(|next| self.continues(next))
             }
         })
     }
 
     /// Adds a transaction, and returns whether it follows the last one.
-    fn continues(&mut self, TransactionStart { pages, counter }: TransactionStart) -> bool {
+    fn continues(&mut self, Transaction { pages, counter, is_rolled_back }: Transaction) -> bool {
         self.last_pages = Some(pages);
         let has_shrunk = self.must_be_below.take().is_none_or(|limit| pages < limit);
-        let Some(counter) = counter else { return has_shrunk };
+        let Some(counter) = counter else { return has_shrunk && is_rolled_back };
         let (first, last) = self.counters.unwrap_or((counter, counter));
-        self.counters = Some((first, counter));
-        has_shrunk && counter.wrapping_sub(last) <= 1
+        self.counters = Some((first, counter.wrapping_add(u32::from(!is_rolled_back))));
+        has_shrunk && counter == last
     }
 
     /// Returns what was written to the database file, if the views at both ends agree with that.
     pub(super) fn explain(self, old: &FileView, new: &FileView) -> Option<WrittenPages> {
         let has_all_commits = match (old.change_counter(), new.change_counter(), self.counters) {
-            (Some(old), Some(new), Some((first, last))) => {
-                first == old && new.wrapping_sub(last) <= 1
-            }
+            (Some(old), Some(new), Some(counters)) => counters == (old, new),
             (old, new, counters) => old == new && counters.is_none(),
         };
         let has_shrunk = self.must_be_below.is_none_or(|limit| new.pages < limit);
@@ -186,11 +195,14 @@ mod tests {
     use super::JournalKind::Rollback;
     use super::*;
     use crate::common::os::fs::Watch;
+    use crate::engine::follow::journal_file::MAGIC;
 
     /// A deleted journal with page 1 of a database of nine pages.
     fn journal(counter: u8) -> File {
         let mut bytes = vec![0; 512 + 520];
-        (bytes[19], bytes[22], bytes[26], bytes[515], bytes[516 + 27]) = (9, 2, 2, 1, counter);
+        bytes[..8].copy_from_slice(&MAGIC);
+        (bytes[11], bytes[19], bytes[22], bytes[26], bytes[515], bytes[516 + 27]) =
+            (1, 9, 2, 2, 1, counter);
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&bytes).and_then(|()| file.rewind()).unwrap();
         File::new(file, Watch::Elsewhere)
@@ -214,10 +226,10 @@ mod tests {
 
     #[test]
     fn only_the_order_of_ordinary_transactions_is_followed() {
-        for events in ["", "1wwcd", "1wcd2wcd2wcd3", "-cd", "1wcdw"] {
+        for events in ["", "1wwcd", "1wcd2wcd3wcd4", "-cd", "1wcdw"] {
             assert!(is_followed(events), "{events}");
         }
-        let missed = ["-wcd", "wcd", "1wcd3wcd", "1wcd?"];
+        let missed = ["-wcd", "wcd", "1wcd3wcd", "1wcd1wcd", "1wcd?"];
         let irregular = ["w", "1w", "1wcwcd", "1wccd", "1wcdww", "1wcdw2wcd"];
         for events in missed.into_iter().chain(irregular) {
             assert!(!is_followed(events), "{events}");

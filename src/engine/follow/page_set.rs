@@ -18,7 +18,7 @@ impl PageSet {
     }
 
     /// Returns the pages in ascending order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
         let words = (0_u32..).zip(&self.0).filter(|(_, word)| **word != 0);
         words.flat_map(|(at, word)| {
             (0..64).filter(move |bit| word & (1 << bit) != 0).map(move |bit| at * 64 + bit)

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::view::CHANGE_COUNTER_AT;
+use super::view::{CHANGE_COUNTER_AT, FREE_PAGES_AT};
 use crate::common::os::fs;
 use crate::common::util::hex;
 use crate::engine::files::header::HEADER_BYTES;
@@ -43,8 +43,15 @@ pub(crate) struct Access {
 impl FileRecord {
     /// The header's change counter. In WAL mode, only some commits increase it.
     pub(crate) fn counter(&self) -> Option<u32> {
-        let digits = self.header.get(2 * CHANGE_COUNTER_AT..)?.get(..2 * size_of::<u32>())?;
-        u32::from_str_radix(digits, 16).ok()
+        self.header_word(CHANGE_COUNTER_AT)
+    }
+
+    pub(crate) fn free_pages(&self) -> u32 {
+        self.header_word(FREE_PAGES_AT).unwrap_or(0)
+    }
+
+    fn header_word(&self, at: usize) -> Option<u32> {
+        u32::from_str_radix(self.header.get(2 * at..)?.get(..2 * size_of::<u32>())?, 16).ok()
     }
 
     /// Describes the file at the canonical `path`.

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
+use tempfile::TempDir;
 
 use super::capture::PageSink;
 use super::error::FollowError;
@@ -42,6 +43,15 @@ impl Application {
         self.random % limit
     }
 
+    /// Waits until the watcher has opened the journal too.
+    fn await_catch(&self) {
+        let began = os::now();
+        while descriptors_of(&self.journal) < 2 {
+            assert!(os::since(began).as_secs() < 180, "the journal was never opened");
+            std::thread::yield_now();
+        }
+    }
+
     /// Runs one transaction like a short-lived program, whose journal lives until it is caught.
     fn write(&mut self) {
         let (first, count, bytes) = (self.pick(3000), 1 + self.pick(12), self.pick(1500));
@@ -56,13 +66,11 @@ impl Application {
         let cache = self.cache_pages;
         let begin = format!("PRAGMA cache_size = {cache}; PRAGMA synchronous = {sync}; BEGIN");
         connection.execute_batch(&format!("{begin}; UPDATE n SET n = n + 1")).unwrap();
-        let began = os::now();
-        while descriptors_of(&self.journal) < 2 {
-            assert!(os::since(began).as_secs() < 180, "the journal was never opened");
-            std::thread::yield_now();
-        }
+        self.await_catch();
         connection.execute_batch(&sql).unwrap();
-        connection.execute_batch(if self.pick(6) == 0 { "ROLLBACK" } else { "COMMIT" }).unwrap();
+        // Without syncs, the journal of a rollback looks like that of a commit, which needs a scan.
+        let is_rollback = sync == "FULL" && self.pick(3) == 0;
+        connection.execute_batch(if is_rollback { "ROLLBACK" } else { "COMMIT" }).unwrap();
     }
 }
 
@@ -103,8 +111,7 @@ impl StatePages for Vec<u8> {
     }
 }
 
-/// Returns how many of the interrupted captures have needed only one pass.
-fn follow(settings: &str, suffix: &str, cache_pages: u32) -> u32 {
+fn set_up(settings: &str, suffix: &str, cache_pages: u32) -> (TempDir, FileWatcher, Image) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().canonicalize().unwrap().join("app.db");
     let create = format!(
@@ -114,12 +121,17 @@ fn follow(settings: &str, suffix: &str, cache_pages: u32) -> u32 {
          INSERT INTO t SELECT i, randomblob(i % 900) FROM s"
     );
     Connection::open(&path).unwrap().execute_batch(&create).unwrap();
-    let (mut watcher, journal) =
+    let (watcher, journal) =
         (FileWatcher::new(&path), path.with_file_name(format!("app.db{suffix}")));
     let application = Application { path, journal, random: 1, cache_pages };
     let (bytes, expected) = (Vec::new(), Vec::new());
-    let mut image =
-        Image { application, bytes, expected, interruptions: 0, pages_read: 0, passes: 0 };
+    let image = Image { application, bytes, expected, interruptions: 0, pages_read: 0, passes: 0 };
+    (dir, watcher, image)
+}
+
+/// Returns how many of the interrupted captures have needed only one pass.
+fn follow(settings: &str, suffix: &str, cache_pages: u32) -> u32 {
+    let (_dir, mut watcher, mut image) = set_up(settings, suffix, cache_pages);
     let mut repaired = 0;
     for round in 0..60 {
         let interruptions = round % 3;
@@ -149,6 +161,36 @@ fn rollback_journals_give_a_committed_state_without_a_scan_or_a_pause() {
     for (vacuum, cache_pages) in [("NONE", 2), ("FULL", 500)] {
         let repaired = follow(&format!("PRAGMA auto_vacuum = {vacuum}"), "-journal", cache_pages);
         assert!(repaired >= 20, "{vacuum}: only {repaired} of 40 passes have survived a commit");
+    }
+}
+
+/// Under `locking_mode=EXCLUSIVE`, a transaction overwrites the journal of the one before.
+#[test]
+fn a_journal_that_has_served_two_transactions_is_not_trusted() {
+    let spill = "PRAGMA cache_size = 2; BEGIN; UPDATE t SET v = zeroblob(400) WHERE id < 50";
+    let (small, large) = ("UPDATE n SET n = n + 1", "UPDATE t SET v = 1 WHERE id > 2000");
+    let rollback = format!("BEGIN; {small}; ROLLBACK");
+    for sync in ["FULL", "OFF"] {
+        for (first, second) in [(large, small), (large, &*rollback), (small, large)] {
+            for is_after_rollback in [false, true] {
+                let (_dir, mut watcher, mut image) = set_up("", "-journal", 500);
+                watcher.capture(&mut image, false, &Stop::default()).unwrap();
+                let connection = Connection::open(&image.application.path).unwrap();
+                let run = |sql: &str| connection.execute_batch(sql).unwrap();
+                run(&format!("PRAGMA synchronous = {sync}"));
+                if is_after_rollback {
+                    run(&format!("{spill}; PRAGMA user_version = 1"));
+                    image.application.await_catch();
+                    run("ROLLBACK; PRAGMA cache_size = 2000");
+                }
+                run(&format!("PRAGMA locking_mode = EXCLUSIVE; {first}"));
+                image.application.await_catch();
+                assert!(watcher.sees_writes());
+                run(&format!("PRAGMA locking_mode = NORMAL; {second}"));
+                watcher.capture(&mut image, false, &Stop::default()).unwrap();
+                assert!(image.bytes == image.expected, "{sync} {is_after_rollback}: {second}");
+            }
+        }
     }
 }
 

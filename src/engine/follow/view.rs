@@ -42,7 +42,7 @@ pub(super) const SHARED_LOCK: Range<i32> = PENDING_LOCK + 2..PENDING_LOCK + 512;
 
 /// Header offsets (SQLite: fileformat2.html, section 1.3).
 pub(super) const CHANGE_COUNTER_AT: usize = 24;
-const FREE_PAGES_AT: usize = 36;
+pub(super) const FREE_PAGES_AT: usize = 36;
 const LAST_ROOT_AT: usize = 52;
 
 /// A timestamp that is a multiple of this is assumed to be from a file system such as FAT, whose

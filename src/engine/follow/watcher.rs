@@ -105,6 +105,7 @@ impl FileWatcher {
             added.add_to(&mut written);
             let smallest = written.smallest.unwrap_or(u32::MAX).min(old.pages).min(new.pages);
             written.pages.extend((smallest..old.pages.max(new.pages)).map(|page| page + 1));
+            self.changed.take_if(|_| is_in_wal && is_written_without_checkpoint(old, &new));
             if let Some(changed) = &mut self.changed {
                 record_hints(&mut self.hints, [old, &new], &added.pages, &written)?;
                 changed.append(&written);
@@ -143,10 +144,7 @@ fn follow_wal(old: &FileView, new: &FileView, added: &mut NewFrames) -> io::Resu
     // The salts of a WAL that was never written are zero, so they identify nothing.
     let has_begun = old.wal.is_none() && before.salts == after.salts && after.salts != [0; 2];
     if new.continues_wal_of(old) || has_begun {
-        // Without a checkpoint, SQLite does not write to the database file.
-        return Ok(before.copied.is_none()
-            || before.copied != after.copied
-            || old.stamp == new.stamp);
+        return Ok(true);
     }
     // A recovery resets the counter to 0, so from there its growth proves nothing.
     if after.salts[0] != before.salts[0].wrapping_add(1) || before.commits == 0 {
@@ -162,6 +160,15 @@ fn follow_wal(old: &FileView, new: &FileView, added: &mut NewFrames) -> io::Resu
     added.pages.dedup();
     added.smallest = added.smallest.into_iter().chain(rest.smallest).min();
     Ok(true)
+}
+
+/// Whether something other than SQLite has written to the file. The commits are still all known, so
+/// a scan shows which pages it has changed.
+fn is_written_without_checkpoint(old: &FileView, new: &FileView) -> bool {
+    let is_idle = old.index.zip(new.index).is_some_and(|(before, after)| {
+        before.salts == after.salts && before.copied.is_some() && before.copied == after.copied
+    });
+    is_idle && old.stamp != new.stamp
 }
 
 /// Returns what was written between two views of a file, apart from the new frames of its WAL, or

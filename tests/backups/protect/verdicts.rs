@@ -141,3 +141,49 @@ fn supersede_declares_only_the_file_at_the_start() {
     service.await_line("nearly empty");
     assert!((service.stop(), machine.restored(&[])) == (Some(1), good));
 }
+
+#[test]
+fn the_rows_are_counted_again_when_many_pages_are_filled_or_freed() {
+    let large = "CREATE TABLE large AS SELECT zeroblob(9000) FROM t";
+    let machine = Machine::new(&format!("PRAGMA journal_mode = WAL; {SCHEMA} {large}"));
+    for sql in ["", "DELETE FROM large; DELETE FROM t WHERE id > 20", "VACUUM"] {
+        machine.write(sql);
+        assert_followed(&machine, &[]);
+    }
+
+    let tables = String::from_iter((0..200).map(|number| format!("CREATE TABLE t{number}(v);")));
+    let machine = Machine::new(&format!("BEGIN; {tables} INSERT INTO t0 VALUES(1); COMMIT"));
+    copy(&machine, "app.db", "template.db");
+    machine.write("UPDATE t0 SET v = 2");
+    let service = machine.start(&[]);
+    machine.await_protected();
+    machine.write(&format!("BEGIN; {SCHEMA} COMMIT"));
+    machine.await_protected();
+    drop(service);
+    copy(&machine, "template.db", "app.db");
+    machine.once(&[]).fails(1, "nearly empty");
+}
+
+#[test]
+fn a_rollback_of_more_free_pages_than_an_entry_takes_raises_no_alarm() {
+    let large = "CREATE TABLE large AS SELECT randomblob(12000) FROM t";
+    let (machine, _) = stored(&format!("{SCHEMA} {large}; DROP TABLE large"));
+    machine.write(&format!("PRAGMA cache_size = 5; BEGIN; {large}; ROLLBACK"));
+    assert_followed(&machine, &[]);
+    assert_eq!(machine.backups().len(), 2);
+}
+
+#[test]
+fn a_write_next_to_a_followed_wal_raises_the_alarm() {
+    let amount = "CREATE TABLE a AS SELECT 'amount=1000' AS n";
+    let machine = Machine::new(&format!("PRAGMA journal_mode = WAL; {amount}; {SCHEMA}"));
+    let bytes = fs::read(machine.path("app.db")).unwrap();
+    let at = bytes.windows(11).position(|text| text == b"amount=1000").unwrap() + 7;
+    let application = machine.connect();
+    application.execute_batch(CHANGE).unwrap();
+    let (service, good) = (machine.start(&[]), machine.contents());
+    service.await_line("the file is protected");
+    corrupt::overwrite(&machine.path("app.db"), at, b"9");
+    service.await_line("without a commit");
+    assert!((service.stop(), machine.restored(&[])) == (Some(7), good));
+}

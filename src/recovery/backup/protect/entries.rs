@@ -21,6 +21,7 @@ use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::follow::capture::Captured;
 use crate::engine::follow::copy::WholeCopy;
 use crate::engine::follow::delta::Delta;
+use crate::engine::follow::record::FileRecord;
 use crate::engine::follow::sums::{PageSum, PageSums};
 use crate::engine::follow::tables::TableRoots;
 use crate::recovery::restore::CHANGE_COMMENT;
@@ -163,8 +164,9 @@ impl EntryWriter {
     /// Records that the state after `entry` has passed the integrity check with this many rows.
     pub(super) fn write_check(&self, entry: u64, rows: u64) -> io::Result<()> {
         let mut state = self.state();
-        state.checked =
-            PassedCheck { unix_ms: os::unix_milliseconds(), entry, rows, pages: state.pages };
+        let free = state.record.as_ref().map_or(0, FileRecord::free_pages);
+        let pages = state.pages.saturating_sub(free);
+        state.checked = PassedCheck { unix_ms: os::unix_milliseconds(), entry, rows, pages };
         os::lock(&self.journal).append(state, &[], &[])
     }
 }

@@ -72,6 +72,7 @@ pub(super) struct PassedCheck {
     /// The last entry before the check.
     pub(super) entry: u64,
     pub(super) rows: u64,
+    /// The pages that were not free.
     pub(super) pages: u32,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! * The rules of `verdict` may reject it, or it is too large for one log entry.
 //! * A page does not look as SQLite writes it.
-//! * The file has doubled or halved since the last check, whose count of rows is thus outdated.
+//! * So many pages were filled or freed since the last check that its count of rows is outdated.
 //! * It is the first change after a start, and the database is small.
 //!
 //! Each full backup is checked too, and so is a changed database once a day. After a failed check,
@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use super::ProtectOptions;
 use super::error::ProtectError;
 use super::journal::SavedState;
+use super::options::ProtectOptions;
 use super::past_states::PastStates;
 use super::verdict::{FileChange, Inspection, Rejection};
 use crate::common::util::stop::Stop;
@@ -26,6 +26,7 @@ use crate::engine::follow::capture::Captured;
 use crate::engine::follow::copy::WholeCopy;
 use crate::engine::follow::delta::Delta;
 use crate::engine::follow::freelist::free_leaves;
+use crate::engine::follow::page_set::PageSet;
 use crate::engine::follow::record::FileRecord;
 use crate::engine::state_pages::StatePages;
 
@@ -53,7 +54,8 @@ pub(super) struct Candidate<'c> {
 pub(super) enum Difference<'c> {
     /// With the checksum of the whole new content.
     Pages(&'c Delta<'c>, u64),
-    TooLarge,
+    /// These pages differ, but are too many for a log entry.
+    TooLarge(&'c PageSet),
     /// The checksums of the earlier pages are lost, or there is no earlier state.
     Unknown,
 }
@@ -76,21 +78,18 @@ impl Candidate<'_> {
         let has_gone_back = counters.map(growth).or(commits).is_some_and(i32::is_negative);
         let is_same_file = file == before.file;
         let stands_still = is_same_file && commits == Some(0);
-        let uncommitted = match self.difference {
-            Difference::Pages(delta, _) => {
-                let lacks = |page: &u32| followed.as_ref().is_some_and(|all| !all.contains(*page));
-                let mut found: Vec<_> =
-                    delta.changed_pages().filter(|page| stands_still || lacks(page)).collect();
-                if !found.is_empty() {
-                    let free = free_leaves(pages)?;
-                    found.retain(|page| !free.contains(*page));
-                    found.truncate(UNCOMMITTED_PAGES_MAX);
-                }
-                (!found.is_empty()).then_some(found)
-            }
-            Difference::TooLarge => stands_still.then(Vec::new),
-            Difference::Unknown => None,
+        let mut uncommitted: Vec<_> = match self.difference {
+            Difference::Pages(delta, _) => delta.changed_pages().collect(),
+            Difference::TooLarge(pages) => pages.iter().collect(),
+            Difference::Unknown => Vec::new(),
         };
+        let lacks = |page| followed.as_ref().is_some_and(|all| !all.contains(page));
+        uncommitted.retain(|page| stands_still || lacks(*page));
+        if !uncommitted.is_empty() {
+            let free = free_leaves(pages)?;
+            uncommitted.retain(|page| !free.contains(*page));
+            uncommitted.truncate(UNCOMMITTED_PAGES_MAX);
+        }
         Ok(FileChange {
             file,
             uncommitted,
@@ -111,7 +110,10 @@ impl ChangeJudge {
         let Difference::Pages(delta, _) = candidate.difference else { return true };
         let (view, checked) = (&candidate.captured.view, candidate.before.checked.pages);
         let is_cheap = self.is_first && view.bytes() <= SMALL_BYTES;
-        let is_resized = view.pages / 2 > checked || view.pages < checked / 2;
+        let used = view.pages.saturating_sub(candidate.captured.record.free_pages());
+        // A small file may consist mostly of the root pages of empty tables.
+        let share = if view.bytes() <= SMALL_BYTES { 8 } else { 2 };
+        let is_resized = used.abs_diff(checked) > view.pages / share;
         !delta.is_empty()
             && (is_cheap
                 || is_resized
@@ -130,7 +132,8 @@ impl ChangeJudge {
         let is_declared = self.is_first && self.options.supersedes;
         let differs = |page| match candidate.difference {
             Difference::Pages(delta, _) => delta.contains(page),
-            Difference::TooLarge | Difference::Unknown => true,
+            Difference::TooLarge(pages) => pages.contains(page),
+            Difference::Unknown => true,
         };
         let persists = |rejection: &Rejection| rejection.persists(file, differs);
         if !is_declared && !candidate.has_same_pages() && self.rejection.iter().any(persists) {
@@ -150,7 +153,7 @@ impl ChangeJudge {
                 has_earlier_identity: identity.map_or(Ok(false), |file| past.contains(file))?,
                 has_earlier_content: match candidate.difference {
                     Difference::Pages(_, content) => past.contains(content)?,
-                    Difference::TooLarge | Difference::Unknown => false,
+                    Difference::TooLarge(_) | Difference::Unknown => false,
                 },
                 rows: tables.values().sum(),
                 earlier_rows: before.checked.rows,

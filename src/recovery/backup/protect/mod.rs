@@ -9,6 +9,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `options` | the user's options; the file's sidecar and state directory |
 //! | `start` | whether the file may continue the backups at the target |
 //! | `running` | the threads, the schedule of rounds, alarms and the heartbeat |
 //! | `confirmation` | whether a restore would give the file, before a heartbeat or an exit |
@@ -26,6 +27,7 @@ mod entries;
 mod error;
 mod journal;
 mod judge;
+mod options;
 mod past_states;
 mod recorder;
 mod reserve;
@@ -37,13 +39,13 @@ mod vigil;
 
 use std::cell::Cell;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::error::ProtectError;
 use self::judge::ChangeJudge;
+pub(crate) use self::options::ProtectOptions;
 use self::reserve::SpaceReserve;
 use self::running::RunningProtection;
 use self::source::ProtectedFile;
@@ -54,40 +56,16 @@ use super::spec::TargetSpec;
 use super::target::BackupTarget;
 use crate::common::fields::{ConfigError, forbid};
 use crate::common::os::{self, fs};
-use crate::common::util::advice::{Advice, absolute, advice};
 use crate::common::util::stop::Stop;
-use crate::engine::files::lineage::Lineage;
 use crate::engine::follow::error::FollowError;
-use crate::recovery::backends::hashing::digest;
 use crate::recovery::restore::ArchiveStore;
-use crate::recovery::restore::sidecar::{self, Sidecar};
-use crate::replication::storage::durable;
 use crate::replication::storage::lock::DirectoryLock;
-
-/// The state directory holds changed pages, so it is as sensitive as the database.
-const STATE_MODE: u32 = 0o700;
 
 /// The longest pause between two attempts to start.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// A problem that lasts is logged again after this time.
 const REPEAT_EVERY: Duration = Duration::from_hours(1);
-
-pub(crate) struct ProtectOptions {
-    pub(crate) file: PathBuf,
-    /// The URL of the target, or the path of the file that describes it.
-    pub(crate) target: String,
-    /// By default, the state directory is next to the file.
-    pub(crate) state: Option<PathBuf>,
-    pub(crate) heartbeat: Option<String>,
-    /// Whether a file that changes too often may be locked for a scan.
-    pub(crate) may_lock: bool,
-    /// Whether the file is declared to replace whatever the target holds.
-    pub(crate) supersedes: bool,
-    /// Whether a start waits for the application to create the file.
-    pub(crate) awaits_file: bool,
-    pub(crate) is_once: bool,
-}
 
 /// The protection of a file, before it has started.
 pub(crate) struct Protection {
@@ -128,80 +106,6 @@ impl Reporter {
             log::error!("{text}");
             self.problem = Some((essence, os::now()));
         }
-    }
-}
-
-impl ProtectOptions {
-    fn name(&self) -> String {
-        self.file.display().to_string()
-    }
-
-    /// The directory of the file.
-    fn dir(&self) -> &Path {
-        os::parent_dir(&self.file)
-    }
-
-    /// The command that restores the file.
-    pub(crate) fn restore_advice(&self) -> Advice {
-        let specs = TargetSpec::read(Path::new(&self.target)).unwrap_or_default();
-        advice!("quorlite restore --from {} -o {} --replace", self.target, absolute(&self.file))
-            .and([TargetSpec::restore_options(&specs)])
-    }
-
-    fn unreadable(&self, error: FollowError) -> ProtectError {
-        match error {
-            FollowError::Missing if !self.awaits_file => {
-                ProtectError::Missing { file: self.name(), restore: self.restore_advice() }
-            }
-            error => ProtectError::Unreadable { file: self.name(), error },
-        }
-    }
-
-    /// Returns the origin of the file if a restore has written it. A sidecar that is older than the
-    /// file belongs to an earlier file with that inode.
-    fn restored_from(&self) -> Option<Lineage> {
-        let file = fs::canonicalize(&self.file).ok()?;
-        let (path, metadata) = (sidecar::path_for(&file), fs::metadata(&file).ok()?);
-        let written = fs::metadata(&path).ok()?.modified().ok()?;
-        let is_stale = metadata.created().is_ok_and(|created| created > written);
-        let facts = Sidecar::read_at(&path)?.facts;
-        // A file that has shrunk may have been emptied and created again.
-        let is_own = !is_stale
-            && facts.inode == Some(metadata.ino())
-            && facts.bytes.is_some_and(|bytes| bytes <= metadata.len());
-        (is_own && !facts.origin.is_empty()).then_some(facts.origin)
-    }
-
-    /// Whether the file was restored in place and differs from its sidecar, although nothing has
-    /// written to it since.
-    fn is_damaged_since_restore(&self, stop: &Stop) -> io::Result<bool> {
-        let file = fs::canonicalize(&self.file)?;
-        let Some(sidecar) = Sidecar::read(&file) else { return Ok(false) };
-        let is_unwritten =
-            || fs::metadata(&file).map(|now| sidecar.is_written(&now) == Some(false));
-        // The application may begin to write while the file is read.
-        Ok(is_unwritten()?
-            && sidecar.facts.sha256 != Some(digest(&mut fs::File::open(&file)?, stop)?)
-            && is_unwritten()?)
-    }
-
-    /// Creates the state directory for the target with this id.
-    fn create_state_dir(&self, id: &str) -> io::Result<PathBuf> {
-        let name = self.file.file_name().unwrap_or_default().to_string_lossy();
-        let next_to_file = || self.dir().join(format!(".{name}.quorlite"));
-        let parent = std::path::absolute(self.state.clone().unwrap_or_else(next_to_file))?;
-        let dir = parent.join(id);
-        for dir in [&parent, &dir].into_iter().filter(|dir| !fs::is_dir(dir)) {
-            fs::DirBuilder::new().mode(STATE_MODE).create(dir).map_err(|error| {
-                let text = "choose another state directory with --state";
-                io::Error::new(
-                    error.kind(),
-                    format!("cannot create {}: {error}; {text}", dir.display()),
-                )
-            })?;
-            durable::sync_folder_of(dir)?;
-        }
-        Ok(dir)
     }
 }
 

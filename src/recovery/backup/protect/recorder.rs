@@ -21,6 +21,11 @@ use crate::engine::follow::error::FollowError;
 use crate::engine::follow::sums::{PageSum, PageSums};
 use crate::engine::follow::watcher::FileWatcher;
 
+/// A difference is on the disk twice while it is encoded, so that one of half the database needs as
+/// much space as a copy. Next to a copy, it must be much smaller.
+const SHARE_ALONE: u64 = 2;
+const SHARE_NEXT_TO_COPY: u64 = 32;
+
 pub(super) struct Recorder {
     pub(super) watcher: FileWatcher,
     /// `None` if the pages of the last entry are unknown, so that the next entry must be a load.
@@ -75,7 +80,7 @@ impl Recorder {
         let Self { watcher, sums: Some(sums), entries, judge, min_free, .. } = self else {
             return Ok(None);
         };
-        let mut delta = Delta::new(sums, &entries.dir, min_free.bytes());
+        let mut delta = Delta::new(sums, &entries.dir, min_free.bytes(), SHARE_ALONE);
         let captured = match watcher.capture(&mut delta, judge.options.may_lock, &judge.stop) {
             Err(FollowError::TooManyChanges) => return Ok(None),
             captured => captured.map_err(|error| judge.options.unreadable(error))?,
@@ -126,38 +131,60 @@ impl Recorder {
         let captured = captured.map_err(|error| judge.options.unreadable(error))?;
         let (before, hints) = (entries.state(), std::mem::take(&mut watcher.hints));
         let compare = |sums| {
-            let mut delta = Delta::new(sums, &entries.dir, min_free.bytes());
+            let mut delta = Delta::new(sums, &entries.dir, min_free.bytes(), SHARE_NEXT_TO_COPY);
             delta.begin(&captured.view)?;
             copy.visit(&judge.stop, |first, pages| delta.put(first, pages, &hints))?;
             Ok((delta.content_sum()?, delta))
         };
-        let (delta, otherwise) = match sums.as_mut().map(compare).transpose() {
-            Err(FollowError::TooManyChanges) => (None, Difference::TooLarge),
-            delta => (delta.map_err(|error| judge.options.unreadable(error))?, Difference::Unknown),
+        let delta = match sums.as_mut().map(compare).transpose() {
+            Err(FollowError::TooManyChanges) => None,
+            delta => delta.map_err(|error| judge.options.unreadable(error))?,
         };
-        let difference =
-            delta.as_ref().map_or(otherwise, |(content, delta)| Difference::Pages(delta, *content));
+        let Some((content, delta)) = delta else {
+            drop(delta);
+            return self.record_load(copy, &captured).map(|recorded| (recorded, true));
+        };
+        let difference = Difference::Pages(&delta, content);
         let candidate = Candidate { captured: &captured, before: &before, difference };
         let rows = (must_check || judge.doubts(&candidate, &copy))
             .then(|| judge.check(&candidate, &copy, &PastStates::new(&entries.dir)))
             .transpose()?;
-        let is_load = delta.is_none();
-        if let Some((content, delta)) = delta {
-            if let Some((changed, sums)) =
-                write_delta(entries, delta, &captured)?.zip(sums.as_mut())
-            {
-                sums.advance(captured.view.pages, changed, content);
-            }
-        } else {
-            // The old checksums must not outlive an error after the entry has been recorded.
-            *sums = None;
-            *sums = Some(entries.write_load(&copy, &captured, &judge.stop)?);
+        if let Some((changed, sums)) = write_delta(entries, delta, &captured)?.zip(sums.as_mut()) {
+            sums.advance(captured.view.pages, changed, content);
         }
-        let state = entries.state();
+        self.finish_copy(copy, rows, &captured, &before).map(|recorded| (recorded, false))
+    }
+
+    /// Checks a copy, and records that it replaces the database.
+    fn record_load(
+        &mut self,
+        copy: WholeCopy,
+        captured: &Captured,
+    ) -> Result<RecordedCopy, ProtectError> {
+        let Self { sums, entries, judge, .. } = self;
+        let changed = sums.as_mut().map(|sums| copy.compare(sums, &judge.stop)).transpose()?;
+        let difference = changed.as_ref().map_or(Difference::Unknown, Difference::TooLarge);
+        let before = entries.state();
+        let candidate = Candidate { captured, before: &before, difference };
+        let rows = judge.check(&candidate, &copy, &PastStates::new(&entries.dir))?;
+        // The old checksums must not outlive an error after the entry has been recorded.
+        *sums = None;
+        *sums = Some(entries.write_load(&copy, captured, &judge.stop)?);
+        self.finish_copy(copy, Some(rows), captured, &before)
+    }
+
+    fn finish_copy(
+        &mut self,
+        copy: WholeCopy,
+        rows: Option<BTreeMap<String, u64>>,
+        captured: &Captured,
+        before: &SavedState,
+    ) -> Result<RecordedCopy, ProtectError> {
+        let state = self.entries.state();
         if let Some(rows) = &rows {
-            entries.write_check(state.applied_state.applied.index, rows.values().sum())?;
+            self.entries.write_check(state.applied_state.applied.index, rows.values().sum())?;
         }
-        self.finish(&captured, &before).map(|()| (RecordedCopy { copy, state, rows }, is_load))
+        self.finish(captured, before).map(|()| RecordedCopy { copy, state, rows })
     }
 
     /// Completes a round after which the last entry describes `captured`.

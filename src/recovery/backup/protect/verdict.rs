@@ -24,7 +24,7 @@ const EMPTIED_RATIO: u64 = 10;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Rejection {
     Corrupt(String),
-    /// Some of the pages that have changed without a commit. Empty if too many have.
+    /// Some of the pages that have changed without a commit.
     Uncommitted(FileIdentity, Vec<u32>),
     Earlier(FileIdentity),
     Emptied(FileIdentity),
@@ -35,7 +35,7 @@ pub(super) enum Rejection {
 pub(super) struct FileChange {
     pub(super) file: FileIdentity,
     /// As in [`Rejection::Uncommitted`].
-    pub(super) uncommitted: Option<Vec<u32>>,
+    pub(super) uncommitted: Vec<u32>,
     pub(super) is_committed: bool,
     /// Whether it is another file, or its change counter has gone back.
     pub(super) is_replaced: bool,
@@ -57,12 +57,12 @@ pub(super) struct Inspection {
 impl FileChange {
     /// Whether [`Self::verdict`] can reject the change.
     pub(super) fn needs_inspection(&self) -> bool {
-        self.uncommitted.is_some() || !self.is_committed && (self.is_replaced || self.is_smaller)
+        !self.uncommitted.is_empty() || !self.is_committed && (self.is_replaced || self.is_smaller)
     }
 
     pub(super) fn verdict(&self, found: Inspection) -> Option<Rejection> {
-        if let Some(pages) = &self.uncommitted {
-            return Some(Rejection::Uncommitted(self.file, pages.clone()));
+        if !self.uncommitted.is_empty() {
+            return Some(Rejection::Uncommitted(self.file, self.uncommitted.clone()));
         }
         if !self.needs_inspection() {
             return None;
@@ -94,7 +94,7 @@ impl Rejection {
         match self {
             Self::Corrupt(_) => false,
             Self::Uncommitted(rejected, pages) => {
-                *rejected == file && (pages.is_empty() || pages.iter().copied().any(differs))
+                *rejected == file && pages.iter().copied().any(differs)
             }
             Self::Earlier(rejected) | Self::Emptied(rejected) => *rejected == file,
         }
@@ -112,7 +112,7 @@ mod tests {
         let smaller = FileChange { is_smaller: true, ..FileChange::default() };
         let replaced = FileChange { is_replaced: true, ..FileChange::default() };
         let committed = FileChange { is_committed: true, ..smaller.clone() };
-        let flipped = FileChange { uncommitted: Some(vec![7]), ..committed.clone() };
+        let flipped = FileChange { uncommitted: vec![7], ..committed.clone() };
         let rows = |rows| Inspection { rows, earlier_rows: 100, ..Inspection::default() };
         let restored = Inspection { is_restored: true, has_earlier_content: true, ..rows(1) };
         for (change, found, expected) in [
