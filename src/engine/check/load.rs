@@ -5,7 +5,7 @@
 //! read-only and with its triggers and views disabled, so that a bad file changes nothing. Only
 //! the functions that rebuild indexes and `absorb_wal` write, and only to temporary files.
 //!
-//! There are two checks. [`check`] proves that our SQLite can write to a file. [`check_structure`]
+//! There are two checks. [`check`] proves that our SQLite can write to a file. `check_structure`
 //! is for a file that another program writes, whose collations and functions we do not have.
 
 use std::collections::BTreeMap;
