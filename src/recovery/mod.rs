@@ -7,6 +7,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `backends` | stores named files in a directory, a command, S3 or Google Cloud Storage |
+//! | `core`, `driver` | decide when each job at a target runs; connect that with the world |
 //! | `backup` | scheduled backups, their retention, and the restore at the first start |
 //! | `archive` | uploads the log between the backups |
 //! | `restore` | reads backups and archives, and decides which ones a restore uses |
@@ -18,5 +19,7 @@
 pub(crate) mod archive;
 pub mod backends;
 pub mod backup;
+pub(crate) mod core;
+mod driver;
 pub mod restore;
 pub(crate) mod revert;

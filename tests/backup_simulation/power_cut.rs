@@ -12,8 +12,9 @@ use super::cluster::{SimulatedCluster, SimulatedNode};
 use super::disks::{DiskFaults, FaultyBackend};
 use crate::common::os;
 use crate::recovery::backup::config;
-use crate::recovery::backup::run::{BackupOutcome, BackupRunner};
+use crate::recovery::backup::run::BackupRunner;
 use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::core::backup_jobs::BackupOutcome;
 
 fn runner(dir: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>) -> BackupRunner {
     let sub = json!({ "dir": dir, "name": "b" });

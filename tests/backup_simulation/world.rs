@@ -22,15 +22,17 @@ use crate::chance::Random;
 use crate::common::os;
 use crate::common::os::simulated::{self, Machine as Clocks};
 use crate::recovery::backup::config;
+use crate::recovery::backup::jobs::BackupPerformer;
 use crate::recovery::backup::run::BackupRunner;
 use crate::recovery::backup::target_status::TargetStatus;
-use crate::recovery::backup::thread::BackupScheduler;
+use crate::recovery::core::backup_jobs::BackupRequest;
+use crate::recovery::driver::Driver;
 
 /// Event counts by name.
 pub(super) type Counts = BTreeMap<&'static str, u64>;
 
 /// The backup threads of a node, one for each target.
-type Threads = Vec<(BackupScheduler, TargetStatus)>;
+type Threads = Vec<(Driver<BackupPerformer>, TargetStatus)>;
 
 /// 2026-12-01, when the first year begins.
 pub(super) const BEGIN: u64 = 1_796_083_200_000;
@@ -148,7 +150,13 @@ impl World {
             let status = TargetStatus::new(target.describe(), &plan);
             drop(target.backend.probe());
             let origin = Box::new(SimulatedNode { number: node, site: Arc::clone(site) });
-            (BackupScheduler::new(BackupRunner::new(plan, target, origin, status.clone())), status)
+            (
+                BackupPerformer::driver(
+                    BackupRunner::new(plan, target, origin, status.clone()),
+                    None,
+                ),
+                status,
+            )
         })
         .collect()
     }
@@ -209,9 +217,11 @@ impl World {
     }
 
     fn backups_now(&mut self, threads: &mut Threads) {
-        for (at, (scheduler, _)) in threads.iter_mut().enumerate() {
+        for (at, (scheduler, status)) in threads.iter_mut().enumerate() {
             if os::lock(&self.site).leader == 0 {
-                let report = scheduler.take_on_demand();
+                let reply = status.requests.send(BackupRequest::BackUp);
+                scheduler.tick();
+                let report = reply.wait(&|| false).expect("a leader replies");
                 assert!(
                     report.is_ok() || self.targets[at].healthy_days == 0,
                     "it fails: {report:?}"

@@ -21,9 +21,10 @@ use super::source::LogSource;
 use super::status::SharedArchiveStatus;
 use crate::common::os::{self, Worker};
 use crate::common::util::stop::Stop;
+use crate::recovery::core::uploads::UploadRequest;
 
 /// Interval between progress checks, and between a follower's requests to the leader.
-pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Limit on the whole wait. It is long enough to upload a few gigabytes.
 const WAIT_MAX: Duration = Duration::from_mins(10);
@@ -61,7 +62,7 @@ impl Drop for ArchiverHandle {
 impl ArchiverHandle {
     /// Uploads the newest entries without waiting for the interval.
     pub(crate) fn send_now(&self) {
-        self.worker.wake();
+        drop(self.status.request(UploadRequest::Hurry));
     }
 
     /// Skips the final upload, leaving the last entries to the thread that replaces this one.

@@ -17,12 +17,11 @@
 //! | `source` | where the entries come from: a node, or a protected file |
 //! | `cluster` | whether this node may write, and which entries it must keep |
 //! | `writer`, `expiry` | uploading entries; deleting expired ones |
-//! | `thread` | the thread that schedules all of this work |
+//! | `jobs` | the jobs that `core::uploads` orders |
 //! | `timeline_lookup` | distinguishing an unavailable target from a new one |
 //! | `receipts`, `log_check` | recording what was stored; detecting lost files |
 //! | `drain` | completing the archive before the node stops |
 //! | `report` | the progress that the leader reports to its followers |
-//! | `sign_of_life` | showing the target that an idle database still runs |
 //! | `error` | the reasons why archiving can fail |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
 
@@ -30,13 +29,12 @@ mod cluster;
 mod drain;
 mod error;
 mod expiry;
+mod jobs;
 mod log_check;
 mod receipts;
 mod report;
-mod sign_of_life;
 mod source;
 mod status;
-mod thread;
 mod timeline_lookup;
 mod writer;
 
@@ -44,11 +42,10 @@ pub use cluster::Peers;
 pub(crate) use cluster::{ArchiveProgress, NoPeers, NotLeading, confirm_lead, is_ready_leader};
 pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::{prune, prune_ended};
+pub(crate) use jobs::start;
 pub(crate) use log_check::LogCheck;
 pub(crate) use report::{ArchiveReport, ArchiveReportRequest, DrainState};
-pub(crate) use sign_of_life::SignOfLife;
 pub(crate) use source::LogSource;
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
-pub(crate) use thread::start;
 pub(crate) use timeline_lookup::Acceptance;
 pub(crate) use writer::is_rolled_back;

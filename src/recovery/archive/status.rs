@@ -24,6 +24,8 @@ use super::timeline_lookup::Acceptance;
 use crate::common::encrypt::EncryptionKeys;
 use crate::common::{duration, os};
 use crate::recovery::backends::BackendConfig;
+use crate::recovery::core::uploads::{UploadAnswer, UploadCore, UploadRequest};
+use crate::recovery::driver::{Mailbox, PendingReply};
 use crate::recovery::restore::catalogue::rfc3339;
 use crate::recovery::restore::index::{ArchiveIndex, BaseBackup, ReplayCheck};
 use crate::recovery::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
@@ -72,10 +74,6 @@ pub(crate) struct ArchiveStatus {
     pub(crate) has_started_over: bool,
     /// The target's label, used in suggested commands.
     pub(crate) label: String,
-    /// A caller is waiting for the newest entries to be uploaded.
-    pub(crate) is_awaited: bool,
-    /// Makes a sign of life due. With `is_awaited`, a failure to store it is an error.
-    pub(crate) wants_sign_of_life: bool,
     /// The node has received the signal to stop.
     pub(super) is_stopping: bool,
     /// The leader is stopping and waits for the archive to catch up.
@@ -106,9 +104,12 @@ pub(crate) struct ArchiveStatus {
     disk: Option<String>,
 }
 
-/// The status of the archive, if there is one. Clones share it.
+/// The status of the archive, if there is one, and the way to its core. Clones share both.
 #[derive(Clone, Default)]
-pub(crate) struct SharedArchiveStatus(Option<Arc<Mutex<ArchiveStatus>>>);
+pub(crate) struct SharedArchiveStatus(
+    Option<Arc<Mutex<ArchiveStatus>>>,
+    pub(super) Mailbox<UploadCore>,
+);
 
 impl SharedArchiveStatus {
     pub(crate) fn new(settings: Option<ArchiveSettings>) -> Self {
@@ -117,7 +118,13 @@ impl SharedArchiveStatus {
             has_archive.then(|| {
                 Arc::new(Mutex::new(ArchiveStatus { settings, ..ArchiveStatus::default() }))
             }),
+            Mailbox::default(),
         )
+    }
+
+    /// Sends a request to the archive's core. Returns `None` if there is no archive.
+    pub(crate) fn request(&self, request: UploadRequest) -> Option<PendingReply<UploadAnswer>> {
+        self.0.is_some().then(|| self.1.send(request))
     }
 
     /// Reads or changes the status. Returns the default if there is no archive.

@@ -7,7 +7,7 @@
 
 use super::daily_check::{BACKUPS_READ_MAX, is_old};
 use super::error::BackupError;
-use super::requests::LookupFailure;
+use super::lookup::LookupFailure;
 use super::run::BackupRunner;
 use super::target::Found;
 use crate::common::findings::FindingKind;
@@ -19,7 +19,7 @@ impl BackupRunner {
     pub(super) fn is_backup_check_due(&self) -> bool {
         let Some(catalogue) = &self.cached_catalogue else { return false };
         let Some(oldest) = catalogue.taken().next() else { return false };
-        let last = self.check_facts.get(TargetFact::Checked).and_then(|time| time.parse().ok());
+        let last = self.check_record.get(TargetFact::Checked).and_then(|time| time.parse().ok());
         is_old(last.unwrap_or(oldest.taken_at))
     }
 
@@ -63,7 +63,7 @@ impl BackupRunner {
         {
             log::warn!("the catalogue may not say which backups are intact: {error}");
         }
-        self.check_facts.record(TargetFact::Checked, &os::unix_milliseconds().to_string());
+        self.check_record.record(TargetFact::Checked, &os::unix_milliseconds().to_string());
         Ok(())
     }
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use super::config::BackupPlan;
 use super::run::BackupRunner;
-use super::timetable::BackupFrequency;
 use crate::common::os;
+use crate::recovery::core::timetable::BackupFrequency;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -141,7 +141,7 @@ impl BackupPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recovery::backup::timetable::AGE_MAX;
+    use crate::recovery::core::timetable::AGE_MAX;
 
     #[test]
     fn a_backup_is_due_when_the_log_has_its_size() {

@@ -22,7 +22,6 @@ use super::policy::RetentionPolicy;
 use super::safeguards::Safeguards;
 use super::spec::TargetSpec;
 use super::target::{BackupTarget, Context};
-pub(super) use super::timetable::BackupFrequency;
 use crate::common::encrypt::{EncryptionKeys, Identities, Recipients};
 use crate::common::fields::expand::EnvLookup;
 use crate::common::fields::{ConfigError, Fields, forbid};
@@ -31,6 +30,7 @@ use crate::common::util::stop::Stop;
 use crate::common::util::target_url::is_url;
 use crate::recovery::archive;
 use crate::recovery::backends::{BackendConfig, BackendKind, BackendPurpose, source};
+pub(super) use crate::recovery::core::timetable::BackupFrequency;
 use crate::recovery::restore::TargetLocation;
 
 /// Default number of bytes to leave free on each disk that a backup writes to.

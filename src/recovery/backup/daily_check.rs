@@ -28,6 +28,7 @@ use super::run::BackupRunner;
 use super::target_status::TargetStatus;
 use crate::common::os;
 use crate::recovery::archive::LogCheck;
+use crate::recovery::core::backup_jobs::CheckFacts;
 use crate::recovery::restore::ArchiveError;
 use crate::recovery::restore::catalogue::{BackupOutline, BackupRecord, Catalogue};
 use crate::recovery::restore::index::{ArchiveIndex, BaseBackup};
@@ -38,9 +39,6 @@ const CHECK_EVERY_MS: i64 = 23 * 3_600_000;
 
 /// How long the log counts as intact after a check. This gives the next check two hours to finish.
 const CHECK_VALID: Duration = Duration::from_hours(25);
-
-/// The pause after a failed check, since each attempt may list the target.
-const CHECK_RETRY: Duration = Duration::from_mins(10);
 
 /// In a directory, this many of the newest backups are read in full, plus the one where the log
 /// begins. Reading all of them would keep the disk busy if backups are hourly, so the others are
@@ -85,37 +83,41 @@ impl TargetStatus {
 }
 
 impl BackupRunner {
-    pub(super) fn is_check_due(&self) -> bool {
-        let is_pausing = self.status.with(|state| {
-            state.check_failure.as_ref().is_some_and(|(at, _)| os::since(*at) < CHECK_RETRY)
-        });
-        let is_asked = self.status.with(|state| state.wants_check);
+    pub(super) fn check_facts(&self) -> CheckFacts {
+        let (status, has_span) = (&self.status, self.plan.span().is_some());
+        let is_worth_repeating = has_span && self.plan.log.is_some()
+            || !self.damaged.is_empty()
+            || status.with(|state| state.check_failure.is_some())
+            || status.archive(|log| log.has_missed_file || !log.losses().is_empty());
         if self.plan.log.is_none() {
-            let is_wanted = is_asked || self.is_backup_check_due();
-            return is_wanted && !is_pausing && self.status.gauges().failures == 0;
+            let (is_possible, is_due) = (!status.is_failing(), self.is_backup_check_due());
+            return CheckFacts { is_possible, is_due, is_worth_repeating };
         }
         let oldest = self.cached_catalogue.as_ref().and_then(|catalogue| catalogue.taken().next());
-        let lost = self.status.lost();
-        self.status.archive(|log| {
+        let lost = status.lost();
+        status.archive(|log| {
             let last =
                 log.check().map(|check| check.unix_ms).or(oldest.map(|backup| backup.taken_at));
             let is_new = lost.is_some_and(|name| !log.has_lost(&name)) && !log.has_backup_failed;
             let suspects_loss = is_new || log.former_timeline.is_some();
-            let is_wanted = last.is_some_and(is_old) || suspects_loss && self.plan.span().is_some();
-            (is_wanted || is_asked) && !is_pausing && !log.is_closed() && log.error.is_none()
+            let is_due = last.is_some_and(is_old) || suspects_loss && has_span;
+            CheckFacts {
+                is_possible: !log.is_closed() && log.error.is_none(),
+                is_due,
+                is_worth_repeating,
+            }
         })
     }
 
     /// Checks the target and passes the result to the archive, which makes a backup due if a file
-    /// is lost.
-    pub(super) fn check_target(&mut self) {
-        self.status.with(|state| state.wants_check = false);
+    /// is lost. Returns false if the check has failed.
+    pub(super) fn check_target(&mut self) -> bool {
         let checked = match LogCheck::new(&self.status.archive, &self.stop) {
             Some(mut check) => self.find_losses(&mut check).map(|result| {
                 self.status.archive(|log| log.record_check(&check.index.timeline, result));
             }),
             None if self.plan.log.is_none() => self.check_backups().map_err(Into::into),
-            None => return,
+            None => return true,
         };
         let failure = match checked {
             Ok(()) => {
@@ -126,10 +128,12 @@ impl BackupRunner {
             Err(error) => {
                 log::warn!("cannot check the files at {}: {error}", self.target.describe());
                 self.status.archive(|log| log.needs_index_check = true);
-                Some((os::now(), format!("the daily check has failed: {error}")))
+                Some(format!("the daily check has failed: {error}"))
             }
         };
+        let has_run = failure.is_none();
         self.status.with(|state| state.check_failure = failure);
+        has_run
     }
 
     /// Examines the backups and the log files, and merges the result with the losses that are

@@ -7,18 +7,12 @@
 //!
 //! Rules that the credentials cannot read, or that only change the storage class, are not reported.
 
-use std::time::Duration;
-
 use super::config::BackupPlan;
 use super::run::BackupRunner;
-use super::timetable::{AGE_MAX, BackupFrequency, DAY_MS};
 use crate::common::findings::FindingKind;
 use crate::common::os;
 use crate::recovery::backends::BucketLifecycle;
-
-/// How often the rules are read. A rule needs at least a day to remove a file, and each read costs
-/// at most three requests.
-const READ_EVERY: Duration = Duration::from_hours(12);
+use crate::recovery::core::timetable::{AGE_MAX, BackupFrequency, DAY_MS};
 
 /// The number of days by which a full backup may be late before a lifecycle rule cuts into the
 /// retention span.
@@ -77,17 +71,10 @@ impl BackupPlan {
 }
 
 impl BackupRunner {
-    pub(super) fn are_rules_due(&self) -> bool {
-        self.plan.address.is_bucket()
-            && self.rules_read_at.is_none_or(|at| os::since(at) >= READ_EVERY)
-            && self.status.gauges().failures == 0
-    }
-
     /// Reads the rules and updates the findings (reported problems). They stay unchanged if the
     /// bucket does not respond.
     pub(super) fn check_rules(&mut self) {
         let Some(newest) = self.status.newest() else { return };
-        self.rules_read_at = Some(os::now());
         match self.target.backend.lifecycle(&newest.name, newest.stored_bytes) {
             Ok(rules) => self.record_rules(rules),
             Err(error) => log::debug!("{error}"),
@@ -97,7 +84,6 @@ impl BackupRunner {
     /// Clears the findings when leadership changes, because only the leader would notice that a
     /// rule has been fixed.
     pub(super) fn forget_rules(&mut self) {
-        self.rules_read_at = None;
         self.record_rules(BucketLifecycle::default());
         self.status.set_finding(FindingKind::PinExpires, None);
     }

@@ -6,8 +6,10 @@
 //! settings). The validated settings of a target are its *plan*.
 //!
 //! Every node runs one `backup` thread per target, but only the leader takes backups. The thread
-//! copies and verifies the database, uploads the result, and removes old backups. Scheduling and
-//! the retention policy are pure code. The module `backends` does the I/O, `archive` stores the
+//! copies and verifies the database, uploads the result, and removes old backups. The decisions of
+//! `recovery::core` and the retention policy are pure code.
+//!
+//! The module `backends` does the I/O, `archive` stores the
 //! Raft log between the backups for point-in-time recovery, and the top-level `restore` module
 //! reads both.
 //!
@@ -18,10 +20,11 @@
 //! | `shared` | targets in the cluster state, and how they combine with `-auto-backup` |
 //! | `startup`, `needs` | the targets before the node runs; the memory that they need |
 //! | `fingerprint`, `reload` | detecting and applying changes of the configuration |
-//! | `timetable`, `thread` | when the next backup is due; the thread that takes it |
+//! | `thread`, `jobs` | starting and stopping a target; the jobs that `recovery::core` orders |
 //! | `chain` | when a plan without an interval or schedule takes a full backup |
 //! | `lifecycle` | whether the lifecycle rules of a bucket agree with `keep` |
-//! | `requests`, `on_demand` | requests to the `backup` thread; `quorlite backups now` |
+//! | `lookup`, `on_demand` | whether the newest backup is still there; `quorlite backups now` |
+//! | `transfer` | the progress of the running upload or download |
 //! | `pinning`, `pin_check` | named backups that retention never removes; noticing their loss |
 //! | `sync` | waiting until the targets have all writes; reading a backup back |
 //! | `answers` | the JSON messages for the client and for other members |
@@ -66,9 +69,11 @@ mod fingerprint;
 pub(crate) mod fuzz;
 mod heartbeat;
 mod host;
+mod jobs;
 mod lifecycle;
 mod local_catalogue;
 mod local_checks;
+mod lookup;
 mod needs;
 mod on_demand;
 mod page_repair;
@@ -81,7 +86,6 @@ mod reconcile;
 mod recorded_retention;
 mod reload;
 mod replaced;
-mod requests;
 mod restorable;
 mod restore;
 mod retention;
@@ -99,7 +103,7 @@ pub mod target;
 mod target_findings;
 mod target_status;
 mod thread;
-mod timetable;
+mod transfer;
 mod upload;
 
 #[cfg(test)]

@@ -1,23 +1,19 @@
 //! Takes a backup at each target on demand, for `quorlite backups now`.
 //!
-//! This code runs on the thread of the request. It sends a message to each target's `backup` thread
+//! This code runs on the thread of the request. It sends a message to each target's core
 //! and waits for the replies. The caller's `keep_waiting` callback is polled meanwhile, and ends
 //! the wait by returning false.
 
-use std::thread::sleep;
-use std::time::Duration;
-
-use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+use std::cell::Cell;
 
 use super::answers::TargetOutcome;
-use super::run::BackupOutcome;
 use super::shared::summary::TargetSummary;
 use super::target_status::TargetStatus;
 use crate::common::findings::{FindingKind, Probe};
 use crate::recovery::backends::BackendError;
-
-/// How often a waiting thread checks whether it should keep waiting.
-pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+use crate::recovery::core::backup_jobs::{BackupAnswer, BackupOutcome, BackupRequest};
+use crate::recovery::core::uploads::UploadRequest;
+use crate::recovery::driver::PendingReply;
 
 pub(super) type OnDemandResult = Result<BackupOutcome, OnDemandError>;
 
@@ -42,13 +38,14 @@ impl super::BackupHandle {
     /// Takes a backup at each target, and brings its archive (the stored Raft log) up to date.
     pub(super) fn take_at(
         statuses: &[TargetStatus],
+        kind: &BackupRequest,
         keep_waiting: &dyn Fn() -> bool,
     ) -> Vec<TargetOutcome> {
         let request = |target: &TargetStatus| {
             // The archive must first see any load (replacement of the database), because a load
             // requires a new backup.
             send_log(target, keep_waiting).ok();
-            request_backup(target)
+            target.requests.send(kind.clone())
         };
         let reports: Vec<_> = statuses.iter().map(request).collect();
         let targets = statuses.iter().zip(reports).map(|(target, report)| {
@@ -98,28 +95,18 @@ pub(super) fn not_run(target: &TargetSummary) -> Option<TargetOutcome> {
     })
 }
 
-pub(super) fn request_backup(target: &TargetStatus) -> Receiver<OnDemandResult> {
-    let (reply, report) = bounded(1);
-    target.requests.request_backup.send(reply).ok();
-    report
-}
-
-/// Waits for the reply of the `backup` thread. Fails early if the upload has long been waiting for
-/// a connection.
+/// Waits for the result of a backup. Fails early if the upload has long been waiting for a
+/// connection.
 pub(super) fn wait(
-    report: &Receiver<OnDemandResult>,
+    report: &PendingReply<BackupAnswer>,
     target: &TargetStatus,
     keep_waiting: &dyn Fn() -> bool,
 ) -> OnDemandResult {
-    loop {
-        match report.recv_timeout(POLL_EVERY) {
-            Ok(report) => return report,
-            Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
-            Err(_) => return Err(OnDemandError::Ended),
-        }
-        if let Some(message) = target.long_outage() {
-            return Err(OnDemandError::Failed(message));
-        }
+    let outage = Cell::new(None);
+    let is_connected = || target.long_outage().map(|message| outage.set(Some(message))).is_none();
+    match report.wait(&|| keep_waiting() && is_connected()) {
+        Some(answer) => answer.map_err(OnDemandError::Failed),
+        None => Err(outage.take().map_or(OnDemandError::Ended, OnDemandError::Failed)),
     }
 }
 
@@ -146,12 +133,8 @@ pub(super) fn send_log(
     target: &TargetStatus,
     keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(), OnDemandError> {
-    target.archive(|log| log.is_awaited = true);
-    while target.archive(|log| log.is_awaited) {
-        if !keep_waiting() {
-            return Err(OnDemandError::Ended);
-        }
-        sleep(POLL_EVERY);
-    }
-    Ok(())
+    // The status shows an error of the attempt.
+    let ended =
+        |reply: PendingReply<_>| reply.wait(keep_waiting).map(drop).ok_or(OnDemandError::Ended);
+    target.archive.request(UploadRequest::Flush).map_or(Ok(()), ended)
 }

@@ -12,10 +12,6 @@ use crate::common::util::advice::advice;
 use crate::recovery::restore::{PinFiles, PinName, pins_at};
 
 impl BackupRunner {
-    pub(super) fn has_pins(&self) -> bool {
-        self.cached_catalogue.as_ref().is_some_and(|catalogue| !catalogue.pins.is_empty())
-    }
-
     /// Updates the catalogue and the finding. `added` is a pin that was just stored. After a
     /// failure, the finding stays as it is, and the other checks report the target.
     pub(super) fn check_pins(&mut self, added: Option<&PinName>) {
@@ -40,17 +36,9 @@ impl BackupRunner {
         self.check_pin_expiry();
     }
 
-    /// Forgets the pins that `backups unpin` has deleted.
-    pub(super) fn forget_unpinned(&mut self) {
-        if self.status.with(|state| std::mem::take(&mut state.has_unpinned)) {
-            self.check_pins(None);
-        }
-    }
-
     fn find_lost_pins(&mut self, added: Option<&PinName>) -> Result<Vec<PinName>, BackupError> {
         let Some(mut catalogue) = self.cached_catalogue.clone() else { return Ok(Vec::new()) };
-        let (backend, unpinned) =
-            (&*self.target.backend, self.status.with(|state| state.unpinned.clone()));
+        let backend = &*self.target.backend;
         // The listing adds the pins of an earlier release, and those of a lost catalogue.
         let mut names = pins_at(backend);
         names.extend(catalogue.pins.iter().chain(added).cloned());
@@ -61,7 +49,7 @@ impl BackupRunner {
         for name in names.clone() {
             match name.files_at(backend)? {
                 PinFiles::Intact(_) => {}
-                PinFiles::Absent if unpinned.contains(&name) => drop(names.remove(&name)),
+                PinFiles::Absent if self.unpinned.contains(&name) => drop(names.remove(&name)),
                 PinFiles::Absent | PinFiles::Damaged => lost.push(name),
             }
         }
@@ -69,10 +57,8 @@ impl BackupRunner {
             self.check_keys(&catalogue)?;
             self.update(&mut catalogue, |latest| latest.pins.clone_from(&names))?;
         }
-        self.status.with(|state| {
-            state.unpinned.retain(|name| !unpinned.contains(name));
-            state.pins = names;
-        });
+        self.unpinned.clear();
+        self.status.with(|state| state.pins = names);
         Ok(lost)
     }
 

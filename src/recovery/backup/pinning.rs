@@ -9,15 +9,11 @@
 
 use std::time::Duration;
 
-use crossbeam_channel::bounded;
-
 use super::answers::{OnDemandAnswer, TargetOutcome};
 use super::error::BackupError;
 use super::on_demand;
-use super::requests::PinRequest;
-use super::run::{BackupOutcome, BackupRunner, may_replace};
+use super::run::{BackupRunner, may_replace};
 use super::stage;
-use super::sync::await_lookup;
 use super::target_status::TargetStatus;
 use crate::common::findings::FindingKind;
 use crate::common::os;
@@ -27,6 +23,7 @@ use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::backends::{
     BackendError, BackendKind, BackendPurpose, FileRole, FileVersion, PutRequest,
 };
+use crate::recovery::core::backup_jobs::{BackupOutcome, BackupRequest, PinOrder};
 use crate::recovery::restore::catalogue::BackupRecord;
 use crate::recovery::restore::{PinName, PinRecord, TargetLocation};
 
@@ -65,10 +62,9 @@ impl super::BackupHandle {
         }
         let id = os::random_name();
         let request = |target: &TargetStatus| {
-            let (reply, report) = bounded(1);
-            let request = PinRequest { name: name.clone(), id: id.clone(), reply };
-            target.requests.request_pin.send(request).ok();
-            report
+            target
+                .requests
+                .send(BackupRequest::Pin(PinOrder { name: name.clone(), id: id.clone() }))
         };
         let reports: Vec<_> = targets.iter().map(request).collect();
         // Stop waiting if a reload replaces the targets, because that ends their threads.
@@ -110,12 +106,9 @@ impl TargetStatus {
     fn forget_pin(&self, name: &PinName) -> bool {
         let is_known = self.with(|state| state.pins.contains(name));
         if is_known {
-            self.with(|state| {
-                state.unpinned.insert(name.clone());
-                state.has_unpinned = true;
-            });
-            let began = os::now();
-            await_lookup(self, &|| os::since(began) < FORGET_WAIT_MAX);
+            let (reply, began) =
+                (self.requests.send(BackupRequest::ForgetPin(name.clone())), os::now());
+            reply.wait(&|| os::since(began) < FORGET_WAIT_MAX);
         }
         is_known
     }

@@ -22,9 +22,9 @@ use jiff::civil::{Date, DateTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::timetable::civil;
 use crate::common::fields::{self, ConfigError, Fields};
 use crate::common::{duration, os};
+use crate::recovery::core::timetable::civil;
 use crate::recovery::restore::catalogue::{BackupOutline, BackupRecord, Catalogue};
 
 /// Ages are updated this many times per span, within the bounds below. Each update writes the

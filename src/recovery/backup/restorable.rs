@@ -1,4 +1,4 @@
-//! Periodically checks that a default restore from the target would return this cluster's data.
+//! Checks that a default restore from the target would return this cluster's data.
 //!
 //! The target may also hold a diverged timeline: a history written by another cluster, or by this
 //! one before its data was set back. If a restore would choose that timeline, or would ask the user
@@ -9,7 +9,6 @@
 //! of life* is a later note by the superseded cluster that it still runs, which cancels the claim.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use super::error::BackupError;
 use super::host::BackupHost;
@@ -18,26 +17,13 @@ use super::run::BackupRunner;
 use super::status::BackupHandle;
 use super::target_status::TargetStatus;
 use crate::common::findings::FindingKind;
-use crate::common::os;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::node::Handle;
-use crate::recovery::backends::BackendKind;
+use crate::recovery::core::backup_jobs::RestoreCheck;
 use crate::recovery::restore::catalogue::Catalogue;
 use crate::recovery::restore::{self, ArchiveError, LiveState, Point, TimelineDivergence};
-
-/// How often a leader reads the catalogue (the target's list of backups) between its backups. Each
-/// read is one request.
-const READ_EVERY: Duration = Duration::from_hours(1);
-
-/// How long a newly started node defers to a takeover (a manual failover to another node) that it
-/// finds at the target. This node may be on the replaced side, and may not have reached the
-/// surviving node yet.
-const REJOIN_WAIT: Duration = Duration::from_mins(10);
-
-/// Checks triggered by health probes may use at most one part in this many of the thread's time.
-const PROBE_SHARE: u32 = 10;
 
 impl TargetStatus {
     /// Reads the target, and returns the diverged timelines that would keep a default restore from
@@ -158,59 +144,20 @@ pub(super) fn describe_choice(
     )
 }
 
-/// Decides when the leader repeats the check.
+/// Remembers the last check, so that the next one can end early.
 #[derive(Default)]
 pub(super) struct RestoreWatch {
-    /// The end of the last check, and how long it took.
-    last: Option<(Instant, Duration)>,
     /// The sequence numbers and signs of life of the other timelines' backups, as of the last check
     /// that found no problem.
     harmless: Option<Vec<(u64, Option<u64>)>>,
-    /// Whether the runner has read the catalogue for this check already.
-    has_catalogue: bool,
 }
 
 impl RestoreWatch {
-    /// Makes a full check due. Call this after the runner has read the catalogue.
-    pub(super) fn renew(&mut self) {
-        *self = Self { has_catalogue: true, ..Self::default() };
-    }
-
-    pub(super) fn check_if_due(&mut self, runner: &mut BackupRunner) {
-        if self.last.is_none_or(|(at, _)| os::since(at) >= READ_EVERY) {
-            self.check(runner);
-        }
-    }
-
-    /// Runs the check for a health probe. Except in a directory, where reads are free, it does so
-    /// only to notice that a reported problem has ended.
-    pub(super) fn check_for_probe(&mut self, runner: &mut BackupRunner) {
-        let is_wanted = runner.target.backend.kind() == BackendKind::Folder
-            || runner.status.finding(FindingKind::NotRestorable).is_some();
-        if runner.status.with(|state| std::mem::take(&mut state.wants_sign_of_life)) {
-            runner.unattended_since = None;
-            runner.look_for_claims();
-        } else if is_wanted
-            && self.last.is_none_or(|(at, took)| os::since(at) >= took * PROBE_SHARE)
-        {
-            self.harmless = None;
-            self.check(runner);
-        }
-    }
-
-    fn check(&mut self, runner: &mut BackupRunner) {
-        let (status, began) = (runner.status.clone(), os::now());
-        // Other findings already report that there is no backup yet.
-        if status.newest().is_none()
-            || status.archive(|log| log.timeline().is_none() || log.needs_backup())
-        {
-            return;
-        }
-        let known = if std::mem::take(&mut self.has_catalogue) {
-            runner.cached_catalogue.clone()
-        } else {
-            None
-        };
+    pub(super) fn check(&mut self, runner: &mut BackupRunner, check: RestoreCheck) {
+        let status = runner.status.clone();
+        self.harmless.take_if(|_| check != RestoreCheck::Periodic);
+        let known =
+            (check == RestoreCheck::AfterRead).then(|| runner.cached_catalogue.clone()).flatten();
         if let Some(catalogue) = known.or_else(|| runner.look_for_claims())
             && self.may_have_diverged(&catalogue, &status)
         {
@@ -225,7 +172,6 @@ impl RestoreWatch {
                 ),
             }
         }
-        self.last = Some((os::now(), os::since(began)));
     }
 
     fn may_have_diverged(&self, catalogue: &Catalogue, status: &TargetStatus) -> bool {
@@ -249,7 +195,7 @@ fn fingerprint(catalogue: &Catalogue) -> Vec<(u64, Option<u64>)> {
 impl BackupRunner {
     /// Fails while a backup or a sign of life could undo a takeover by accident.
     pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
-        if self.unattended_since.is_none_or(|start| os::since(start) >= REJOIN_WAIT) {
+        if !self.defers_to_takeover {
             return Ok(());
         }
         let Some(newest) = catalogue.newest() else { return Ok(()) };

@@ -16,7 +16,7 @@
 //! or leader may have added a backup.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use super::config::{BackupCompression, BackupPlan};
@@ -26,7 +26,6 @@ use super::shared::directory::check_no_foreign_file;
 use super::stage::{self, BackupSource, StagedBackup};
 use super::target::{BackupTarget, Found};
 use super::target_status::TargetStatus;
-use super::timetable::civil;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
@@ -34,8 +33,10 @@ use crate::engine::files::verdict::CopyVerdict;
 use crate::recovery::archive::NotLeading;
 use crate::recovery::backends::BackendError;
 use crate::recovery::backends::facts::TargetFacts;
-use crate::recovery::restore::TimelineDivergence;
+use crate::recovery::core::backup_jobs::BackupOutcome;
+use crate::recovery::core::timetable::civil;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::{PinName, TimelineDivergence};
 
 /// Takes backups, and caches the state of the target while this node leads.
 pub(super) struct BackupRunner {
@@ -60,8 +61,6 @@ pub(super) struct BackupRunner {
     pub(super) staged: Option<StagedBackup>,
     /// When `chain` last measured the size of the database, and the result.
     pub(super) measured: Cell<Option<(Instant, Option<u64>)>>,
-    /// When this leader last read the lifecycle rules of the bucket.
-    pub(super) rules_read_at: Option<Instant>,
     /// Whether the timetable caused this run. Otherwise its backup is *extra*, and does not count
     /// towards the retention limits.
     pub(super) is_scheduled: bool,
@@ -70,26 +69,17 @@ pub(super) struct BackupRunner {
     /// The backups that the daily check found damaged, at a target without an archive.
     pub(super) damaged: Vec<BackupRecord>,
     /// Stores the time of that daily check in the data directory.
-    pub(super) check_facts: TargetFacts,
-    /// When this runner started. It is cleared once a user requests a backup or a sync, which
-    /// overrides `check_not_replaced`.
-    pub(super) unattended_since: Option<Instant>,
+    pub(super) check_record: TargetFacts,
+    /// The pins that were deleted on purpose, until the catalogue has forgotten them.
+    pub(super) unpinned: BTreeSet<PinName>,
+    /// Whether the present job must pass `check_not_replaced`.
+    pub(super) defers_to_takeover: bool,
 }
 
 /// The result of reading a backup whose version differs from its record; see `stored_backups`.
 pub(super) struct ComparedFile {
     pub(super) version: String,
     pub(super) sha256: String,
-}
-
-/// The result of a successful run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BackupOutcome {
-    Taken,
-    /// Nothing has changed since the newest backup.
-    Unchanged,
-    /// Skipped: the database is empty, and the target cannot show whether it holds a backup.
-    Empty,
 }
 
 /// Whether a target has backups of another cluster and none of this one.
@@ -110,7 +100,7 @@ impl BackupRunner {
         let stop = target.context.stop.clone();
         let (cached_catalogue, compared, sent_tag, staged) = (None, BTreeMap::new(), None, None);
         Self {
-            check_facts: TargetFacts::for_backend(
+            check_record: TargetFacts::for_backend(
                 &target.context.folder,
                 "check of ",
                 &*target.backend,
@@ -124,13 +114,13 @@ impl BackupRunner {
             compared,
             term: 0,
             measured: Cell::default(),
-            rules_read_at: None,
             sent_tag,
             has_failed_removal: false,
             staged,
             is_scheduled: true,
             claimed: None,
-            unattended_since: Some(os::now()),
+            unpinned: BTreeSet::new(),
+            defers_to_takeover: true,
             damaged: Vec::new(),
         }
     }

@@ -10,7 +10,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -27,9 +27,14 @@ use crate::engine::files::verdict::DataVersion;
 use crate::recovery::archive::{
     ArchiveReport, ArchiveReportRequest, ArchiveStatus, DrainState, SharedArchiveStatus,
 };
+use crate::recovery::core::backup_jobs::BackupRequest;
 use crate::recovery::restore::{
     Archive, ArchiveError, BackupInventory, ClusterTargets, LiveState, inventory,
 };
+
+/// How long a probe waits for its lookups, given that probes often time out after a second. A result
+/// that arrives later serves the next probe.
+const PROBE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -240,7 +245,8 @@ impl BackupHandle {
         loop {
             let targets = self.targets();
             let is_current = || Arc::ptr_eq(&targets, &self.targets());
-            let mut outcomes = Self::take_at(&targets, &|| keep_waiting() && is_current());
+            let mut outcomes =
+                Self::take_at(&targets, &BackupRequest::BackUp, &|| keep_waiting() && is_current());
             if is_current() {
                 outcomes.extend(self.summaries().iter().filter_map(super::on_demand::not_run));
                 return OnDemandAnswer { targets: outcomes };
@@ -319,9 +325,12 @@ impl BackupHandle {
 
     /// Brings [`Self::alarm`] up to date for the targets that respond quickly.
     pub(crate) fn check_newest(&self) {
-        super::requests::wait(
-            self.targets().iter().filter_map(TargetStatus::check_newest).collect(),
-        );
+        let pending: Vec<_> =
+            self.targets().iter().filter_map(TargetStatus::check_newest).collect();
+        let began = Instant::now();
+        for reply in pending {
+            reply.wait(&|| began.elapsed() < PROBE_WAIT_MAX);
+        }
     }
 
     /// The time since the database last matched the newest verified backup, at the target where

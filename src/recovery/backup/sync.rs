@@ -17,8 +17,7 @@ use std::thread::sleep;
 
 use super::acceptance::AcceptedTarget;
 use super::answers::{BackupTransfer, OnDemandAnswer, SyncProgress, SyncRequest, TargetOutcome};
-use super::on_demand::{self, OnDemandError, POLL_EVERY, request_backup, send_log, wait};
-use super::run::BackupOutcome;
+use super::on_demand::{self, OnDemandError, send_log, wait};
 use super::status::BackupHandle;
 use super::target_status::TargetStatus;
 use crate::common::findings::{FindingKind, Probe};
@@ -27,6 +26,9 @@ use crate::common::util::streams;
 use crate::node::Handle;
 use crate::recovery::archive::LogCheck;
 use crate::recovery::backends::{BackendError, BackendPurpose, hashing};
+use crate::recovery::core::backup_jobs::{BackupOutcome, BackupRequest};
+use crate::recovery::core::uploads::UploadRequest;
+use crate::recovery::driver::POLL_EVERY;
 use crate::recovery::restore::catalogue::BackupRecord;
 
 /// The number of attempts to read a backup back. A newer backup can replace the one that is being
@@ -43,11 +45,10 @@ impl BackupHandle {
     /// default restore chooses it.
     pub(crate) fn claim(&self, keep_waiting: &dyn Fn() -> bool) -> OnDemandAnswer {
         let targets = self.targets();
-        targets.iter().for_each(|target| target.with(|state| state.wants_claim = true));
-        let mut reports =
-            Self::take_at(&targets, &|| keep_waiting() && Arc::ptr_eq(&targets, &self.targets()));
+        let mut reports = Self::take_at(&targets, &BackupRequest::Claim, &|| {
+            keep_waiting() && Arc::ptr_eq(&targets, &self.targets())
+        });
         for (target, report) in targets.iter().zip(&mut reports) {
-            target.with(|state| state.wants_claim = false);
             // Points in time that were lost earlier do not make the claim fail.
             if report.backup.is_some() && keep_waiting() {
                 report.error = target.storage_failure(Probe::Sync);
@@ -101,8 +102,10 @@ impl BackupHandle {
             };
             // Without new entries, only a check of the archive's index detects an unavailable
             // target.
-            target.archive(|log| (log.needs_index_check, log.is_awaited) = (true, true));
-            let backup = target.plan.log.is_none().then(|| request_backup(target));
+            target.archive(|log| log.needs_index_check = true);
+            drop(target.archive.request(UploadRequest::Flush));
+            let backup =
+                target.plan.log.is_none().then(|| target.requests.send(BackupRequest::BackUp));
             begun.push((target, backup, accepted));
         }
         for (target, backup, accepted) in begun {
@@ -142,14 +145,14 @@ impl BackupHandle {
     /// Makes the archives upload their entries without waiting for the interval.
     pub(crate) fn hurry_archives(&self) {
         for target in self.targets().iter() {
-            target.archive(|log| log.is_awaited = true);
+            drop(target.archive.request(UploadRequest::Flush));
         }
     }
 
     /// The backups that are being sent or read back, each with its bytes so far.
     pub(crate) fn transfers(&self) -> SyncProgress {
         let describe = |target: &TargetStatus| {
-            let (step, bytes) = target.requests.transfer()?;
+            let (step, bytes) = target.transfer.progress()?;
             Some(BackupTransfer { label: target.label(), step: step.to_owned(), bytes })
         };
         SyncProgress { transfers: self.targets().iter().filter_map(describe).collect() }
@@ -171,29 +174,12 @@ fn check_restorable(
     if diverged.is_some() {
         // If the other timeline is a restore drill that has written nothing, it is enough to record
         // that this cluster still runs.
-        target.with(|state| state.wants_sign_of_life = true);
-        await_lookup(target, keep_waiting);
+        target.requests.send(BackupRequest::ContestClaims).wait(keep_waiting);
         diverged = find()?;
     }
     keep_waiting()
         .then(|| target.record_diverged(node, diverged.as_ref()))
         .ok_or(OnDemandError::Ended)
-}
-
-/// Waits until the `backup` thread has finished its present work, and has looked up the newest
-/// backup.
-pub(super) fn await_lookup(target: &TargetStatus, keep_waiting: &dyn Fn() -> bool) {
-    let mut lookup = None;
-    while keep_waiting() {
-        lookup = lookup.or_else(|| target.requests.request_lookup_now());
-        sleep(POLL_EVERY);
-        if lookup
-            .as_ref()
-            .is_some_and(|done| done.try_recv().is_err_and(|error| error.is_disconnected()))
-        {
-            break;
-        }
-    }
 }
 
 /// Reads the newest backup of a directory target if it is small, and returns whether that fails or
@@ -211,7 +197,8 @@ fn not_skipped(outcome: BackupOutcome) -> Result<(), OnDemandError> {
 }
 
 fn back_up(target: &TargetStatus, keep_waiting: &dyn Fn() -> bool) -> Result<(), OnDemandError> {
-    wait(&request_backup(target), target, keep_waiting).and_then(not_skipped)?;
+    wait(&target.requests.send(BackupRequest::BackUp), target, keep_waiting)
+        .and_then(not_skipped)?;
     send_log(target, keep_waiting)
 }
 
@@ -249,17 +236,11 @@ fn sync_archive(
 ) -> Result<(), OnDemandError> {
     let pause = || keep_waiting().then(|| sleep(POLL_EVERY)).ok_or(OnDemandError::Ended);
     // The log is useless without the backup before it, so check that backup first.
-    let mut lookup = None;
-    while !target.archive(|log| log.is_backing_up) {
-        lookup = lookup.or_else(|| target.requests.request_lookup_now());
-        pause()?;
-        if lookup
-            .as_ref()
-            .is_some_and(|done| done.try_recv().is_err_and(|done| done.is_disconnected()))
-        {
-            break;
-        }
+    let is_idle = || !target.archive(|log| log.is_backing_up);
+    if is_idle() {
+        target.requests.send(BackupRequest::LookUp).wait(&|| keep_waiting() && is_idle());
     }
+    keep_waiting().ok_or(OnDemandError::Ended)?;
     send_log(target, keep_waiting)?;
     loop {
         while target.archive(|log| log.is_backing_up && log.needs_backup()) {
@@ -321,7 +302,7 @@ fn check_stored_bytes(
 ) -> Result<(), BackendError> {
     let (plan, stop) = (&target.plan, Stop::default());
     let backend = plan.address.open(BackendPurpose::Archive, &stop).map_err(io::Error::other)?;
-    let mut file = target.requests.counting("reading back", backend.get(&backup.name)?);
+    let mut file = target.transfer.counting("reading back", backend.get(&backup.name)?);
     let mut bytes = 0;
     let mut source = streams::from_fn(|buffer| {
         if !keep_waiting() {

@@ -81,7 +81,7 @@ impl TargetStatus {
 
     fn texts(&self, state: &TargetState) -> [(FindingKind, Option<String>); 9] {
         let lookup = state.lookup_failure.as_ref().map(ToString::to_string);
-        let failure = lookup.or_else(|| Some(state.check_failure.clone()?.1));
+        let failure = lookup.or_else(|| state.check_failure.clone());
         let is_broken =
             self.plan.verify && state.newest.as_ref().is_some_and(|backup| !backup.is_verified);
         let unencrypted = (state.unencrypted > 0 && self.plan.keys.recipients.is_some()).then(|| {

@@ -13,13 +13,17 @@ use crossbeam_channel::Sender;
 use serde_json::{Value, json};
 
 use super::config::BackupPlan;
-use super::requests::{BackupRequests, LookupFailure, PendingLookup};
+use super::lookup::LookupFailure;
 use super::safeguards::RetentionInForce;
+use super::transfer::TransferMeter;
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::{duration, os};
 use crate::engine::files::lineage::Lineage;
 use crate::recovery::archive::{ArchiveStatus, SharedArchiveStatus};
 use crate::recovery::backends::BackupDisk;
+use crate::recovery::core::backup_jobs::{BackupAnswer, BackupRequest};
+use crate::recovery::core::backups::BackupCore;
+use crate::recovery::driver::{Mailbox, PendingReply};
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, UNFOLDED, rfc3339};
 use crate::recovery::restore::{ListedTarget, PinName, TargetLocation};
 
@@ -54,7 +58,8 @@ pub(super) struct TargetStatus {
     pub(super) plan: Arc<BackupPlan>,
     pub(super) destination: Arc<str>,
     pub(super) archive: SharedArchiveStatus,
-    pub(super) requests: Arc<BackupRequests>,
+    pub(super) requests: Mailbox<BackupCore>,
+    pub(super) transfer: Arc<TransferMeter>,
     state: Arc<Mutex<TargetState>>,
 }
 
@@ -112,12 +117,6 @@ pub(super) struct TargetState {
     /// The directory with symbolic links resolved, as of the start of the `backup` thread.
     pub(super) real_dir: Option<PathBuf>,
     pub(super) disk: Option<BackupDisk>,
-    /// Makes the next lookup record that this cluster still runs, if another claims to be its
-    /// successor.
-    pub(super) wants_sign_of_life: bool,
-    /// Makes the next on-demand backup declare this cluster the successor of any diverged
-    /// timelines.
-    pub(super) wants_claim: bool,
     /// Time since the database last matched the newest verified backup.
     verified_age: Age,
     /// Failures since the last successful run.
@@ -133,16 +132,10 @@ pub(super) struct TargetState {
     pub(super) shrunk: Option<String>,
     /// The result of the last lookup of the newest backup.
     pub(super) lookup_failure: Option<LookupFailure>,
-    /// Makes the daily check due, because a listing has shown damage that it has not seen.
-    pub(super) wants_check: bool,
     /// The pins that the catalogue lists.
     pub(super) pins: BTreeSet<PinName>,
-    /// The pins that were deleted on purpose, until the catalogue has forgotten them.
-    pub(super) unpinned: BTreeSet<PinName>,
-    /// Makes the `backup` thread attend to `unpinned` at once.
-    pub(super) has_unpinned: bool,
-    /// When and why the last daily check failed.
-    pub(super) check_failure: Option<(Instant, String)>,
+    /// Why the last daily check failed.
+    pub(super) check_failure: Option<String>,
 }
 
 fn texts_of(findings: &[Finding], kinds: &[FindingKind]) -> Option<String> {
@@ -213,7 +206,14 @@ impl TargetStatus {
         let (archive, plan) = (SharedArchiveStatus::new(plan.log.clone()), Arc::new(plan.clone()));
         archive.with(|log| log.label.clone_from(&plan.label));
         let destination = destination.into();
-        Self { plan, destination, archive, requests: Arc::default(), state: Arc::default() }
+        Self {
+            plan,
+            destination,
+            archive,
+            requests: Mailbox::default(),
+            transfer: Arc::default(),
+            state: Arc::default(),
+        }
     }
 
     pub(super) fn label(&self) -> String {
@@ -235,9 +235,15 @@ impl TargetStatus {
         (self.plan.location(), self.with(|state| state.catalogue.clone()))
     }
 
-    /// Requests a check that the newest backup is still at the target, unless a backup is running.
-    pub(super) fn check_newest(&self) -> Option<PendingLookup> {
-        if self.is_running() { None } else { self.requests.request_lookup() }
+    /// Requests a check that the newest backup is still at the target, unless the core is busy.
+    pub(super) fn check_newest(&self) -> Option<PendingReply<BackupAnswer>> {
+        let is_busy = self.is_running() || self.requests.is_backed_up();
+        (!is_busy).then(|| self.requests.send(BackupRequest::Probe))
+    }
+
+    /// Whether the last backup has failed.
+    pub(super) fn is_failing(&self) -> bool {
+        self.with(|state| state.failures > 0)
     }
 
     pub(super) fn retention(&self) -> Option<RetentionInForce> {
@@ -275,15 +281,16 @@ impl TargetStatus {
     pub(super) fn record_listing(&self, listing: &ListedTarget) {
         let backups = listing.timelines.iter().flat_map(|timeline| &timeline.backups);
         for damaged in backups.filter(|backup| backup.is_damaged()) {
-            self.with(|state| {
+            let is_new = self.with(|state| {
                 let known = state.listed.iter().find(|backup| {
                     backup.name == damaged.name
                         && damaged.taken_at == Some(rfc3339(backup.taken_at))
                 });
-                if let Some(backup) = known.filter(|backup| !backup.is_broken) {
-                    state.wants_check |= state.missed.insert(key(backup));
-                }
+                known.is_some_and(|backup| !backup.is_broken && state.missed.insert(key(backup)))
             });
+            if is_new {
+                drop(self.requests.send(BackupRequest::Check));
+            }
         }
     }
 

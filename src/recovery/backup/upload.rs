@@ -109,7 +109,7 @@ impl BackupRunner {
         };
         self.target.link.set_database_bytes(backup.bytes);
         let source = stage::encrypt(source, &self.plan.keys)?;
-        Ok((description, self.status.requests.counting("sending", source)))
+        Ok((description, self.status.transfer.counting("sending", source)))
     }
 
     /// Returns a callback that lets an upload wait for the end of an outage, and shows the outage

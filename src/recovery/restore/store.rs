@@ -194,6 +194,13 @@ impl ArchiveStore {
         self.upload(&self.path(ALIVE), &mut line.as_bytes())
     }
 
+    /// Like [`Self::put_sign_of_life`], but returns whether it has succeeded. A failure raises no
+    /// alarm, because no write is waiting for the target.
+    pub(crate) fn offer_sign_of_life(&self) -> bool {
+        let stored = self.put_sign_of_life();
+        stored.inspect_err(|error| log::debug!("cannot store a sign of life: {error}")).is_ok()
+    }
+
     /// The time of the last sign of life by its writer's clock, in milliseconds since 1970.
     pub(crate) fn sign_of_life(&self) -> Result<Option<i64>, ArchiveError> {
         let bytes = self.read(ALIVE)?.unwrap_or_default();

@@ -15,9 +15,12 @@ use crate::engine::files::lineage::Lineage;
 use crate::node::{Accept, Allowance, Handle, Node, WriteOptions, test_settings};
 use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, NoPeers};
 use crate::recovery::backup::config;
+use crate::recovery::backup::jobs::BackupPerformer;
 use crate::recovery::backup::run::BackupRunner;
 use crate::recovery::backup::target_status::TargetStatus;
-use crate::recovery::backup::thread::BackupScheduler;
+use crate::recovery::core::backup_jobs::BackupRequest;
+use crate::recovery::core::uploads::UploadRequest;
+use crate::recovery::driver::Driver;
 use crate::replication::command::{Batch, Statement};
 
 /// The timeout of all waits. Reaching it means that something has failed.
@@ -48,7 +51,7 @@ pub(super) struct Cluster {
     node: Option<Node>,
     handle: Handle,
     archiver: Option<ArchiverHandle>,
-    scheduler: BackupScheduler,
+    scheduler: Driver<BackupPerformer>,
     status: TargetStatus,
     /// How often the archive's alarm has been seen. `None` while an alarm would fail the test.
     pub(super) alarms: Cell<Option<u64>>,
@@ -81,7 +84,7 @@ impl Cluster {
         let archiver =
             archive::start(&status.archive, dir.path(), &log, peers, &progress, probed).unwrap();
         let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), status.clone());
-        let scheduler = clock.run(|| BackupScheduler::new(runner));
+        let scheduler = clock.run(|| BackupPerformer::driver(runner, None));
         let mut cluster = Self {
             node: Some(node),
             handle,
@@ -118,16 +121,16 @@ impl Cluster {
 
     pub(super) fn backups_now(&mut self, clock: Clock) {
         self.await_archive();
-        clock.run(|| self.scheduler.take_on_demand()).unwrap();
+        let reply = self.status.requests.send(BackupRequest::BackUp);
+        clock.run(|| self.scheduler.tick());
+        reply.wait(&|| false).expect("a leader replies").unwrap();
         self.await_archive();
     }
 
     fn await_archive(&self) {
-        let Some(archiver) = &self.archiver else { return };
         self.handle.wait_applied(WAIT_MAX).unwrap();
-        self.status.archive(|log| log.is_awaited = true);
-        archiver.send_now();
-        wait("the log is sent", || !self.status.archive(|log| log.is_awaited));
+        let Some(reply) = self.status.archive.request(UploadRequest::Flush) else { return };
+        wait("the log is sent", || reply.wait(&|| false).is_some());
         let alarm = self.status.archive(|log| log.alarm());
         match self.alarms.get() {
             Some(seen) => self.alarms.set(Some(seen + u64::from(alarm.is_some()))),

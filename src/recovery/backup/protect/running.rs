@@ -20,9 +20,11 @@ use crate::recovery::archive::{self, Acceptance, ArchiveProgress, LogSource, NoP
 use crate::recovery::backup::heartbeat::MonitorHeartbeat;
 use crate::recovery::backup::on_demand::{OnDemandError, send_log};
 use crate::recovery::backup::run::BackupRunner;
-use crate::recovery::backup::sync::{await_lookup, sync_and_check};
+use crate::recovery::backup::sync::sync_and_check;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::backup::thread::{TargetThreads, Thread};
+use crate::recovery::core::backup_jobs::BackupRequest;
+use crate::recovery::core::uploads::UploadRequest;
 
 /// The pause between two polls of the WAL. By default, SQLite overwrites it after 1,000 frames, so
 /// the pause is shorter after a poll that has found `BUSY_PAGES`.
@@ -104,9 +106,7 @@ impl RunningProtection {
         let keep_waiting = &|| status.long_outage().is_none();
         let sync = || {
             send_log(status, keep_waiting)?;
-            // The first lookup may have been served before the archive was open.
-            await_lookup(status, keep_waiting);
-            await_lookup(status, keep_waiting);
+            status.requests.send(BackupRequest::Settle).wait(keep_waiting);
             sync_and_check(status, self.source.applied(), false, keep_waiting)
         };
         sync().map_err(|error| {
@@ -145,7 +145,7 @@ impl RunningProtection {
         let (mut reporter, mut check) = (Reporter::default(), None::<JoinHandle<()>>);
         self.announce_round(&schedule);
         // The archiver sends its first sign only after a period, which a process may not outlive.
-        self.status.archive(|log| log.wants_sign_of_life = true);
+        drop(self.status.archive.request(UploadRequest::HurrySignOfLife));
         while !finish.is_set() {
             let pause = self.poll();
             if os::now() >= schedule.round && self.source.is_archived() {
@@ -214,17 +214,10 @@ impl RunningProtection {
 
     /// Waits until the archiver has stored the last sighting and a sign of life.
     fn send_sign_of_life(&self) -> Result<(), ProtectError> {
-        let (status, began) = (&self.status, os::now());
-        status.archive(|log| (log.wants_sign_of_life, log.is_awaited) = (true, true));
-        while status.archive(|log| log.is_awaited || log.wants_sign_of_life && log.error.is_none())
-        {
-            if os::since(began) > LAST_CHECK_MAX {
-                return Err(ProtectError::target("the target does not respond"));
-            }
-            sleep(POLL_EVERY / 10);
-        }
-        let error = status.archive(|log| log.error.clone());
-        error.map_or(Ok(()), |error| Err(ProtectError::target(error)))
+        let (reply, began) = (self.status.archive.request(UploadRequest::FlushAndSign), os::now());
+        let answer = reply.and_then(|reply| reply.wait(&|| os::since(began) <= LAST_CHECK_MAX));
+        let answer = answer.unwrap_or_else(|| Err("the target does not respond".to_owned()));
+        answer.map_err(ProtectError::target)
     }
 
     /// Polls the file, and returns the pause before the next poll.

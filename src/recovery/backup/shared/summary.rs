@@ -13,7 +13,7 @@ use crate::recovery::backends::BackupDisk;
 use crate::recovery::backup::config::{BackupFrequency, BackupPlan};
 use crate::recovery::backup::policy::RetentionPolicy;
 use crate::recovery::backup::spec::TargetSpec;
-use crate::recovery::backup::timetable::AGE_MAX;
+use crate::recovery::core::timetable::AGE_MAX;
 
 /// Where a node's target is configured: in the cluster state, or in its `-auto-backup` file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

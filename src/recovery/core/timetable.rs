@@ -38,7 +38,7 @@ const GAPS_SAMPLED: i64 = 60;
 /// The number of days that `longest_gap` examines. A year includes every gap of a schedule.
 const DAYS_SAMPLED: u32 = 366;
 
-pub(super) const DAY_MS: i64 = 86_400_000;
+pub(crate) const DAY_MS: i64 = 86_400_000;
 
 /// Zero-based positions of the two day fields in a cron expression.
 const DAY_OF_MONTH: usize = 2;
@@ -46,11 +46,11 @@ const WEEKDAY: usize = 4;
 
 /// Without an interval or schedule, a full backup is due after this time however short the archived
 /// log is, so that old log files can expire.
-pub(super) const AGE_MAX: Duration = Duration::from_hours(30 * 24);
+pub(crate) const AGE_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// When backups are due.
 #[derive(Clone, Debug)]
-pub(super) enum BackupFrequency {
+pub(crate) enum BackupFrequency {
     Every(Duration),
     At(CronSchedule),
     /// When the archived log has grown enough (see `chain`), or after [`AGE_MAX`].
@@ -59,7 +59,7 @@ pub(super) enum BackupFrequency {
 
 impl BackupFrequency {
     /// Removes and parses the field `interval` or `schedule`, if there is one.
-    pub(super) fn take(fields: &mut Fields) -> Result<Option<Self>, ConfigError> {
+    pub(crate) fn take(fields: &mut Fields) -> Result<Option<Self>, ConfigError> {
         match (fields.duration("interval")?, fields.text("schedule")?) {
             (Some(_), Some(_)) => {
                 Err(ConfigError::rule("interval and schedule exclude each other"))
@@ -69,7 +69,7 @@ impl BackupFrequency {
         }
     }
 
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             Self::Every(interval) => duration::print(*interval),
             Self::At(schedule) => schedule.text.clone(),
@@ -80,16 +80,16 @@ impl BackupFrequency {
 
 /// A reading of both clocks.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ClockTimes {
+pub(crate) struct ClockTimes {
     /// Monotonic time since an arbitrary start.
-    pub(super) monotonic: Duration,
+    pub(crate) monotonic: Duration,
     /// Milliseconds since 1970; may jump in either direction.
-    pub(super) wall: i64,
+    pub(crate) wall: i64,
 }
 
 /// When backups are due, and how the last one went.
 #[derive(Debug)]
-pub(super) struct Timetable {
+pub(crate) struct Timetable {
     frequency: BackupFrequency,
     /// The next due time of an interval, on the monotonic clock.
     next_monotonic: Duration,
@@ -104,7 +104,7 @@ pub(super) struct Timetable {
 }
 
 impl Timetable {
-    pub(super) fn new(frequency: BackupFrequency, now: ClockTimes) -> Self {
+    pub(crate) fn new(frequency: BackupFrequency, now: ClockTimes) -> Self {
         let mut table = Self {
             frequency,
             next_monotonic: Duration::MAX,
@@ -119,7 +119,7 @@ impl Timetable {
         table
     }
 
-    pub(super) fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         match &self.frequency {
             BackupFrequency::Every(interval) => *interval,
             BackupFrequency::At(_) => Duration::MAX,
@@ -135,7 +135,7 @@ impl Timetable {
     }
 
     /// Reschedules from `newest`, the time of the last backup by any leader.
-    pub(super) fn resume(&mut self, newest: Option<i64>, now: ClockTimes) {
+    pub(crate) fn resume(&mut self, newest: Option<i64>, now: ClockTimes) {
         let is_interval = !matches!(self.frequency, BackupFrequency::At(_));
         let Some(newest) = newest else {
             if is_interval {
@@ -160,7 +160,7 @@ impl Timetable {
     }
 
     /// Whether to start a backup now.
-    pub(super) fn is_due(&mut self, now: ClockTimes) -> bool {
+    pub(crate) fn is_due(&mut self, now: ClockTimes) -> bool {
         let next = self.scheduled_after(now.wall);
         self.next_wall = self.next_wall.into_iter().chain(next).min();
         if let Some(retry) = self.retry {
@@ -169,12 +169,12 @@ impl Timetable {
         self.has_reached_next(now)
     }
 
-    pub(super) fn is_retrying(&self) -> bool {
+    pub(crate) fn is_retrying(&self) -> bool {
         self.retry.is_some()
     }
 
     /// Whether the backup that is due is only the retry of an extra backup.
-    pub(super) fn retries_only_extra(&self, now: ClockTimes) -> bool {
+    pub(crate) fn retries_only_extra(&self, now: ClockTimes) -> bool {
         self.is_retry_extra && !self.has_reached_next(now)
     }
 
@@ -185,7 +185,7 @@ impl Timetable {
     }
 
     /// Records the start of a backup.
-    pub(super) fn start(&mut self, now: ClockTimes) {
+    pub(crate) fn start(&mut self, now: ClockTimes) {
         if matches!(self.frequency, BackupFrequency::ByLog) {
             self.next_monotonic = now.monotonic;
         }
@@ -195,13 +195,13 @@ impl Timetable {
         self.advance(now);
     }
 
-    pub(super) fn succeeded(&mut self, now: ClockTimes) {
+    pub(crate) fn succeeded(&mut self, now: ClockTimes) {
         self.failures = 0;
         self.advance(now);
     }
 
     /// Schedules a retry with exponential backoff.
-    pub(super) fn failed(&mut self, now: ClockTimes) {
+    pub(crate) fn failed(&mut self, now: ClockTimes) {
         let wait = os::backoff(RETRY_MIN, RETRY_MAX, self.failures);
         self.failures = self.failures.saturating_add(1);
         self.retry = Some(now.monotonic.saturating_add(wait).min(self.next_monotonic));
@@ -209,14 +209,14 @@ impl Timetable {
     }
 
     /// Like [`Self::failed`], for a backup outside the timetable.
-    pub(super) fn extra_failed(&mut self, now: ClockTimes) {
+    pub(crate) fn extra_failed(&mut self, now: ClockTimes) {
         let is_retry_extra = self.retry.is_none() || self.is_retry_extra;
         self.failed(now);
         self.is_retry_extra = is_retry_extra;
     }
 
     /// Ends the retries of a backup outside the timetable. A scheduled one is still retried.
-    pub(super) fn extra_succeeded(&mut self) {
+    pub(crate) fn extra_succeeded(&mut self) {
         if std::mem::take(&mut self.is_retry_extra) {
             (self.retry, self.failures) = (None, 0);
         }
@@ -238,7 +238,7 @@ impl Timetable {
     }
 
     /// Time until the next backup is due, if no clock jumps.
-    pub(super) fn wait(&self, now: ClockTimes) -> Duration {
+    pub(crate) fn wait(&self, now: ClockTimes) -> Duration {
         if let Some(retry) = self.retry {
             return retry.saturating_sub(now.monotonic);
         }
@@ -251,13 +251,13 @@ impl Timetable {
 
 /// A parsed cron expression.
 #[derive(Clone, Debug)]
-pub(super) struct CronSchedule {
+pub(crate) struct CronSchedule {
     pattern: Box<Cron>,
-    pub(super) text: String,
+    pub(crate) text: String,
 }
 
 impl CronSchedule {
-    pub(super) fn parse(text: &str) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ConfigError> {
         // As in cron: if a day field starts with `*`, both must match; otherwise either is enough.
         let is_open = |at| text.split_whitespace().nth(at).is_some_and(|day| day.starts_with('*'));
         let parser = CronParser::builder()
@@ -277,14 +277,14 @@ impl CronSchedule {
     }
 
     /// The mean time in milliseconds between two occurrences, for comparing schedules.
-    pub(super) fn mean_gap(&self) -> Option<i64> {
+    pub(crate) fn mean_gap(&self) -> Option<i64> {
         let first = self.next(0)?;
         let last = (0..GAPS_SAMPLED).try_fold(first, |at, _| self.next(at))?;
         Some((last - first) / GAPS_SAMPLED)
     }
 
     /// The longest time in milliseconds between two days with an occurrence.
-    pub(super) fn longest_gap(&self) -> Option<i64> {
+    pub(crate) fn longest_gap(&self) -> Option<i64> {
         let (mut at, mut longest) = (self.next(0)?, 0);
         for _ in 0..DAYS_SAMPLED {
             let next = self.next(at + DAY_MS - 1)?;
@@ -294,7 +294,7 @@ impl CronSchedule {
     }
 
     /// The first occurrence after `now`. Both are in milliseconds since 1970.
-    pub(super) fn next(&self, now: i64) -> Option<i64> {
+    pub(crate) fn next(&self, now: i64) -> Option<i64> {
         // `false`: an occurrence exactly at `now` does not count.
         let next = self.pattern.find_next_occurrence(&civil(now)?, false).ok()?;
         Some(TimeZone::UTC.to_timestamp(next).ok()?.as_millisecond())
@@ -302,7 +302,7 @@ impl CronSchedule {
 }
 
 /// Converts Unix time to a date and time in UTC.
-pub(super) fn civil(unix_milliseconds: i64) -> Option<DateTime> {
+pub(crate) fn civil(unix_milliseconds: i64) -> Option<DateTime> {
     let at = Timestamp::from_millisecond(unix_milliseconds).ok()?;
     Some(TimeZone::UTC.to_datetime(at))
 }
@@ -310,7 +310,7 @@ pub(super) fn civil(unix_milliseconds: i64) -> Option<DateTime> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recovery::backup::timetable::CronSchedule;
+    use crate::recovery::core::timetable::CronSchedule;
 
     const YEAR: i64 = 365 * 24 * 3_600_000;
     const MINUTE: u64 = 60;

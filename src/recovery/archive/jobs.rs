@@ -1,61 +1,46 @@
-//! The `archive` thread, which uploads the Raft log to one backup target. Every node runs one for
-//! each target that has an archive.
+//! Gathers the facts for the core of a target's archive, and performs its jobs on the `archive`
+//! thread. `core::uploads` decides when each job runs, and when a failed one is retried.
 //!
-//! On the leader, each tick uploads new entries when they are due, updates the archive's index from
-//! the catalogue (the list of backups), and deletes expired log files. After a new backup it starts
-//! a *verification* on another thread, which checks that the previous backup plus the log
-//! reproduces the new backup.
-//!
-//! On a follower, the thread polls the leader for its progress, because the node must keep all
-//! unarchived entries in case it becomes the leader.
-//!
-//! An error never ends the thread. It is published in the shared status, and the work is retried
-//! after a pause.
+//! The *catalogue* is the target's list of backups, and the *index* lists the files of the archive.
+//! A *verification* checks on a thread of its own that the previous backup plus the log reproduces
+//! the newest backup.
 
 use std::io;
-use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
 use super::cluster::{ArchiveProgress, Peers};
-use super::drain::{self, ArchiverHandle};
+use super::drain::ArchiverHandle;
 use super::error::ArchiveWriteError;
 use super::log_check::repair_index;
 use super::receipts::LogReceipts;
 use super::report::{ArchiveReport, ArchiveReportRequest};
-use super::sign_of_life::SignOfLife;
 use super::source::LogSource;
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
 use crate::common::os::fs;
-use crate::common::os::{self, Gate, Sleeper, Worker};
+use crate::common::os::{self, Gate, Worker};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::{BackendPurpose, BackupDisk, StorageBackend};
+use crate::recovery::core::timetable::ClockTimes;
+use crate::recovery::core::uploads::{
+    UploadAnswer, UploadCore, UploadFacts, UploadJob, UploadJobEnd, Verification, VerificationEnd,
+};
+use crate::recovery::driver::{Driver, Performer};
 use crate::recovery::restore::Archive;
 use crate::recovery::restore::index::{BaseBackup, ReplayCheck};
 use crate::recovery::restore::store::{ArchiveError, ArchiveStore};
-
-/// Maximum interval between checks of leadership and of new backups.
-const POLL_EVERY: Duration = Duration::from_millis(250);
-
-/// Maximum pause after an error, however long the interval is.
-const RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// An upload that takes longer raises the alarm, because a target that hangs reports no error.
 const SEND_MAX: Duration = Duration::from_mins(1);
 
 /// How long a stopping node tries to upload its last entries.
 const LAST_SEND_MAX: Duration = Duration::from_secs(5);
-
-/// First pause after a verification that could not run. The pause grows, because each attempt
-/// downloads a backup.
-const VERIFY_RETRY: Duration = Duration::from_mins(10);
 
 /// The subdirectory of the data directory in which a verification builds its database.
 const VERIFY_DIR: &str = "proof";
@@ -80,23 +65,12 @@ struct Archiver {
     stop: Stop,
     /// `Some` while this node leads and has the archive open.
     writer: Option<ArchiveWriter>,
-    /// When a leader next uploads entries, or a follower next polls the leader.
-    due: Instant,
-    /// The end of the pause after an error.
-    retry_at: Instant,
     verification: Option<RunningVerification>,
-    /// No verification starts before this time.
-    verify_at: Instant,
-    /// The pause that follows if the next verification cannot run.
-    verify_pause: Duration,
     receipts: LogReceipts,
-    /// A backup whose verification needs a key that this node does not have.
-    locked: Option<String>,
     /// The timeline whose index was garbled when it was read back. Nothing is uploaded while that
     /// persists.
     garbled: Option<String>,
     progress: ArchiveProgress,
-    sign_of_life: SignOfLife,
 }
 
 /// Starts the thread, or returns `None` if the target has no archive. The thread first waits for
@@ -110,12 +84,14 @@ pub(crate) fn start(
     probed: Gate,
 ) -> io::Result<Option<ArchiverHandle>> {
     let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
-    let mut archiver = Archiver::new(settings, status, data_dir, node, peers, progress.clone())?;
+    let archiver = Archiver::new(settings, status, data_dir, node, peers, progress.clone())?;
     let (stop, peers) = (archiver.stop.clone(), Arc::clone(&archiver.peers));
     let (node, status) = (node.clone(), status.clone());
     let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| {
         probed.wait();
-        archiver.run(sleeper);
+        let mut driver = archiver.driver();
+        driver.run(sleeper);
+        driver.performer.finish();
     })?;
     Ok(Some(ArchiverHandle { stop, worker, node, peers, status, has_given_up: false }))
 }
@@ -141,7 +117,6 @@ impl Archiver {
             store,
             target,
             lookup,
-            sign_of_life: SignOfLife::new(settings.alive_every),
             settings,
             node: node.clone(),
             peers,
@@ -149,41 +124,29 @@ impl Archiver {
             data_dir: data_dir.to_owned(),
             stop,
             writer: None,
-            due: os::now(),
-            retry_at: os::now(),
             verification: None,
-            verify_at: os::now(),
-            verify_pause: VERIFY_RETRY,
             receipts,
-            locked: None,
             garbled: None,
             progress,
         })
     }
 
-    fn run(&mut self, sleeper: &Sleeper) {
+    fn driver(self) -> Driver<Self> {
         // A crash may have left this directory behind.
         fs::remove_dir_all(self.verification_dir()).ok();
-        loop {
-            self.tick();
-            if self.receipts.is_save_due() {
-                self.receipts.save();
-            }
-            let until_due =
-                self.due.checked_duration_since(os::now()).unwrap_or(self.settings.every);
-            let is_stopping = self.status.with(|status| status.is_stopping);
-            let pause = if is_stopping { drain::POLL_EVERY } else { POLL_EVERY };
-            match sleeper.0.recv_timeout(until_due.min(pause)) {
-                Ok(()) => (self.due, self.retry_at) = (os::now(), os::now()),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
-        }
+        let (mailbox, ArchiveSettings { every, alive_every, .. }) =
+            (self.status.1.clone(), &self.settings);
+        let (every, alive_every) = (*every, *alive_every);
+        Driver::new(self, &mailbox, |_, now| UploadCore::new(every, alive_every, now))
+    }
+
+    /// Uploads the last entries when the thread ends.
+    fn finish(&mut self) {
         self.receipts.save();
         if self.stop.is_set() {
             return;
         }
-        if let Err(error) = self.send() {
+        if let Err(error) = self.send(self.status.with(|status| status.is_stopping)) {
             log::info!("the last entries are left to the next leader's archive: {error}");
         }
         // Retention may have deleted a backup since the last tick. The expired log is left to the
@@ -200,7 +163,7 @@ impl Archiver {
     /// Records the last log files in the index, so that a restore notices if they get lost. While
     /// the node runs, that would cost more requests than the uploads themselves.
     fn save_end(&mut self) -> Result<(), ArchiveWriteError> {
-        self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save)
+        self.with_writer(ArchiveWriter::save)
     }
 
     fn verification_dir(&self) -> PathBuf {
@@ -222,26 +185,17 @@ impl Archiver {
         writer.follow_catalogue(&backups, self.status.with(|status| status.retired))
     }
 
-    fn tick(&mut self) {
+    fn refresh(&mut self) {
         let (is_leading, term) = (self.node.is_ready_leader(), self.node.term());
-        if !is_leading && self.status.with(|status| status.is_stopping) {
-            // Keep the writer for the final upload, because the new leader may be stopping too.
-            return;
-        }
         self.writer.take_if(|writer| !is_leading || writer.term != term);
         self.publish();
-        if !is_leading {
-            self.status.with(|status| (status.error, status.new_check) = (None, None));
-            return self.poll_leader();
+        if self.receipts.is_save_due() {
+            self.receipts.save();
         }
-        let is_awaited = self.status.with(|status| status.is_awaited);
-        if is_awaited {
-            self.due = os::now();
-        } else if os::now() < self.retry_at {
-            return;
-        }
-        let error = self.lead().err();
-        if let Some(error) = &error {
+    }
+
+    fn conclude(&mut self, result: UploadAnswer) {
+        if let Err(error) = &result {
             if self.status.with(|status| status.error.is_none()) {
                 log::warn!("cannot archive the log at {}: {error}", self.target.describe());
             }
@@ -250,14 +204,9 @@ impl Archiver {
             {
                 repair_index(&self.store, &writer.saved).ok();
             }
-            self.retry_at = os::now() + self.settings.every.min(RETRY_MAX);
-            self.due = self.retry_at;
         }
         self.publish();
-        self.status.with(|status| {
-            status.error = error.map(|error| error.to_string());
-            status.is_awaited &= !is_awaited;
-        });
+        self.status.with(|status| status.error = result.err());
     }
 
     /// Updates the shared status, and lets the node drop the archived entries.
@@ -283,17 +232,13 @@ impl Archiver {
     }
 
     /// On a follower, asks the leader how far the archive has got.
-    fn poll_leader(&mut self) {
-        if os::now() < self.due || self.status.with(|status| status.behind_since.is_none()) {
-            return;
-        }
-        self.due = os::now() + self.settings.every.max(POLL_EVERY);
+    fn poll_leader(&mut self) -> UploadJobEnd {
         let (target, receipts) = (Some(self.lookup.key.clone()), Some(self.receipts.end()));
         let request = json!(ArchiveReportRequest { target, receipts });
         let answer = self.node.leader_address().map(|leader| self.peers.ask(&leader, &request));
-        let Some(Ok(answer)) = answer else { return };
+        let Some(Ok(answer)) = answer else { return UploadJobEnd::Done };
         let Ok(ArchiveReport { archived, place, .. }) = serde_json::from_value(answer) else {
-            return;
+            return UploadJobEnd::Done;
         };
         if let Some(place) = place.filter(|location| location.target == self.lookup.key)
             && let Some(timeline) = &place.timeline
@@ -303,8 +248,7 @@ impl Archiver {
             // A follower that has caught up stops polling, so it must fetch all receipts before it
             // records the progress.
             if !self.receipts.copy(timeline, &place.receipts.unwrap_or_default()) {
-                self.due = os::now();
-                return;
+                return UploadJobEnd::Behind;
             }
         }
         if let Some(archived) = archived {
@@ -314,41 +258,13 @@ impl Archiver {
                 }
             });
         }
-    }
-
-    /// Does one round of the leader's work, and opens the archive first if necessary.
-    fn lead(&mut self) -> Result<(), ArchiveWriteError> {
-        if self.writer.is_none() {
-            self.target.check()?;
-            (self.writer, self.due) = (Some(self.open()?), os::now());
-        }
-        if self.status.with(|status| status.needs_index_check) {
-            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index)?;
-            self.status.with(|status| status.needs_index_check = false);
-        }
-        // Update the index before uploading, because that can free space at a full target.
-        let updated = self.update_index();
-        let archived = self.writer.as_ref().map_or(0, |writer| writer.archived);
-        let must_send = os::now() >= self.due || self.node.is_urgent_after(archived);
-        if must_send {
-            self.due = os::now() + self.settings.every;
-            self.send()?;
-        }
-        match self.status.with(|status| (take(&mut status.wants_sign_of_life), status.is_awaited)) {
-            (true, true) => self.sign_of_life.send(&self.store)?,
-            (true, false) => self.sign_of_life.hurry(),
-            (false, _) => {}
-        }
-        if self.sign_of_life.is_due() && (must_send || archived >= self.node.applied()) {
-            self.send_sign_of_life();
-        }
-        updated?;
-        self.start_verification().map_err(ArchiveWriteError::NoThread)
+        UploadJobEnd::Done
     }
 
     /// Opens the archive for writing. If the timeline that this node knew before is not continued,
     /// it is recorded in the status so that the daily check looks for it.
-    fn open(&mut self) -> Result<ArchiveWriter, ArchiveWriteError> {
+    fn open(&mut self) -> Result<(), ArchiveWriteError> {
+        self.target.check()?;
         if let Some(timeline) = &self.garbled
             && is_garbled(&self.store, timeline)?
         {
@@ -372,11 +288,12 @@ impl Archiver {
         // The previous leader may have stopped before it had deleted the small files that it
         // merged.
         writer.remove_small_files(None);
-        Ok(writer)
+        self.writer = Some(writer);
+        Ok(())
     }
 
     /// Uploads all entries that are applied now.
-    fn send(&mut self) -> Result<(), ArchiveWriteError> {
+    fn send(&mut self, saves_end: bool) -> Result<(), ArchiveWriteError> {
         let (began, (applied, lineage)) = (os::now(), self.node.lineage());
         while let Some(writer) = self.writer.as_mut().filter(|writer| writer.archived < applied) {
             self.target.check()?;
@@ -395,10 +312,8 @@ impl Archiver {
         self.writer.as_mut().map_or(Ok(()), |writer| writer.record_lineage(lineage))?;
         // These files may be the last ones, and only the index can tell a reader that they are
         // lost.
-        if self.status.with(|status| status.is_awaited || status.is_stopping)
-            && self.node.is_ready_leader()
-        {
-            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save_with_sighting)?;
+        if saves_end && self.node.is_ready_leader() {
+            self.with_writer(ArchiveWriter::save_with_sighting)?;
         }
         self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
         Ok(())
@@ -406,72 +321,65 @@ impl Archiver {
 
     /// Stores a sign of life, if the uploaded entries can be restored. The checks of the target
     /// keep it off the mount point of a missing disk, and off a disk that has been exchanged.
-    fn send_sign_of_life(&mut self) {
-        let Some(writer) = &mut self.writer else { return };
+    fn offer_sign_of_life(&mut self) -> UploadJobEnd {
+        let Some(writer) = &mut self.writer else { return UploadJobEnd::Done };
         if !self.status.with(|status| status.can_restore(0)) || !self.node.is_current() {
-            return;
+            return UploadJobEnd::Done;
         }
-        if self.target.check().is_ok()
+        let is_stored = self.target.check().is_ok()
             && self.store.has_index(&writer.saved) == Ok(true)
             && (self.node.sighting().is_none() || writer.save_with_sighting().is_ok())
-        {
-            self.sign_of_life.send_if_due(&self.store);
-        } else {
-            self.sign_of_life.postpone();
-        }
+            && self.store.offer_sign_of_life();
+        UploadJobEnd::Signed { is_stored }
     }
 
-    /// Records new backups and a finished verification in the index, and deletes the expired log.
-    fn update_index(&mut self) -> Result<(), ArchiveWriteError> {
-        if self.status.with(|status| status.backups.is_none()) {
-            return Ok(());
-        }
-        self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index_if_due)?;
-        self.sync_with_catalogue()?;
-        let Some(writer) = &mut self.writer else { return Ok(()) };
-        if let Some((thread, pair)) = self.verification.take_if(|running| running.0.is_finished()) {
-            // This wording is part of the id of the finding `not-proven`.
-            let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
-            let mut skip_reason = None;
-            let pause = std::mem::replace(&mut self.verify_pause, VERIFY_RETRY);
-            match thread.join().unwrap_or_else(panicked) {
-                Ok(()) => writer.record_verification(&pair[1], ReplayCheck::Passed),
-                // Retention may have deleted the older backup during the verification.
-                Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
-                Err(ArchiveError::Damaged(reason)) => {
-                    writer.record_verification(&pair[1], ReplayCheck::Failed(reason));
-                }
-                Err(error) if error.is_locked() => {
-                    let reason =
-                        format!("{} or its log needs a key that identity_file lacks", pair[0].name);
-                    log::warn!("cannot verify the archive: {reason}");
-                    (skip_reason, self.locked) = (Some(reason), Some(pair[1].name.clone()));
-                }
-                Err(error) => {
-                    log::warn!("cannot verify the archive now: {error}");
-                    (skip_reason, self.verify_at) = (Some(error.to_string()), os::now() + pause);
-                    self.verify_pause = (pause * 4).min(Duration::from_hours(7 * 24));
-                }
+    fn with_writer(
+        &mut self,
+        work: fn(&mut ArchiveWriter) -> Result<(), ArchiveWriteError>,
+    ) -> Result<(), ArchiveWriteError> {
+        self.writer.as_mut().map_or(Ok(()), work)
+    }
+
+    /// Records the result of a finished verification in the index.
+    fn collect_verification(&mut self) -> UploadJobEnd {
+        let Some(writer) = &mut self.writer else { return UploadJobEnd::Done };
+        let Some((thread, pair)) = self.verification.take() else { return UploadJobEnd::Done };
+        // This wording is part of the id of the finding `not-proven`.
+        let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
+        let (mut end, mut skip_reason) = (VerificationEnd::Conclusive, None);
+        match thread.join().unwrap_or_else(panicked) {
+            Ok(()) => writer.record_verification(&pair[1], ReplayCheck::Passed),
+            // Retention may have deleted the older backup during the verification.
+            Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
+            Err(ArchiveError::Damaged(reason)) => {
+                writer.record_verification(&pair[1], ReplayCheck::Failed(reason));
             }
-            self.status.with(|status| status.verification_error = skip_reason);
+            Err(error) if error.is_locked() => {
+                let reason =
+                    format!("{} or its log needs a key that identity_file lacks", pair[0].name);
+                log::warn!("cannot verify the archive: {reason}");
+                (skip_reason, end) = (Some(reason), VerificationEnd::Locked(pair[1].name.clone()));
+            }
+            Err(error) => {
+                log::warn!("cannot verify the archive now: {error}");
+                (skip_reason, end) = (Some(error.to_string()), VerificationEnd::Inconclusive);
+            }
         }
-        let may_remove = self.settings.expires && self.verification.is_none();
-        if may_remove { writer.remove_expired() } else { Ok(()) }
+        self.status.with(|status| status.verification_error = skip_reason);
+        UploadJobEnd::Verified(end)
+    }
+
+    /// The older and the newer backup of the next verification, if one is possible.
+    fn unverified(&self) -> Option<[&BaseBackup; 2]> {
+        let is_possible = self.settings.verifies && !self.settings.keys.is_missing_identity();
+        let writer = self.writer.as_ref().filter(|_| is_possible)?;
+        let pair = writer.index.unverified(writer.archived)?;
+        self.status.with(|status| status.lists(&pair[0])).then_some(pair.each_ref())
     }
 
     fn start_verification(&mut self) -> io::Result<()> {
-        let is_possible = self.settings.verifies && !self.settings.keys.is_missing_identity();
-        let is_wanted = is_possible && !self.status.with(|status| status.is_stopping);
-        let is_due = is_wanted && self.verification.is_none() && os::now() >= self.verify_at;
-        if !is_due {
-            return Ok(());
-        }
-        let Some(writer) = &self.writer else { return Ok(()) };
-        let Some(pair) = writer.index.unverified(writer.archived) else { return Ok(()) };
-        let is_locked = self.locked.as_ref() == Some(&pair[1].name);
-        if is_locked || !self.status.with(|status| status.lists(&pair[0])) {
-            return Ok(());
-        }
+        let (Some(writer), Some(pair)) = (&self.writer, self.unverified()) else { return Ok(()) };
+        let pair = pair.map(BaseBackup::clone);
         let (temp_dir, backups) = (self.verification_dir(), pair.clone());
         let (bytes, reserve) =
             (self.status.with(|status| status.newest_bytes), self.settings.min_free.bytes());
@@ -487,8 +395,73 @@ impl Archiver {
             verify_archive(&archive, &backups, &temp_dir, needed)
                 .map_err(|error| error.with_dir_advice(&data, os::MOVE_DATA))
         };
-        self.verification = Some((os::spawn("proof", work)?, pair.clone()));
+        self.verification = Some((os::spawn("proof", work)?, pair));
         Ok(())
+    }
+}
+
+impl Performer for Archiver {
+    type Core = UploadCore;
+
+    fn facts(&self, _: ClockTimes) -> UploadFacts {
+        let verification = match (&self.verification, self.unverified()) {
+            (Some((thread, _)), _) if thread.is_finished() => Verification::Finished,
+            (Some(_), _) => Verification::Running,
+            (None, Some([_, newer])) => Verification::Possible(newer.name.clone()),
+            (None, None) => Verification::NotNeeded,
+        };
+        let known = || self.status.with(|status| status.archived);
+        let archived = self.writer.as_ref().map_or_else(known, |writer| writer.archived);
+        let (is_leading, is_open) = (self.node.is_ready_leader(), self.writer.is_some());
+        let is_behind = archived < self.node.applied();
+        let is_urgent = is_open && is_behind && self.node.is_urgent_after(archived);
+        self.status.with(|status| UploadFacts {
+            is_leading,
+            is_stopping: status.is_stopping,
+            is_open,
+            needs_index_check: status.needs_index_check,
+            has_catalogue: status.backups.is_some(),
+            expires: self.settings.expires,
+            is_behind,
+            is_urgent,
+            verification,
+        })
+    }
+
+    fn perform(&mut self, job: UploadJob) -> UploadJobEnd {
+        let result = match job {
+            UploadJob::Refresh => {
+                self.refresh();
+                Ok(())
+            }
+            UploadJob::Follow { polls } => {
+                self.status.with(|status| (status.error, status.new_check) = (None, None));
+                return if polls { self.poll_leader() } else { UploadJobEnd::Done };
+            }
+            UploadJob::Open => self.open(),
+            UploadJob::CheckIndex => self
+                .with_writer(ArchiveWriter::check_index)
+                .map(|()| self.status.with(|status| status.needs_index_check = false)),
+            UploadJob::UpdateIndex => self
+                .with_writer(ArchiveWriter::check_index_if_due)
+                .and_then(|()| self.sync_with_catalogue()),
+            UploadJob::CollectVerification => return self.collect_verification(),
+            UploadJob::RemoveExpired => self.with_writer(ArchiveWriter::remove_expired),
+            UploadJob::Send { saves_end } => self.send(saves_end),
+            UploadJob::SignOfLife { is_required: false } => return self.offer_sign_of_life(),
+            UploadJob::SignOfLife { is_required: true } => match self.store.put_sign_of_life() {
+                Ok(()) => return UploadJobEnd::Signed { is_stored: true },
+                Err(error) => Err(error.into()),
+            },
+            UploadJob::StartVerification => {
+                self.start_verification().map_err(ArchiveWriteError::NoThread)
+            }
+            UploadJob::Conclude(result) => {
+                self.conclude(result);
+                Ok(())
+            }
+        };
+        result.map_or_else(|error| UploadJobEnd::Failed(error.to_string()), |()| UploadJobEnd::Done)
     }
 }
 
@@ -540,7 +513,7 @@ mod tests {
             number: 0,
         };
         let status = SharedArchiveStatus::new(Some(settings.clone()));
-        let mut archiver = Archiver::new(
+        let archiver = Archiver::new(
             settings,
             &status,
             data.path(),
@@ -552,26 +525,23 @@ mod tests {
         while !node.handle().is_ready_leader() {
             std::thread::sleep(Duration::from_millis(5));
         }
-        archiver.lead().unwrap();
-        let timeline = archiver.writer.as_ref().unwrap().index.timeline.clone();
+        let mut driver = archiver.driver();
+        driver.tick();
+        let timeline = driver.performer.writer.as_ref().unwrap().index.timeline.clone();
         let catalogue = |backups: &[BaseBackup]| {
             let backups = backups.iter().map(|backup| (Arc::new(timeline.clone()), backup.clone()));
             status.with(|status| status.backups = Some(backups.collect()));
         };
-        let store = archiver.store.clone();
+        let store = driver.performer.store.clone();
         let stored = || store.index(&timeline).unwrap().unwrap().bases;
         let backups =
             ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap().bases;
         catalogue(&backups);
-        archiver.lead().unwrap();
+        driver.tick();
         assert_eq!(stored(), backups);
 
         catalogue(&backups[1..]);
-        // Delay the next tick, so that only the shutdown sees the change.
-        archiver.retry_at = os::now() + Duration::from_hours(24);
-        drop(
-            Worker::spawn("archive", Duration::MAX, move |sleeper| archiver.run(sleeper)).unwrap(),
-        );
+        driver.performer.finish();
         assert_eq!(stored(), backups[1..]);
         node.stop();
     }
