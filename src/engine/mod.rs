@@ -24,6 +24,8 @@
 //! |---|---|
 //! | `state_machine` | applies log entries, using the modules below |
 //! | `write_back/` | flushes the cache and runs checkpoints, in slices between entries |
+//! | `replay` | applies log entries outside a running node |
+//! | `entries` | whether an entry may write, and which detached body it needs |
 //! | `sizes` | the disk space that the database uses |
 //! | `btree_page` | parses a b-tree page without SQLite |
 //! | `state_pages` | access to the pages of one database state |
@@ -72,6 +74,7 @@ mod cache;
 pub mod capture;
 pub mod check;
 pub(crate) mod compare;
+pub(crate) mod entries;
 pub mod export;
 pub mod files;
 pub(crate) mod follow;
@@ -82,6 +85,7 @@ pub(crate) mod keys;
 mod legacy;
 pub(crate) mod locks;
 pub mod query;
+pub(crate) mod replay;
 pub mod run;
 pub(crate) mod running;
 pub(crate) mod salvage;

@@ -10,15 +10,11 @@
 use std::time::{Duration, Instant};
 
 use crate::common::os;
+use crate::common::os::SET_SINCE;
 
 /// Milliseconds of skew above which a clock counts as wrong. Unsynchronised clocks drift by seconds
 /// a day.
 pub(crate) const SKEW_MAX: i64 = 60_000;
-
-/// The start of 2026 in Unix milliseconds. This program was written later, so a clock that shows an
-/// earlier time was never set. Small computers boot in 1970, in 2000, or on the day on which their
-/// system was built.
-pub(crate) const SET_SINCE: i64 = 1_767_225_600_000;
 
 /// `/status` ignores a difference of up to this many milliseconds between the time in SQL and the
 /// system clock. The two are read one after the other, and synchronised clocks differ by less.

@@ -54,7 +54,6 @@
 //! | `directory/`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue` | exporting a stopped node's data as one SQLite file |
 //! | `salvage` | applying entries to a database that has lost pages |
-//! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
 //! | `request_context` | whether a request may trim the undo log, and whether the undo log kept its write |
 //! | `queue_losses` | remembering that queued writes may have been dropped |
@@ -103,7 +102,6 @@ mod peer_requests;
 mod proposals;
 pub(crate) mod queue_losses;
 mod refill;
-mod replay;
 mod request_context;
 mod requests;
 mod rescue;
@@ -123,8 +121,7 @@ mod writer;
 #[path = "../../tests/node_simulation/mod.rs"]
 mod simulation;
 
-pub(crate) use clocks::{SET_SINCE, SKEW_MAX};
-pub(crate) use cluster::membership::Fork;
+pub(crate) use clocks::SKEW_MAX;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub(crate) use cluster::routes::{PeerRoute, PeerRoutes};
@@ -132,13 +129,11 @@ pub(crate) use directory::archive_recovery::{ArchiveSource, ArchivedTimeline, En
 pub(crate) use directory::forget::EMPTY_BYTES_MAX;
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
-pub(crate) use directory::writes::may_write;
 pub use directory::{StartError, forget::forget};
 pub use handle::Handle;
 pub(crate) use handle::backups::{EarlierState, is_strong_tag};
 pub(crate) use handle::cluster_state::StateError;
 pub use handle::liveness::{Dead, Pulse};
-pub(crate) use handle::mirror::MirrorSteps;
 pub(crate) use handle::routes::PeerContact;
 pub(crate) use handle::undo::RestoreLog;
 pub use handle::writes::Restored;
@@ -150,10 +145,9 @@ pub use joining::permissions::Reach;
 pub(crate) use obstacles::Obstacle;
 pub(crate) use proposals::WriteOptions;
 pub(crate) use refill::fetch::Refill;
-pub use replay::{BodyOf, Replay, Unapplied};
 pub use requests::{
-    Accept, Allowance, Answer, Backup, BackupError, BackupHead, Content, DigestError, Format,
-    Freshness, Level, LoadError, MemberError, ProposeError, Query, ReadError,
+    Accept, Allowance, Answer, Backup, BackupError, BackupHead, DigestError, Format, Freshness,
+    Level, LoadError, MemberError, ProposeError, Query, ReadError,
 };
 pub use rescue::{Rescued, rescue};
 pub(crate) use sessions::receipt::{ActiveTicket, CommitReceipt, TicketOutcome};
@@ -169,6 +163,5 @@ pub use status::{
     BackupsStatus, Cluster, Comparison, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults,
     ScrubReport, ScrubStatus, Status,
 };
-pub(crate) use unarchived::body_of;
 
 pub(crate) use crate::replication::transport::{ClusterKey, KEY_HEADER};

@@ -9,7 +9,6 @@ use std::time::Duration;
 use crate::common::memory::MemoryShortage;
 use crate::common::os;
 use crate::common::util::error_code::ErrorCode;
-use crate::engine::export::snapshot::Snapshot;
 use crate::engine::query::readers;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::outcome::Outcome;
@@ -193,14 +192,6 @@ pub struct Backup {
     pub length: Option<u64>,
     /// The backup data. A failure shows as a read error, never as an early end of file.
     pub source: Box<dyn Read + Send>,
-}
-
-/// The whole database as of one entry.
-pub struct Content {
-    /// The snapshot to read. The WAL cannot be reset while it exists.
-    pub snapshot: Snapshot,
-    /// Equal tags mean equal content, regardless of the backup format.
-    pub tag: String,
 }
 
 /// Backup metadata that is available without making the backup.

@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::directory::{StartError, forget, skipped, start_error};
-use super::replay::{Replay, Unapplied};
 use super::salvage::{RemainsReplay, ReplayStart};
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File};
@@ -26,6 +25,8 @@ use crate::engine::check::load;
 use crate::engine::files::mark::Mark;
 use crate::engine::files::remains::{DatabaseRemains, PageStatus};
 use crate::engine::files::wal_state::UnmarkedFrames;
+use crate::engine::replay::Replay;
+use crate::engine::replay::Unapplied;
 use crate::engine::salvage;
 use crate::engine::state_pages::StatePages;
 use crate::replication::raft::{EntryId, Index};

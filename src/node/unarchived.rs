@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use crate::common::memory;
 use crate::common::os::fs::{self, File};
 use crate::common::os::{self, lock};
+use crate::engine::entries::body_of;
 use crate::engine::export::snapshot::Snapshot;
-use crate::replication::command::Command;
 use crate::replication::raft::{EntryId, Index};
 use crate::replication::storage::bodies::Bodies;
 use crate::replication::storage::{Entry, Log, Options, Reader, durable};
@@ -237,14 +237,6 @@ fn copy(
         copied.sync().map_err(io::Error::other)?;
     }
     durable::sync_folder(dir).map(|()| copied)
-}
-
-/// Returns the SHA-256 of the detached body that the archive needs for an entry. Returns `None` for
-/// a load, whose body is not archived.
-pub(crate) fn body_of(entry: &Entry) -> Option<String> {
-    let body = entry.command()?;
-    let name = Command::body_named_by(body).ok()??;
-    (Command::outline(body).ok()?.kind != "load").then_some(name)
 }
 
 fn remove(dir: &Path) {

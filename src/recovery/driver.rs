@@ -145,7 +145,7 @@ impl<P: Performer> Driver<P> {
                         Action::Run(next) => job = Some(next),
                         Action::Sleep(time) => pause = time,
                         Action::Reply(id, answer) => {
-                            drop(self.replies.remove(&id).map(|reply| reply.send(answer)))
+                            drop(self.replies.remove(&id).map(|reply| reply.send(answer)));
                         }
                     }
                 }

@@ -6,12 +6,17 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `backends` | stores named files in a directory, a command, S3 or Google Cloud Storage |
-//! | `core`, `driver` | decide when each job at a target runs; connect that with the world |
-//! | `backup` | scheduled backups, their retention, and the restore at the first start |
-//! | `archive` | uploads the log between the backups |
+//! | `cluster` | connects a node with the modules below; the restore at its first start |
+//! | `source` | what those modules need from a node or from a protected file |
+//! | `core` | pure state machines that decide when each job at a target runs |
+//! | `driver` | connects a core with the clock, with requests and with its jobs |
+//! | `backup` | the jobs for full backups: taking, checking and removing them |
+//! | `archive` | the jobs for the log between the backups |
 //! | `restore` | reads backups and archives, and decides which ones a restore uses |
+//! | `backends` | stores named files in a directory, a command, S3 or Google Cloud Storage |
 //! | `revert` | undoes chosen writes, and keeps the later ones |
+//!
+//! Only `cluster` and `revert` know of nodes. The other modules are the *backup library*.
 //!
 //! Nothing here may delete the last copy of a write, unless a retention setting requires it. A
 //! backup counts as successful only after it has been verified and stored.
@@ -19,7 +24,9 @@
 pub(crate) mod archive;
 pub mod backends;
 pub mod backup;
+pub mod cluster;
 pub(crate) mod core;
 mod driver;
 pub mod restore;
 pub(crate) mod revert;
+pub(crate) mod source;

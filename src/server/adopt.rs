@@ -28,7 +28,7 @@ use crate::common::util::advice::advice;
 use crate::engine::check::load;
 use crate::engine::files::mark;
 use crate::integrations::extensions;
-use crate::recovery::backup::Restore;
+use crate::recovery::cluster::Restore;
 use crate::replication::storage::durable;
 use crate::replication::storage::lock::{DirectoryLock, LockError};
 

@@ -10,16 +10,16 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::model::{DescentModel, StateKey};
+use super::source::NodeModel;
 use crate::chance::Random;
 use crate::common::os;
+use crate::engine::export::snapshot::Content;
 use crate::engine::export::snapshot::{self, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::AppliedState;
-use crate::node::Content;
-use crate::recovery::archive::NotLeading;
 use crate::recovery::backup::error::BackupError;
-use crate::recovery::backup::host::BackupHost;
 use crate::recovery::backup::stage::BackupSource;
+use crate::recovery::source::NotLeading;
 use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
 
@@ -153,8 +153,8 @@ impl SimulatedNode {
     }
 }
 
-impl BackupHost for SimulatedNode {
-    fn is_due(&self) -> bool {
+impl NodeModel for SimulatedNode {
+    fn is_leader(&self) -> bool {
         self.with(|site| site.leader == self.number)
     }
 
@@ -175,15 +175,7 @@ impl BackupHost for SimulatedNode {
         self.with(|site| site.applied_state.lineage())
     }
 
-    fn is_empty(&self) -> Result<bool, BackupError> {
-        Ok(false)
-    }
-
-    fn is_damaged(&self) -> bool {
-        false
-    }
-
-    fn pin(&self, _archive: Option<usize>) -> Result<BackupSource, BackupError> {
+    fn pin(&self) -> Result<BackupSource, BackupError> {
         let never = Duration::MAX;
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 };
         self.with(|site| {

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::cluster::{SimulatedCluster, SimulatedNode};
 use super::disks::{DiskFaults, FaultyBackend};
+use super::source::WithoutLog;
 use crate::common::os;
 use crate::recovery::backup::config;
 use crate::recovery::backup::run::BackupRunner;
@@ -25,7 +26,7 @@ fn runner(dir: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>) -
     target.backend = Box::new(FaultyBackend { inner: target.backend, shared });
     let status = TargetStatus::new(target.describe(), &plan);
     let node = SimulatedNode { number: 0, site: Arc::clone(site) };
-    BackupRunner::new(plan, target, Box::new(node), status)
+    BackupRunner::new(plan, target, Arc::new(WithoutLog(node)), status)
 }
 
 /// Cuts the power after `steps` operations of a backup, and checks the next run. Returns whether

@@ -2,29 +2,31 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 
+use super::source::{NodeModel, WithoutLog};
+use crate::engine::export::snapshot::Content;
 use crate::engine::export::snapshot::{self, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
-use crate::node::Content;
-use crate::recovery::archive::NotLeading;
+use crate::engine::files::verdict::DataVersion;
 use crate::recovery::backup::config;
 use crate::recovery::backup::error::BackupError;
-use crate::recovery::backup::host::BackupHost;
 use crate::recovery::backup::run::BackupRunner;
 use crate::recovery::backup::stage::BackupSource;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::source::NotLeading;
 use crate::replication::raft::EntryId;
 
 /// A leader whose backups lose a race. As soon as it has recorded an upload as begun, another
 /// cluster creates a file with that name.
 struct Overtaken(PathBuf);
 
-impl BackupHost for Overtaken {
-    fn is_due(&self) -> bool {
+impl NodeModel for Overtaken {
+    fn is_leader(&self) -> bool {
         true
     }
 
@@ -32,7 +34,7 @@ impl BackupHost for Overtaken {
         for path in files(&self.0).filter(|path| path.to_string_lossy().contains(".upload-")) {
             let catalogue = Catalogue::parse(&fs::read(path).unwrap()).unwrap_or_default();
             for entry in catalogue
-                .for_timeline(&self.position())
+                .for_timeline(&DataVersion::from_tag(&self.content_tag(), &self.lineage()).unwrap())
                 .records
                 .iter()
                 .filter(|entry| !entry.is_taken)
@@ -51,15 +53,7 @@ impl BackupHost for Overtaken {
         Lineage::default()
     }
 
-    fn is_empty(&self) -> Result<bool, BackupError> {
-        Ok(false)
-    }
-
-    fn is_damaged(&self) -> bool {
-        false
-    }
-
-    fn pin(&self, _archive: Option<usize>) -> Result<BackupSource, BackupError> {
+    fn pin(&self) -> Result<BackupSource, BackupError> {
         let path = self.0.join("live");
         rusqlite::Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
@@ -81,7 +75,7 @@ fn runner(dir: &Path, timestamp: bool) -> BackupRunner {
     });
     let (plan, target) = config::parse(&plan.to_string(), &|_| None, dir).unwrap().remove(0);
     let status = TargetStatus::new(target.describe(), &plan);
-    BackupRunner::new(plan, target, Box::new(Overtaken(dir.to_owned())), status)
+    BackupRunner::new(plan, target, Arc::new(WithoutLog(Overtaken(dir.to_owned()))), status)
 }
 
 #[test]

@@ -16,6 +16,7 @@ use super::checks::offered_timelines;
 use super::cluster::{DiskImage, SimulatedCluster, SimulatedNode};
 use super::disks::{DiskFaults, DiskMode, FaultyBackend, MEANWHILE};
 use super::keys::Keyring;
+use super::source::WithoutLog;
 use super::target::{LIFETIME, Remover, Target};
 use super::{DAY, HOUR, MINUTE};
 use crate::chance::Random;
@@ -149,7 +150,8 @@ impl World {
                 Box::new(FaultyBackend { inner: target.backend, shared: Arc::clone(shared) });
             let status = TargetStatus::new(target.describe(), &plan);
             drop(target.backend.probe());
-            let origin = Box::new(SimulatedNode { number: node, site: Arc::clone(site) });
+            let origin =
+                Arc::new(WithoutLog(SimulatedNode { number: node, site: Arc::clone(site) }));
             (
                 BackupPerformer::driver(
                     BackupRunner::new(plan, target, origin, status.clone()),

@@ -35,23 +35,34 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "archive",
         &[
-            "command", "engine", "duration", "encrypt", "fields", "memory", "node", "os",
-            "restore", "backends", "storage",
+            "command", "engine", "duration", "encrypt", "fields", "memory", "os", "restore",
+            "backends", "storage", "core", "driver", "source",
         ],
     ),
     (
         "restore",
         &[
-            "auth", "command", "engine", "encrypt", "fields", "node", "os", "backends", "raft",
-            "stats", "storage", "text",
+            "auth", "command", "engine", "encrypt", "fields", "os", "backends", "raft", "stats",
+            "storage", "text",
         ],
     ),
     (
         "backup",
         &[
             "archive", "auth", "command", "raft", "config", "engine", "duration", "encrypt",
-            "fields", "memory", "node", "os", "outbound", "restore", "backends", "proxy", "tls",
-            "stats", "storage", "text",
+            "fields", "memory", "os", "outbound", "restore", "backends", "proxy", "tls", "stats",
+            "storage", "text", "core", "driver", "source",
+        ],
+    ),
+    ("core", &["backends", "duration", "fields", "os", "raft", "restore"]),
+    ("driver", &["core", "os"]),
+    ("source", &["backends", "backup", "engine", "restore", "storage"]),
+    (
+        "cluster",
+        &[
+            "archive", "auth", "backends", "backup", "command", "config", "duration", "encrypt",
+            "engine", "fields", "memory", "node", "os", "raft", "restore", "source", "stats",
+            "storage", "text", "tls",
         ],
     ),
     ("http", &["memory", "os", "tls"]),
@@ -78,8 +89,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "auth", "backup", "cdc", "command", "engine", "duration", "encrypt", "http", "memory",
-            "restore", "revert", "node", "stats", "os", "outbound", "text", "tls",
+            "auth", "backup", "cdc", "cluster", "command", "engine", "duration", "encrypt", "http",
+            "memory", "restore", "revert", "node", "stats", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -91,6 +102,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "backends",
             "backup",
             "cdc",
+            "cluster",
             "command",
             "config",
             "engine",
@@ -174,11 +186,40 @@ pub(super) const FENCES: [(&str, &[&str]); 17] = [
     ("SystemTime::now", &["common/os/"]),
 ];
 
-/// Words banned from a folder. The Raft core uses no clock, threads, files or randomness.
-pub(super) const NEVER: [(&str, &[&str]); 1] = [(
-    "replication/raft/",
-    &["Instant", "SystemTime", "thread::", "File", "HashMap", "HashSet", "TcpStream", "std::fs"],
-)];
+/// Words banned from a folder. The cores of Raft and of the backups use no clock, threads, files or
+/// randomness.
+pub(super) const NEVER: [(&str, &[&str]); 2] = [
+    (
+        "replication/raft/",
+        &[
+            "Instant",
+            "SystemTime",
+            "thread::",
+            "File",
+            "HashMap",
+            "HashSet",
+            "TcpStream",
+            "std::fs",
+        ],
+    ),
+    (
+        "recovery/core/",
+        &[
+            "Instant",
+            "SystemTime",
+            "thread::",
+            "File",
+            "fs",
+            "now()",
+            "since(",
+            "unix_milliseconds()",
+            "std::sync",
+            "crossbeam_channel",
+            "oneshot",
+            "random_u64",
+        ],
+    ),
+];
 
 /// The places that may use `std::fs`. They read no data of a node, only its configuration.
 pub(super) const UNWATCHED: &[&str] = &[

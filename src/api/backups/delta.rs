@@ -29,7 +29,8 @@ use crate::common::{memory, os};
 use crate::engine::export::delta::{self, Checksums, Patched};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::write::mirror::MirrorPosition;
-use crate::node::{Accept, Backup, Format, Level, LoadError, MirrorSteps};
+use crate::engine::write::mirror_steps::MirrorSteps;
+use crate::node::{Accept, Backup, Format, Level, LoadError};
 
 const UNSUPPORTED_FORMAT: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
                         and compress";

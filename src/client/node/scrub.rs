@@ -32,7 +32,7 @@ use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::url_in;
 use crate::engine::check::scrub::Finding;
-use crate::recovery::backup;
+use crate::recovery::cluster;
 
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
@@ -168,13 +168,14 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
         }
     };
     if let Some(backup_file) = &backup_file {
-        backup::offer_file(&backup_file.path, &mut wanted, &mut offer)
+        cluster::offer_file(&backup_file.path, &mut wanted, &mut offer)
             .map_err(|error| Failure::local(format!("cannot read {}", backup_file.name), &error))?;
     } else {
         let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(&inspect::temp_file_dir())?;
         let context = (temp_dir.as_path(), &Stop::default());
         let applied = state.applied.unwrap_or(u64::MAX);
-        let unread = backup::offer_targets((&locations, applied), context, &mut wanted, &mut offer);
+        let unread =
+            cluster::offer_targets((&locations, applied), context, &mut wanted, &mut offer);
         has_unread_target = !unread.is_empty();
         for error in unread {
             terminal::warn(error.with_dir_advice(&temp_dir, crate::common::os::SET_TMPDIR));

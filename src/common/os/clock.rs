@@ -8,6 +8,11 @@ use rustix::time::{ClockId, clock_gettime};
 #[cfg(test)]
 use super::simulated;
 
+/// The start of 2026 in Unix milliseconds. This program was written later, so a clock that shows an
+/// earlier time was never set. Small computers boot in 1970, in 2000, or on the day on which their
+/// system was built.
+pub(crate) const SET_SINCE: i64 = 1_767_225_600_000;
+
 /// The processor time that this thread has used.
 pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()

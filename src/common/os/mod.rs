@@ -27,7 +27,9 @@ mod spin;
 mod threads;
 mod worker;
 
-pub(crate) use clock::{backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds};
+pub(crate) use clock::{
+    SET_SINCE, backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds,
+};
 pub use clock::{now, patience, since, wall_clock};
 pub(crate) use disk_space::{
     SpaceManager, UndoTrimming, check_unclaimed, reclaim_space, reclaim_space_with,

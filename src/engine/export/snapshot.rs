@@ -226,6 +226,14 @@ pub(crate) fn read_page<T>(
     statement.query_row([page], |row| Ok(read(row.get_ref(0)?.as_blob()?)))
 }
 
+/// The whole database as of one entry.
+pub struct Content {
+    /// The snapshot to read. The WAL cannot be reset while it exists.
+    pub snapshot: Snapshot,
+    /// Equal tags mean equal content, regardless of the backup format.
+    pub tag: String,
+}
+
 impl Snapshot {
     /// Opens a database that nothing else changes. `index` is the Raft index of its last entry.
     pub(crate) fn open_immutable(path: &Path, index: u64) -> io::Result<Self> {

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `mark`, `spare_mark` | the checkpoint record, and its second copy |
 //! | `cluster_state`, `leaderships`, `lineage`, `restores` | metadata that is stored in the record |
+//! | `fork` | where a takeover has left the previous timeline |
 //! | `checkpoint` | copies the WAL into the main file and advances the record |
 //! | `recovery`, `wal_state` | restore a known state at startup |
 //! | `replace`, `undo_checksum` | switch to another database file, and protect the old one |
@@ -27,6 +28,7 @@ pub(crate) mod alone;
 pub mod checkpoint;
 pub(crate) mod checksum;
 pub(crate) mod cluster_state;
+pub(crate) mod fork;
 pub(crate) mod header;
 pub(crate) mod healing;
 mod leaderships;

@@ -19,6 +19,7 @@ mod inserts;
 mod many;
 pub(crate) mod mirror;
 mod mirror_record;
+pub(crate) mod mirror_steps;
 mod page_entries;
 mod page_writer;
 pub(crate) mod patched_file;

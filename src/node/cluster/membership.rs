@@ -25,6 +25,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 
+use crate::engine::files::fork::Fork;
 use crate::replication::raft::{Configuration, Index, NodeId, Term};
 pub(in crate::node) use crate::replication::transport::id_of;
 
@@ -86,20 +87,6 @@ pub(in crate::node) struct Takeover {
     /// entries at the same index; see `raft::forks`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(in crate::node) ends_fork: bool,
-}
-
-/// The point at which a takeover branched off its node's previous timeline.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fork {
-    /// The name of the previous timeline.
-    pub(crate) history: String,
-    /// The term and index of the node's last entry in the previous timeline.
-    pub(crate) last: (Term, u64),
-    /// The time of the takeover, in milliseconds since 1970.
-    pub(crate) unix_ms: i64,
-    /// The incarnation of the node. Older releases leave it out.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) incarnation: String,
 }
 
 impl Membership {

@@ -26,6 +26,7 @@ use crate::common::memory;
 use crate::common::os::fs::File;
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
+use crate::engine::entries::may_write;
 use crate::engine::files::lineage::{Lineage, TermRange};
 use crate::engine::files::mark::AppliedState;
 use crate::node::cluster::membership::Membership;
@@ -303,7 +304,7 @@ impl ArchiveRecovery<'_> {
         let mut next = self.checkpoint.applied.index + 1;
         while next <= log.last().index {
             for entry in log.entries(next, memory::scaled(READ_BYTES)).map_err(io::Error::other)? {
-                if entry.command().is_some_and(super::writes::may_write) {
+                if entry.command().is_some_and(may_write) {
                     let outline = Command::outline(&entry.body).map_err(io::Error::other)?;
                     lineage.change(changed, entry.id, outline.stamp.seed);
                     changed = entry.id;

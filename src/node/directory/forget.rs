@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use super::database::DatabasePlan;
 use super::plan::StartPlan;
-use super::writes::may_write;
 use super::{SCAN_BYTES, StartError, start_error};
 use crate::common::memory;
 use crate::common::os::fs;
+use crate::engine::entries::may_write;
 use crate::engine::files::mark::Mark;
 use crate::engine::undo_log;
 use crate::node::cluster::identity_file;

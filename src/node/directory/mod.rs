@@ -13,7 +13,6 @@
 //! | `scan` | reads the terms, memberships and detached bodies from the log |
 //! | `skipped` | `raft/skip.json`, the entries that an operator wants skipped |
 //! | `forget` | moves all data aside, so that the node starts as a new node |
-//! | `writes` | whether an entry may change the database |
 
 pub(super) mod archive_recovery;
 mod database;
@@ -24,7 +23,6 @@ mod scan;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
-pub(super) mod writes;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -17,7 +17,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::replication::command::Work;
 use crate::replication::raft::Index;
 use crate::replication::storage::durable;
 
@@ -44,11 +43,6 @@ pub(in crate::node) fn read(log_dir: &Path) -> Result<BTreeSet<Index>, SkipFileE
         .map_err(|error| SkipFileError::Malformed { path: path.clone(), error })?;
     log::warn!("entries {entries:?} are passed over, as {} says", path.display());
     Ok(entries.into_iter().collect())
-}
-
-/// Whether to skip an entry. Page entries are never skipped, because later ones build on them.
-pub(in crate::node) fn should_skip(skipped: &BTreeSet<Index>, index: Index, work: &Work) -> bool {
-    skipped.contains(&index) && !matches!(work, Work::Pages(_) | Work::Begin { .. })
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use crate::common::os;
 use crate::common::util::streams::ReaderWithPermit;
 use crate::engine::export::dump::{self, Selection};
 use crate::engine::export::pages::{Journal, Pages};
+use crate::engine::export::snapshot::Content;
 use crate::engine::export::snapshot::{self, OpenSnapshots, SnapshotConnection};
 use crate::engine::export::{compress, vacuum};
 use crate::engine::files::mark::AppliedState;
@@ -32,7 +33,7 @@ use crate::engine::run::connection;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::running;
 use crate::node::messages::{WriterMessage, ask};
-use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
+use crate::node::requests::{Backup, BackupError, BackupHead, Format};
 use crate::node::status::BackupsStatus;
 use crate::replication::raft::EntryId;
 

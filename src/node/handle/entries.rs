@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use super::{Handle, backups};
 use crate::common::os::fs::File;
+use crate::engine::export::snapshot::Content;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::history::{self, HistoryPage};
 use crate::engine::undo_log::UndoError;
-use crate::node::requests::Content;
 use crate::replication::command::Command;
 use crate::replication::raft::{EntryKind, Index};
 use crate::replication::storage::outbox::Outbox;

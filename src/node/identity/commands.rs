@@ -23,7 +23,7 @@ use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::rules::{self, RecoveryRefusal};
 use crate::common::os::{self, lock};
 use crate::common::settings::calls::{RecordsAnswer, SettingsQuery};
-use crate::node::cluster::membership::Fork;
+use crate::engine::files::fork::Fork;
 use crate::node::handle::Handle;
 use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;

@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 
 use crate::common::os::{self, fs};
 use crate::engine::files::remains::DatabaseRemains;
+use crate::engine::replay::Unapplied;
 use crate::engine::salvage::{self, DamagedSnapshot, SalvageError};
 use crate::engine::state_pages::StatePages;
 use crate::engine::temporary_vfs;
 use crate::node::handle::Handle;
 use crate::node::handle::backups::{self, SnapshotError};
-use crate::node::replay::Unapplied;
 use crate::node::requests::{LoadError, ProposeError};
 use crate::node::salvage::{RemainsReplay, ReplayStart};
 

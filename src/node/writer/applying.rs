@@ -20,6 +20,7 @@ use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::files::alone;
+use crate::engine::replay;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::engine::write::apply::Task;
@@ -191,7 +192,7 @@ impl Writer {
 
     /// Whether the operator has listed the entry to be skipped.
     fn is_skipped(&self, index: Index, command: &Command) -> bool {
-        skipped::should_skip(&self.skipped, index, &command.work)
+        replay::should_skip(&self.skipped, index, &command.work)
     }
 
     /// Runs entries that hold SQL, the format of release 0.1.0.

@@ -17,11 +17,11 @@ use serde_json::json;
 
 use super::cluster::Peers;
 use super::report::ArchiveReport;
-use super::source::LogSource;
 use super::status::SharedArchiveStatus;
 use crate::common::os::{self, Worker};
 use crate::common::util::stop::Stop;
 use crate::recovery::core::uploads::UploadRequest;
+use crate::recovery::source::Source;
 
 /// Interval between progress checks, and between a follower's requests to the leader.
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -43,7 +43,7 @@ const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 pub(crate) struct ArchiverHandle {
     pub(super) stop: Stop,
     pub(super) worker: Worker,
-    pub(super) node: Arc<dyn LogSource>,
+    pub(super) node: Arc<dyn Source>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) status: SharedArchiveStatus,
     /// An earlier `drain` has failed, so later calls do not wait again.
@@ -88,7 +88,7 @@ impl ArchiverHandle {
         self.status.with(|status| status.is_draining = true);
         if let Err(error) = self.drain_as_leader(is_cancelled) {
             self.has_given_up = true;
-            if !self.node.is_empty() {
+            if self.node.is_empty() != Ok(true) {
                 log::error!(
                     "the archive cannot restore the newest writes: {error}. Keep the data directory \
                      until a leader has archived them"

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use super::cluster::NotLeading;
 use crate::common::encrypt::WasEncrypted;
 use crate::recovery::backends::BackendError;
 use crate::recovery::restore::store::ArchiveError;
+use crate::recovery::source::NotLeading;
 
 /// The reason why the log cannot be archived now. The thread retries after a pause.
 #[derive(Debug, thiserror::Error)]

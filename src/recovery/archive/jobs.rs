@@ -19,7 +19,6 @@ use super::error::ArchiveWriteError;
 use super::log_check::repair_index;
 use super::receipts::LogReceipts;
 use super::report::{ArchiveReport, ArchiveReportRequest};
-use super::source::LogSource;
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
@@ -35,6 +34,7 @@ use crate::recovery::driver::{Driver, Performer};
 use crate::recovery::restore::Archive;
 use crate::recovery::restore::index::{BaseBackup, ReplayCheck};
 use crate::recovery::restore::store::{ArchiveError, ArchiveStore};
+use crate::recovery::source::{Source, WatchedFile};
 
 /// An upload that takes longer raises the alarm, because a target that hangs reports no error.
 const SEND_MAX: Duration = Duration::from_mins(1);
@@ -58,7 +58,7 @@ struct Archiver {
     /// The backend for the backups. Unlike `store`, it notices a disk that is full or not mounted.
     target: Box<dyn StorageBackend>,
     lookup: TimelineLookup,
-    node: Arc<dyn LogSource>,
+    node: Arc<dyn Source>,
     peers: Arc<dyn Peers>,
     status: SharedArchiveStatus,
     data_dir: PathBuf,
@@ -78,7 +78,7 @@ struct Archiver {
 pub(crate) fn start(
     status: &SharedArchiveStatus,
     data_dir: &Path,
-    node: &Arc<dyn LogSource>,
+    node: &Arc<dyn Source>,
     peers: Arc<dyn Peers>,
     progress: &ArchiveProgress,
     probed: Gate,
@@ -101,7 +101,7 @@ impl Archiver {
         settings: ArchiveSettings,
         status: &SharedArchiveStatus,
         data_dir: &Path,
-        node: &Arc<dyn LogSource>,
+        node: &Arc<dyn Source>,
         peers: Arc<dyn Peers>,
         progress: ArchiveProgress,
     ) -> io::Result<Self> {
@@ -151,7 +151,7 @@ impl Archiver {
         }
         // Retention may have deleted a backup since the last tick. The expired log is left to the
         // next leader, because deleting it can take a long time.
-        if self.node.is_ready_leader()
+        if self.node.may_write()
             && let Err(error) = self.sync_with_catalogue().and_then(|()| self.save_end())
         {
             log::info!(
@@ -186,7 +186,7 @@ impl Archiver {
     }
 
     fn refresh(&mut self) {
-        let (is_leading, term) = (self.node.is_ready_leader(), self.node.term());
+        let (is_leading, term) = (self.node.may_write(), self.node.term());
         self.writer.take_if(|writer| !is_leading || writer.term != term);
         self.publish();
         if self.receipts.is_save_due() {
@@ -312,7 +312,7 @@ impl Archiver {
         self.writer.as_mut().map_or(Ok(()), |writer| writer.record_lineage(lineage))?;
         // These files may be the last ones, and only the index can tell a reader that they are
         // lost.
-        if saves_end && self.node.is_ready_leader() {
+        if saves_end && self.node.may_write() {
             self.with_writer(ArchiveWriter::save_with_sighting)?;
         }
         self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
@@ -328,7 +328,8 @@ impl Archiver {
         }
         let is_stored = self.target.check().is_ok()
             && self.store.has_index(&writer.saved) == Ok(true)
-            && (self.node.sighting().is_none() || writer.save_with_sighting().is_ok())
+            && (self.node.file().and_then(WatchedFile::sighting).is_none()
+                || writer.save_with_sighting().is_ok())
             && self.store.offer_sign_of_life();
         UploadJobEnd::Signed { is_stored }
     }
@@ -412,7 +413,7 @@ impl Performer for Archiver {
         };
         let known = || self.status.with(|status| status.archived);
         let archived = self.writer.as_ref().map_or_else(known, |writer| writer.archived);
-        let (is_leading, is_open) = (self.node.is_ready_leader(), self.writer.is_some());
+        let (is_leading, is_open) = (self.node.may_write(), self.writer.is_some());
         let is_behind = archived < self.node.applied();
         let is_urgent = is_open && is_behind && self.node.is_urgent_after(archived);
         self.status.with(|status| UploadFacts {
@@ -517,12 +518,12 @@ mod tests {
             settings,
             &status,
             data.path(),
-            &(Arc::new(node.handle()) as Arc<dyn LogSource>),
+            &(Arc::new(node.handle()) as Arc<dyn Source>),
             Arc::new(NoPeers),
             ArchiveProgress::new(1),
         )
         .unwrap();
-        while !node.handle().is_ready_leader() {
+        while !node.handle().may_write() {
             std::thread::sleep(Duration::from_millis(5));
         }
         let mut driver = archiver.driver();

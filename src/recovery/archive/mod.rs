@@ -14,8 +14,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `source` | where the entries come from: a node, or a protected file |
-//! | `cluster` | whether this node may write, and which entries it must keep |
+//! | `cluster` | the other nodes; which entries the source must keep |
 //! | `writer`, `expiry` | uploading entries; deleting expired ones |
 //! | `jobs` | the jobs that `core::uploads` orders |
 //! | `timeline_lookup` | distinguishing an unavailable target from a new one |
@@ -33,19 +32,17 @@ mod jobs;
 mod log_check;
 mod receipts;
 mod report;
-mod source;
 mod status;
 mod timeline_lookup;
 mod writer;
 
 pub use cluster::Peers;
-pub(crate) use cluster::{ArchiveProgress, NoPeers, NotLeading, confirm_lead, is_ready_leader};
+pub(crate) use cluster::{ArchiveProgress, NoPeers};
 pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::{prune, prune_ended};
 pub(crate) use jobs::start;
 pub(crate) use log_check::LogCheck;
 pub(crate) use report::{ArchiveReport, ArchiveReportRequest, DrainState};
-pub(crate) use source::LogSource;
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use timeline_lookup::Acceptance;
 pub(crate) use writer::is_rolled_back;

@@ -24,14 +24,14 @@ use std::time::{Duration, Instant};
 use super::error::ArchiveWriteError;
 use super::expiry;
 use super::receipts::LogReceipts;
-use super::source::LogSource;
 use super::timeline_lookup::TimelineLookup;
 use crate::common::util::clock_record::DatedEntry;
 use crate::common::util::stop::Stop;
 use crate::common::{memory, os};
+use crate::engine::entries::body_of;
+use crate::engine::files::fork::Fork;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::CopyVerdict;
-use crate::node::{Fork, body_of};
 use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::restore::Point;
 use crate::recovery::restore::index::{
@@ -40,6 +40,7 @@ use crate::recovery::restore::index::{
 use crate::recovery::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load};
 use crate::recovery::restore::sightings::Approach;
 use crate::recovery::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
+use crate::recovery::source::{ClusterMember, Source, WatchedFile};
 use crate::replication::storage::Entry;
 
 /// Small files are merged once they hold this many uncompressed bytes.
@@ -86,7 +87,7 @@ impl EntryBuffer {
 
 pub(super) struct ArchiveWriter {
     store: ArchiveStore,
-    node: Arc<dyn LogSource>,
+    node: Arc<dyn Source>,
     stop: Stop,
     pub(super) term: u64,
     opened_at: Instant,
@@ -117,7 +118,7 @@ impl ArchiveWriter {
     /// Begins a run after the last entry of this cluster's timeline, or begins a new timeline.
     pub(super) fn open(
         store: &ArchiveStore,
-        node: &Arc<dyn LogSource>,
+        node: &Arc<dyn Source>,
         lookup: &mut TimelineLookup,
         receipts: &LogReceipts,
         stop: &Stop,
@@ -125,7 +126,7 @@ impl ArchiveWriter {
         let term = node.confirm_lead()?;
         // The archive may have entries that a new leader has not applied yet.
         node.wait_applied(APPLY_WAIT_MAX).map_err(ArchiveWriteError::Node)?;
-        let prefix = format!("{}-", node.cluster_name());
+        let prefix = format!("{}-", node.name());
         let existing = lookup.find(store, &prefix)?;
         let newest = || store.stored_index(&store.timelines().ok()?.pop()?).ok()?.ok();
         store
@@ -231,7 +232,8 @@ impl ArchiveWriter {
 
     /// Puts the last sighting of a protected file into the index, once the target has that state.
     fn record_sighting(&mut self) {
-        if let Some((sighting, has_unwritten_start)) = self.node.sighting()
+        if let Some((sighting, has_unwritten_start)) =
+            self.node.file().and_then(WatchedFile::sighting)
             && sighting.entry <= self.archived
         {
             let sightings = self.index.sightings.get_or_insert_default();
@@ -403,7 +405,8 @@ impl ArchiveWriter {
     fn record_time(&mut self, entry: &Entry) -> Result<(), ArchiveWriteError> {
         let DatedEntry { entry: before, time } = self.last_dated;
         log_file::record_time(&mut self.index.clock, &mut self.last_dated, entry);
-        let approach = self.node.approach(entry.id.index);
+        let approach =
+            self.node.file().map_or(Approach::Followed, |file| file.approach(entry.id.index));
         if approach != Approach::Followed && self.last_dated.entry > before {
             let state = Point { entry: entry.id.index - 1, time };
             let sightings = self.index.sightings.get_or_insert_default();
@@ -510,12 +513,14 @@ impl ArchiveWriter {
 
 /// Describes the last takeover (manual failover) of this node's cluster, if there was one.
 fn takeover_of(
-    node: &dyn LogSource,
+    node: &dyn Source,
     store: &ArchiveStore,
 ) -> Result<Option<TakeoverRecord>, ArchiveError> {
-    let Some((Fork { history, last, unix_ms, .. }, replaces)) = node.takeover() else {
+    let Some(Fork { history, last, unix_ms, .. }) = node.member().and_then(ClusterMember::takeover)
+    else {
         return Ok(None);
     };
+    let replaces = node.replaced();
     let prefix = format!("{history}-");
     let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
     Ok(Some(TakeoverRecord { unix_ms, replaces, parent, last }))
@@ -558,7 +563,7 @@ enum LogEnd {
 /// Whether this timeline of the source has entries that the source lacks.
 pub(crate) fn is_rolled_back(
     store: &ArchiveStore,
-    source: &dyn LogSource,
+    source: &dyn Source,
     timeline: &str,
 ) -> Result<bool, ArchiveError> {
     let Ok(index) = store.index(timeline)? else { return Ok(false) };
@@ -568,7 +573,7 @@ pub(crate) fn is_rolled_back(
 
 fn find_end(
     store: &ArchiveStore,
-    node: &dyn LogSource,
+    node: &dyn Source,
     index: &ArchiveIndex,
     receipts: &LogReceipts,
 ) -> Result<LogEnd, ArchiveWriteError> {

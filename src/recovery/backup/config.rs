@@ -52,7 +52,7 @@ pub(super) enum BackupCompression {
 
 /// The validated settings of one target.
 #[derive(Clone)]
-pub(super) struct BackupPlan {
+pub(in crate::recovery) struct BackupPlan {
     pub(super) frequency: BackupFrequency,
     pub(super) compression: BackupCompression,
     /// Whether names of backups get a timestamp prefix.
@@ -65,8 +65,8 @@ pub(super) struct BackupPlan {
     /// Bytes of disk space to leave free.
     pub(super) min_free: os::FreeMargin,
     /// The settings of the archive, if the target has one.
-    pub(super) log: Option<archive::ArchiveSettings>,
-    pub(super) keys: EncryptionKeys,
+    pub(in crate::recovery) log: Option<archive::ArchiveSettings>,
+    pub(in crate::recovery) keys: EncryptionKeys,
     /// Whether this node never replaces or removes a file at the target.
     pub(super) is_append_only: bool,
     pub(super) heartbeat: Option<MonitorHeartbeat>,
@@ -75,11 +75,11 @@ pub(super) struct BackupPlan {
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
     /// The settings of the target's backend.
-    pub(super) address: BackendConfig,
+    pub(in crate::recovery) address: BackendConfig,
     /// Whether the target was added through the API, as opposed to this host's `-auto-backup` file.
-    pub(super) is_from_cluster: bool,
+    pub(in crate::recovery) is_from_cluster: bool,
     /// The safeguards (retention, `append_only`, encryption) as the configuration states them.
-    pub(super) stated: Safeguards,
+    pub(in crate::recovery) stated: Safeguards,
     /// Set if an earlier safeguard stays in effect in place of the stated one, with a message that
     /// explains why. See `file_guard`.
     pub(super) held: Option<String>,
@@ -105,12 +105,12 @@ impl BackupPlan {
     }
 
     /// The backend's settings, with this plan's `is_append_only` applied.
-    pub(super) fn writing_address(&self) -> BackendConfig {
+    pub(in crate::recovery) fn writing_address(&self) -> BackendConfig {
         BackendConfig { is_append_only: self.is_append_only, ..self.address.clone() }
     }
 
     /// The target's location, in the form that the `restore` module reads from.
-    pub(super) fn location(&self) -> TargetLocation {
+    pub(in crate::recovery) fn location(&self) -> TargetLocation {
         let mut location = TargetLocation::new(self.address.clone());
         (location.label, location.has_no_log) = (self.label.clone(), self.log.is_none());
         location.given_identities = self.keys.identities.clone();
@@ -135,7 +135,7 @@ impl BackupCompression {
 
 /// Reads and parses the file or URL given for `flag`, expanding the environment variables of the
 /// process.
-pub(super) fn read_file<T>(
+pub(in crate::recovery) fn read_file<T>(
     flag: &'static str,
     path: &Path,
     parse: impl FnOnce(&str, EnvLookup<'_>) -> Result<T, ConfigError>,
@@ -151,7 +151,7 @@ pub(super) fn read_file<T>(
     })
 }
 
-pub(super) fn read(
+pub(in crate::recovery) fn read(
     path: &Path,
     data_dir: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigFileError> {
@@ -177,7 +177,7 @@ pub(super) fn parse(
 }
 
 /// Builds the targets that one node runs together.
-pub(super) fn open_all(
+pub(in crate::recovery) fn open_all(
     plans: Vec<BackupPlan>,
     data_dir: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use crate::common::encrypt::WasEncrypted;
 use crate::engine::check::load::LoadError;
-use crate::recovery::archive::NotLeading;
 use crate::recovery::backends::BackendError;
+use crate::recovery::source::NotLeading;
 
 /// The reason why a backup failed. `Timetable` decides when to retry. In the variants, `target`
 /// describes the destination for the user.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BackupError {
+pub(crate) enum BackupError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     #[error(transparent)]

@@ -24,7 +24,7 @@ use crate::replication::storage::durable;
 const FILE_NAME: &str = "backup-guards.json";
 
 /// The safeguards that were last in effect on this host, by destination.
-pub(super) struct FileGuard {
+pub(in crate::recovery) struct FileGuard {
     path: PathBuf,
     known: BTreeMap<String, Safeguards>,
 }
@@ -32,7 +32,7 @@ pub(super) struct FileGuard {
 impl FileGuard {
     /// Loads the recorded safeguards. If there is no readable record, the configuration applies as
     /// written.
-    pub(super) fn open(data_dir: &Path) -> Self {
+    pub(in crate::recovery) fn open(data_dir: &Path) -> Self {
         let path = data_dir.join(FILE_NAME);
         let bytes = durable::read(&path).ok().flatten().unwrap_or_default();
         Self { path, known: serde_json::from_slice(&bytes).unwrap_or_default() }
@@ -40,7 +40,7 @@ impl FileGuard {
 
     /// Puts the safeguards that must not be dropped back into the plans read from the file, and
     /// logs warnings.
-    pub(super) fn admit(&self, plans: &mut [BackupPlan]) {
+    pub(in crate::recovery) fn admit(&self, plans: &mut [BackupPlan]) {
         for plan in plans {
             let place = TargetDestination::from_address(&plan.address).describe();
             let old = self.known.get(&key_of(plan));
@@ -57,7 +57,7 @@ impl FileGuard {
 
     /// Records the safeguards of the running targets. This includes the cluster's targets, because
     /// a target in the file may later take the place of one of them.
-    pub(super) fn remember(&mut self, running: &[BackupPlan]) {
+    pub(in crate::recovery) fn remember(&mut self, running: &[BackupPlan]) {
         let before = json!(self.known);
         for plan in running {
             let key = key_of(plan);

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use super::config::{self, BackupFrequency};
-use super::restore::config as restore;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::TargetUrl;
+use crate::recovery::cluster::auto_restore::config as restore;
 use crate::recovery::restore::catalogue::Catalogue;
 
 pub(crate) fn configuration(data: &[u8]) {

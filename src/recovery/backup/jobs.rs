@@ -20,6 +20,7 @@ use crate::recovery::core::timetable::{BackupFrequency, ClockTimes};
 use crate::recovery::driver::{Driver, Performer};
 use crate::recovery::restore::ArchiveStore;
 use crate::recovery::restore::catalogue::Catalogue;
+use crate::recovery::source::ClusterMember;
 
 pub(super) struct BackupPerformer {
     runner: BackupRunner,
@@ -120,7 +121,7 @@ impl BackupPerformer {
         self.forget_target();
         self.status.with(|state| state.next_due = None);
         // No other leader can resolve the finding of a sole voter.
-        if !self.runner.host.is_sole_voter() {
+        if !self.runner.host.member().is_some_and(ClusterMember::is_sole_voter) {
             self.status.record_diverged(&*self.runner.host, None);
         }
         self.status.set_finding(FindingKind::DamagedBackup, None);
@@ -199,7 +200,7 @@ impl Performer for BackupPerformer {
 
     fn facts(&self, now: ClockTimes) -> BackupFacts {
         let runner = &self.runner;
-        let is_leading = runner.host.is_due();
+        let is_leading = runner.host.may_write();
         BackupFacts {
             is_leading,
             is_archive_opening: self.status.archive(|log| log.is_opening()),

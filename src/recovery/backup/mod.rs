@@ -1,25 +1,21 @@
-//! Automatic backups on a schedule, and automatic restore at the first start.
+//! Automatic backups on a schedule.
 //!
 //! A *target* is a configured destination of backups: a directory, a bucket or a command. Its
 //! *catalogue* is a JSON file that lists the backups stored there. Targets come from the node's
 //! `-auto-backup` file or from the cluster state (the replicated map of users, targets and
 //! settings). The validated settings of a target are its *plan*.
 //!
-//! Every node runs one `backup` thread per target, but only the leader takes backups. The thread
-//! copies and verifies the database, uploads the result, and removes old backups. The decisions of
-//! `recovery::core` and the retention policy are pure code.
-//!
-//! The module `backends` does the I/O, `archive` stores the
-//! Raft log between the backups for point-in-time recovery, and the top-level `restore` module
-//! reads both.
+//! Every node runs one `backup` thread per target, but only the leader takes backups. A backup copies
+//! and verifies the database, uploads the result, and removes old backups. `recovery::core` decides
+//! when, and `policy` which backups are kept. The module `backends` does the I/O, `archive` stores
+//! the Raft log between the backups for point-in-time recovery, and `restore` reads both.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `spec`, `config` | parsing a target; validating it into a plan |
 //! | `safeguards`, `file_guard` | which changes of a target are safe; the same for `-auto-backup` |
 //! | `shared` | targets in the cluster state, and how they combine with `-auto-backup` |
-//! | `startup`, `needs` | the targets before the node runs; the memory that they need |
-//! | `fingerprint`, `reload` | detecting and applying changes of the configuration |
+//! | `needs` | the memory that the targets need |
 //! | `thread`, `jobs` | starting and stopping a target; the jobs that `recovery::core` orders |
 //! | `chain` | when a plan without an interval or schedule takes a full backup |
 //! | `lifecycle` | whether the lifecycle rules of a bucket agree with `keep` |
@@ -28,7 +24,6 @@
 //! | `pinning`, `pin_check` | named backups that retention never removes; noticing their loss |
 //! | `sync` | waiting until the targets have all writes; reading a backup back |
 //! | `answers` | the JSON messages for the client and for other members |
-//! | `host` | the node operations that a backup needs |
 //! | `protect` | the same backups for a SQLite file that another program writes |
 //! | `run` | the steps of one backup |
 //! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
@@ -46,63 +41,57 @@
 //! | `prune` | removing backups from another machine |
 //! | `target` | a storage backend with its catalogue |
 //! | `local_catalogue` | the catalogue that the nodes keep for a target of type `exec` |
-//! | `restore` | loading a backup into a new cluster |
-//! | `carry` | storing the cluster's settings at an encrypted target |
-//! | `page_repair` | replacing corrupt pages from the backups and the archive |
+//! | `first_start` | whether the targets are known to be new |
+//! | `stored_settings` | waiting until a target has the cluster's settings |
 //! | `target_status`, `status` | the status of one target, and of all targets |
 //! | `target_findings`, `local_checks` | problems of a target; problems of this host's access to it |
 //! | `heartbeat` | notifying a monitoring service of each successful backup |
 //! | `error` | the errors of a backup |
 
 mod acceptance;
-mod answers;
+pub(super) mod answers;
 mod backup_check;
-mod carry;
 mod chain;
 mod cold_storage;
-mod config;
+pub(super) mod config;
 mod daily_check;
 mod error;
-mod file_guard;
-mod fingerprint;
+pub(super) mod file_guard;
+pub(super) mod first_start;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod heartbeat;
-mod host;
 mod jobs;
 mod lifecycle;
 mod local_catalogue;
 mod local_checks;
 mod lookup;
-mod needs;
+pub(super) mod needs;
 mod on_demand;
-mod page_repair;
 mod pin_check;
 mod pinning;
 mod policy;
 pub(crate) mod protect;
 mod prune;
 mod reconcile;
-mod recorded_retention;
-mod reload;
+pub(super) mod recorded_retention;
 mod replaced;
 mod restorable;
-mod restore;
 mod retention;
-mod rollback;
-mod run;
-mod safeguards;
-mod shared;
-mod spec;
-mod stage;
-mod startup;
-mod status;
+pub(super) mod rollback;
+pub(super) mod run;
+pub(super) mod safeguards;
+pub(super) mod shared;
+pub(super) mod spec;
+pub(super) mod stage;
+pub(super) mod status;
 mod stored_backups;
+mod stored_settings;
 mod sync;
 pub mod target;
 mod target_findings;
-mod target_status;
-mod thread;
+pub(super) mod target_status;
+pub(super) mod thread;
 mod transfer;
 mod upload;
 
@@ -110,100 +99,34 @@ mod upload;
 #[path = "../../../tests/backup_simulation/mod.rs"]
 mod simulation;
 
-use std::io;
-use std::sync::Arc;
-
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 pub(crate) use answers::{
     BackupsReport, OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome,
 };
-pub(crate) use carry::authority::InheritedAuthorities;
+pub(crate) use first_start::is_first_start;
 pub use local_catalogue::LocalCatalogue;
 pub(crate) use needs::BackupNeeds;
-pub(crate) use page_repair::{offer_file, offer_targets};
 pub(crate) use pinning::{PinRefusal, remove_pin};
 pub(crate) use prune::{PruneOptions, prune};
 pub(crate) use recorded_retention::describe_retention;
-pub(crate) use reload::ReloadingBackups;
-pub(crate) use restore::is_first_start;
-pub use restore::{Installing, Restore};
 pub(crate) use shared::file::FileTargets;
 pub(crate) use shared::inherited::InheritedTargets;
 pub(crate) use shared::record::{TargetChange, TargetError};
 pub(crate) use shared::summary::{TargetSource, TargetSummary, shortfalls};
 pub(crate) use shared::trial::{TargetTrial, TrialStep};
 pub(crate) use spec::TargetSpec;
-pub(crate) use startup::StartingBackups;
 pub use status::BackupHandle;
 pub(crate) use target_findings::target_finding;
 pub use target_status::Gauges;
-pub use thread::Thread;
 
 pub use crate::common::util::stop::Stop;
 pub use crate::recovery::archive::Peers;
 pub(crate) use crate::recovery::backends::BackupDisk;
 
-use crate::common::auth::Users;
 use crate::common::findings::Probe;
-use crate::common::os::Gate;
-use crate::node::Handle;
-use crate::recovery::archive::{self, ArchiveProgress};
 use answers::BackupsQuestion;
-use carry::writer::SettingsThread;
-use config::BackupPlan;
-use run::BackupRunner;
-use target_status::TargetStatus;
-use thread::TargetThreads;
-
-/// Automatic backups that are configured but not started.
-struct Configured {
-    targets: Vec<(BackupPlan, target::BackupTarget)>,
-    /// The shared status of all targets.
-    backups: BackupHandle,
-    users: Arc<Users>,
-}
-
-impl Configured {
-    fn new(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
-        let statuses =
-            targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
-        Self {
-            backups: BackupHandle::new(statuses.collect()),
-            targets,
-            users: Arc::new(Users::without_file()),
-        }
-    }
-
-    fn archive_count(&self) -> usize {
-        self.backups.archives().len()
-    }
-
-    /// Starts the threads of the targets. Fails only if a thread cannot be spawned.
-    ///
-    /// Any call to a target may hang, so only these threads access it. The `backup` thread probes
-    /// the target first, which creates a missing directory, and the other threads wait for that
-    /// probe.
-    fn start(self, node: &Handle, peers: &Arc<dyn Peers>) -> io::Result<Thread> {
-        let (progress, mut threads) =
-            (ArchiveProgress::new(self.archive_count()), Thread(Vec::new()));
-        for ((plan, mut target), status) in
-            self.targets.into_iter().zip(self.backups.targets().iter())
-        {
-            target.attach(Arc::clone(peers));
-            let (data_dir, peers) = (&target.context.folder, Arc::clone(peers));
-            let (probing, probed) = Gate::closed();
-            let log: Arc<dyn archive::LogSource> = Arc::new(node.clone());
-            let archiving =
-                archive::start(&status.archive, data_dir, &log, peers, &progress, probed.clone())?;
-            let runner = BackupRunner::new(plan, target, Box::new(node.clone()), status.clone());
-            let settings = SettingsThread::start(status, node, Arc::clone(&self.users), probed)?;
-            threads.0.push(TargetThreads::start(runner, archiving, settings, probing)?);
-        }
-        Ok(threads)
-    }
-}
 
 /// Handles a peer's `backups` call: exchanges catalogues and reports the age of the last verified
 /// backup.

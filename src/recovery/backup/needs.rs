@@ -20,7 +20,9 @@ pub(crate) struct BackupNeeds {
 }
 
 impl BackupNeeds {
-    pub(super) fn for_plans<'p>(plans: impl IntoIterator<Item = &'p BackupPlan>) -> Self {
+    pub(in crate::recovery) fn for_plans<'p>(
+        plans: impl IntoIterator<Item = &'p BackupPlan>,
+    ) -> Self {
         plans.into_iter().fold(Self::default(), |sum, plan| Self {
             archive_bytes: sum.archive_bytes + u64::from(plan.log.is_some()) * ARCHIVE_BYTES,
             part_bytes: sum.part_bytes.max(u64::from(plan.address.is_bucket()) * PART_BYTES),
@@ -35,11 +37,11 @@ impl BackupNeeds {
     }
 
     /// Whether a node that set `budgeted` aside at startup can run these targets.
-    pub(super) fn fits(self, budgeted: Self) -> bool {
+    pub(in crate::recovery) fn fits(self, budgeted: Self) -> bool {
         self.bytes_beyond(budgeted) <= SetAside::bytes_max()
     }
 
-    pub(super) fn set_aside(self, budgeted: Self) -> SetAside {
+    pub(in crate::recovery) fn set_aside(self, budgeted: Self) -> SetAside {
         SetAside::new(self.bytes_beyond(budgeted))
     }
 }

@@ -153,7 +153,7 @@ impl BackupRunner {
         let catalogue = self.load()?;
         self.check_keys(&catalogue)?;
         self.check_name_is_free(name)?;
-        let content = self.host.pin(None)?;
+        let content = self.snapshot(None)?;
         self.check_target_space(&catalogue, None, content.bytes())?;
         let mut staged =
             stage::stage(content, &self.plan, &self.target.context.folder, &self.stop)?;

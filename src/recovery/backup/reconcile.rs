@@ -9,6 +9,8 @@
 //! successor. If this cluster is in fact still running, it cancels the claim by recording a *sign
 //! of life* (`alive_at`) on its newest backup.
 
+use std::time::Duration;
+
 use super::error::BackupError;
 use super::run::{BackupRunner, may_replace, stamp};
 use super::target::Found;
@@ -22,6 +24,9 @@ use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, CatalogueErro
 /// An append-only target gets a new backup of an unchanged database after 23 hours. Otherwise a
 /// rule at the target that removes old files could remove the last backup.
 const RENEW_MS: i64 = 23 * 3_600_000;
+
+/// How long to wait for a new leader to apply the entries of its predecessor.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl BackupRunner {
     /// Reads the current catalogue.
@@ -108,7 +113,8 @@ impl BackupRunner {
     /// Uploads by other clusters are left alone, because they may still be running.
     pub(super) fn load(&mut self) -> Result<Catalogue, BackupError> {
         self.term = self.host.confirm_lead()?;
-        self.host.catch_up();
+        // Ignore a timeout: a damaged database applies no entries, and needs a backup all the more.
+        self.host.wait_applied(APPLY_WAIT_MAX).ok();
         self.target.backend.check()?;
         let mut catalogue = self.read()?;
         self.settle_retention(&catalogue);

@@ -29,7 +29,7 @@ use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
 use crate::recovery::restore::{StoredSettings, TargetLocation};
 
 /// What a target records about the retention of a cluster.
-pub(super) enum RecordedRetention {
+pub(in crate::recovery) enum RecordedRetention {
     Found(Safeguards),
     /// The target has no backups.
     NewTarget,
@@ -38,11 +38,11 @@ pub(super) enum RecordedRetention {
 }
 
 /// Reads the records at a target for the cluster in the state `position`.
-pub(super) struct RetentionRecords<'a> {
-    pub(super) catalogue: &'a Catalogue,
-    pub(super) position: &'a DataVersion,
-    pub(super) location: TargetLocation,
-    pub(super) stop: &'a Stop,
+pub(in crate::recovery) struct RetentionRecords<'a> {
+    pub(in crate::recovery) catalogue: &'a Catalogue,
+    pub(in crate::recovery) position: &'a DataVersion,
+    pub(in crate::recovery) location: TargetLocation,
+    pub(in crate::recovery) stop: &'a Stop,
 }
 
 /// Describes a record of the catalogue for the user.
@@ -85,7 +85,7 @@ impl RetentionRecords<'_> {
         }
     }
 
-    pub(super) fn find(&self) -> RecordedRetention {
+    pub(in crate::recovery) fn find(&self) -> RecordedRetention {
         let (own, others) = (self.of_cluster(&self.position.cluster), self.predecessors());
         let has_own_backup = self.catalogue.newest().is_some();
         match own {

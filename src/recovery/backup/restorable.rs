@@ -11,8 +11,6 @@
 use std::sync::Arc;
 
 use super::error::BackupError;
-use super::host::BackupHost;
-use super::host::live_state;
 use super::run::BackupRunner;
 use super::status::BackupHandle;
 use super::target_status::TargetStatus;
@@ -20,17 +18,17 @@ use crate::common::findings::FindingKind;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
-use crate::node::Handle;
 use crate::recovery::core::backup_jobs::RestoreCheck;
 use crate::recovery::restore::catalogue::Catalogue;
 use crate::recovery::restore::{self, ArchiveError, LiveState, Point, TimelineDivergence};
+use crate::recovery::source::{ClusterMember, Source};
 
 impl TargetStatus {
     /// Reads the target, and returns the diverged timelines that would keep a default restore from
     /// returning this cluster's data. Any thread may call this.
     pub(super) fn find_diverged(
         &self,
-        host: &dyn BackupHost,
+        host: &dyn Source,
         stop: &Stop,
     ) -> Result<Option<TimelineDivergence>, ArchiveError> {
         // Such a command may be unable to fetch files, and its catalogue holds no other cluster.
@@ -41,17 +39,13 @@ impl TargetStatus {
         restore::find_divergence(self.location(), &|| self.live_state(host), stop)
     }
 
-    fn live_state(&self, host: &dyn BackupHost) -> LiveState {
-        LiveState { timeline: self.archive(|log| log.timeline()), ..live_state(host) }
+    fn live_state(&self, host: &dyn Source) -> LiveState {
+        LiveState { timeline: self.archive(|log| log.timeline()), ..host.live_state() }
     }
 
     /// Sets the finding about a diverged timeline, or clears it with `None`. Logs it when it first
     /// appears. If the cluster has lost writes that its own archive has, `host` stops serving.
-    pub(super) fn record_diverged(
-        &self,
-        host: &dyn BackupHost,
-        diverged: Option<&TimelineDivergence>,
-    ) {
+    pub(super) fn record_diverged(&self, host: &dyn Source, diverged: Option<&TimelineDivergence>) {
         let problem =
             diverged.map(|diverged| describe(diverged, self.plan.keys.recipients.is_some()));
         if let Some((text, fix)) = &problem
@@ -64,7 +58,8 @@ impl TargetStatus {
         let earlier = self.with(|state| state.rollback.is_some()).then_some(u64::MAX);
         let stop = own_archive.zip(problem.as_ref()).and_then(|(diverged, (text, fix))| {
             let reason = Arc::new(format!("{}: {text}; {fix}", self.destination));
-            host.stop_for_lost_write(diverged.lost_term.or(earlier)?, &reason)
+            host.member()?
+                .stop_for_lost_write(diverged.lost_term.or(earlier)?, &reason)
                 .then_some((&diverged.name, reason))
         });
         match stop {
@@ -80,7 +75,7 @@ impl BackupHandle {
     /// a rollback, the undo log shows no write for a period in which the archive has some.
     pub(crate) fn check_no_fork(
         &self,
-        node: &Handle,
+        node: &dyn Source,
         state: Point,
         time: i64,
     ) -> Result<(), ArchiveError> {
@@ -213,7 +208,9 @@ impl BackupRunner {
 
     /// Returns the claims for the next backup: those of the previous backup plus any new ones.
     pub(super) fn claims(&self, catalogue: &Catalogue) -> Lineage {
-        let (replaced, time) = (self.host.replaced(), self.host.taken_over_at());
+        let takeover = self.host.member().and_then(ClusterMember::takeover);
+        let (replaced, time) =
+            (self.host.replaced(), takeover.map_or(0, |fork| fork.unix_ms.unsigned_abs()));
         let before = catalogue
             .newest()
             .or_else(|| catalogue.taken_by_others().rfind(|other| other.is_before(&replaced)));

@@ -17,11 +17,11 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
-use super::host::BackupHost;
 use super::shared::directory::check_no_foreign_file;
 use super::stage::{self, BackupSource, StagedBackup};
 use super::target::{BackupTarget, Found};
@@ -30,19 +30,20 @@ use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
 use crate::engine::files::verdict::CopyVerdict;
-use crate::recovery::archive::NotLeading;
 use crate::recovery::backends::BackendError;
 use crate::recovery::backends::facts::TargetFacts;
 use crate::recovery::core::backup_jobs::BackupOutcome;
 use crate::recovery::core::timetable::civil;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
 use crate::recovery::restore::{PinName, TimelineDivergence};
+use crate::recovery::source::NotLeading;
+use crate::recovery::source::{ClusterMember, Source};
 
 /// Takes backups, and caches the state of the target while this node leads.
-pub(super) struct BackupRunner {
+pub(in crate::recovery) struct BackupRunner {
     pub(super) plan: BackupPlan,
     pub(super) target: BackupTarget,
-    pub(super) host: Box<dyn BackupHost>,
+    pub(super) host: Arc<dyn Source>,
     pub(super) stop: Stop,
     pub(super) status: TargetStatus,
     /// The catalogue as last read or saved, for targets that cannot return it.
@@ -91,10 +92,10 @@ enum ForeignBackups {
 }
 
 impl BackupRunner {
-    pub(super) fn new(
+    pub(in crate::recovery) fn new(
         plan: BackupPlan,
         target: BackupTarget,
-        host: Box<dyn BackupHost>,
+        host: Arc<dyn Source>,
         status: TargetStatus,
     ) -> Self {
         let stop = target.context.stop.clone();
@@ -125,6 +126,11 @@ impl BackupRunner {
         }
     }
 
+    /// See [`Source::snapshot`].
+    pub(super) fn snapshot(&self, archive: Option<usize>) -> Result<BackupSource, BackupError> {
+        Arc::clone(&self.host).snapshot(archive).map_err(BackupError::Node)
+    }
+
     /// Takes a backup, unless nothing has changed.
     pub(super) fn run(&mut self) -> Result<BackupOutcome, BackupError> {
         self.as_listed_work(Self::run_unlisted)
@@ -136,7 +142,9 @@ impl BackupRunner {
         &mut self,
         backup: impl FnOnce(&mut Self) -> Result<BackupOutcome, BackupError>,
     ) -> Result<BackupOutcome, BackupError> {
-        let Some(work) = self.host.begin_work() else { return backup(self) };
+        let Some(work) = self.host.member().and_then(ClusterMember::begin_work) else {
+            return backup(self);
+        };
         let kill = self.stop.child();
         let stop = std::mem::replace(&mut self.stop, kill.clone());
         work.facts().detail = self.target.describe();
@@ -166,15 +174,18 @@ impl BackupRunner {
         check_no_foreign_file(&self.plan, &self.target)?;
         // A backup of an empty database must not hide the last backup of a lost one.
         match self.foreign_backups(catalogue)? {
-            ForeignBackups::Present if self.host.is_empty()? => {
+            ForeignBackups::Present if self.host.is_empty().map_err(BackupError::Node)? => {
                 return Err(BackupError::EmptyDatabase { target: self.target.describe() });
             }
-            ForeignBackups::Unknown if self.host.is_empty()? => return Ok(BackupOutcome::Empty),
+            ForeignBackups::Unknown if self.host.is_empty().map_err(BackupError::Node)? => {
+                return Ok(BackupOutcome::Empty);
+            }
             ForeignBackups::Present | ForeignBackups::Unknown | ForeignBackups::Absent => {}
         }
         stats::add(Stat::ProviderChecks, 1);
         let tag = self.host.content_tag();
-        let is_needed = self.host.is_damaged()
+        // The log of a file holds the pages that were read, so no new backup must replace them.
+        let is_needed = self.host.member().is_some() && !self.host.is_current()
             || self.claimed.is_some()
             || self.status.archive(|log| log.wants_backup())
             || self.is_scheduled && self.is_chain_due(os::unix_milliseconds());
@@ -188,7 +199,7 @@ impl BackupRunner {
             }
             return Ok(self.skip(catalogue, &tag));
         }
-        let content = self.host.pin(self.plan.log.as_ref().map(|log| log.number))?;
+        let content = self.snapshot(self.plan.log.as_ref().map(|log| log.number))?;
         let began = Instant::now();
         // Remove expired backups first, so that they do not make the disk space check fail.
         self.apply_retention(catalogue);
@@ -316,12 +327,12 @@ impl BackupRunner {
 }
 
 /// Fails unless this node still leads in `term`. Another leader may have taken a newer backup.
-pub(super) fn check_leads(host: &dyn BackupHost, term: u64) -> Result<(), NotLeading> {
+pub(super) fn check_leads(host: &dyn Source, term: u64) -> Result<(), NotLeading> {
     if host.confirm_lead()? == term { Ok(()) } else { Err(NotLeading::Interrupted) }
 }
 
 /// [`check_leads`] with the error type that a backend expects for the precondition of a write.
-pub(super) fn may_replace(host: &dyn BackupHost, term: u64) -> Result<(), BackendError> {
+pub(super) fn may_replace(host: &dyn Source, term: u64) -> Result<(), BackendError> {
     check_leads(host, term).map_err(|error| BackendError::Changed(error.to_string()))
 }
 

@@ -84,7 +84,7 @@ impl Safeguards {
     }
 
     /// Describes the retention in the notation of a URL, such as `keep=30d&monthly=12`.
-    pub(super) fn describe_keep(&self) -> String {
+    pub(in crate::recovery) fn describe_keep(&self) -> String {
         let Some(RetentionPolicy { within, count, daily, weekly, monthly }) = self.keep else {
             return "\"keep everything\"".to_owned();
         };
@@ -108,7 +108,7 @@ impl Safeguards {
     }
 
     /// Whether this retention may remove backups that `old` keeps.
-    pub(super) fn shortens(&self, old: &Self) -> bool {
+    pub(in crate::recovery) fn shortens(&self, old: &Self) -> bool {
         !self.is_default && self.keep_with(old) != self.keep
     }
 
@@ -161,7 +161,7 @@ fn explain_minutes(number: u32) -> String {
 
 /// The retention that a leader applies at a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RetentionInForce {
+pub(in crate::recovery) enum RetentionInForce {
     /// The rules, and whether the target is append-only.
     Known(Safeguards),
     /// The configuration states none, and the target's record is missing or unreadable.
@@ -173,7 +173,7 @@ impl RetentionInForce {
         Safeguards::deserialize(record).map_or(Self::Unknown, Self::Known)
     }
 
-    pub(super) fn known(self) -> Option<Safeguards> {
+    pub(in crate::recovery) fn known(self) -> Option<Safeguards> {
         if let Self::Known(safeguards) = self { Some(safeguards) } else { None }
     }
 

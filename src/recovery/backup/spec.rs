@@ -5,7 +5,7 @@
 //! that object. The cluster stores the object, because a URL cannot hold credentials.
 //!
 //! Parsing checks only what every use needs. A node that writes backups validates the remaining
-//! fields in `backup::config`, and `-auto-restore` does so in `backup::restore::config`. A reader
+//! fields in `backup::config`, and `-auto-restore` does so in `cluster::auto_restore`. A reader
 //! is therefore not stopped by a field that refers to a variable which is set only on the writer's
 //! host.
 
@@ -34,7 +34,7 @@ pub(crate) struct TargetSpec {
     pub(crate) location: TargetLocation,
     /// Whether the fields specify how backups are made. An `-auto-restore` file may specify only
     /// where they are.
-    pub(super) is_backup_config: bool,
+    pub(in crate::recovery) is_backup_config: bool,
     /// Whether `keep` gives way to the retention that the target records, as the default of a URL
     /// does. It is the field `default_keep`.
     pub(crate) has_default_keep: bool,
@@ -96,7 +96,7 @@ impl TargetSpec {
 
     /// Parses a URL or the text of a file, and calls `validate` for each target. Errors include the
     /// target's position in the list.
-    pub(super) fn parse_each<T>(
+    pub(in crate::recovery) fn parse_each<T>(
         text: &str,
         lookup: EnvLookup<'_>,
         mut validate: impl FnMut(Self) -> Result<T, ConfigError>,
@@ -142,7 +142,7 @@ impl TargetSpec {
     }
 
     /// The public keys and key files that the field `encrypt` lists.
-    pub(super) fn key_names(&self) -> Vec<String> {
+    pub(in crate::recovery) fn key_names(&self) -> Vec<String> {
         let encrypt = self.fields.peek("encrypt").unwrap_or_default();
         let listed = encrypt["recipients"].as_array().into_iter().flatten();
         let all = listed.chain([&encrypt["recipients"], &encrypt["identity_file"]]);
@@ -174,7 +174,7 @@ impl TargetSpec {
 
     /// Replaces a default retention by the `earlier` one, unless that keeps everything. Returns
     /// whether it did.
-    pub(super) fn inherit_keep(&mut self, earlier: &Safeguards) -> bool {
+    pub(in crate::recovery) fn inherit_keep(&mut self, earlier: &Safeguards) -> bool {
         let own = self.safeguards().ok().filter(|own| own.is_default);
         let keep = own.and_then(|own| own.following(earlier));
         keep.inspect(|keep| self.fields.set("keep", json!(keep))).is_some()

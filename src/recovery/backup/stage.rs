@@ -18,11 +18,11 @@ use crate::common::util::stop::Stop;
 use crate::engine::check::{inventory, load};
 use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::pipe::Pipe;
+use crate::engine::export::snapshot::Content;
 use crate::engine::export::snapshot::Snapshot;
 use crate::engine::export::start::Start;
 use crate::engine::export::{compress, copy, vacuum};
 use crate::engine::files::mark::AppliedState;
-use crate::node::Content;
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::backends::hashing::digest;
 use crate::recovery::restore::catalogue::BackupRecord;
@@ -36,7 +36,7 @@ const ZSTD_LEVEL: i32 = 3;
 static COPYING: Mutex<()> = Mutex::new(());
 
 /// The state of which a backup is taken.
-pub(super) enum BackupSource {
+pub(crate) enum BackupSource {
     /// A snapshot of a node's database.
     Snapshot(Content),
     /// A protected file with its present tag and size. It is copied only if `copy` is called.
@@ -44,7 +44,7 @@ pub(super) enum BackupSource {
 }
 
 /// A copy of a protected file that has passed the integrity check.
-pub(super) struct CheckedCopy {
+pub(crate) struct CheckedCopy {
     pub(super) file: CheckedFile,
     pub(super) tag: String,
     pub(super) applied_state: AppliedState,

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::answers::OnDemandAnswer;
-use super::host::live_state;
 use super::shared::summary::TargetSummary;
 use super::spec::TargetSpec;
 use super::target_status::{Gauges, TargetStatus};
@@ -31,6 +30,7 @@ use crate::recovery::core::backup_jobs::BackupRequest;
 use crate::recovery::restore::{
     Archive, ArchiveError, BackupInventory, ClusterTargets, LiveState, inventory,
 };
+use crate::recovery::source::Source;
 
 /// How long a probe waits for its lookups, given that probes often time out after a second. A result
 /// that arrives later serves the next probe.
@@ -52,7 +52,7 @@ struct SharedBackupState {
 }
 
 /// Lets [`BackupHandle`] call the owner of the threads, which itself holds the `BackupHandle`.
-pub(super) trait Reload: Send + Sync {
+pub(in crate::recovery) trait Reload: Send + Sync {
     /// Applies any changes of the file and of the cluster's targets.
     fn reload(&self) -> Result<(), ReloadError>;
     /// Fails on a follower whose file encrypts to other keys than the leader's.
@@ -87,7 +87,7 @@ pub(crate) enum ReloadError {
 }
 
 impl ReloadError {
-    pub(super) fn invalid(error: impl std::fmt::Display) -> Self {
+    pub(in crate::recovery) fn invalid(error: impl std::fmt::Display) -> Self {
         Self::Invalid(error.to_string())
     }
 }
@@ -117,7 +117,7 @@ impl Readability {
 }
 
 impl BackupHandle {
-    pub(super) fn new(targets: Arc<[TargetStatus]>) -> Self {
+    pub(in crate::recovery) fn new(targets: Arc<[TargetStatus]>) -> Self {
         let summaries =
             targets.iter().map(|target| TargetSummary::from_plan(&target.plan)).collect();
         let state = SharedBackupState {
@@ -160,7 +160,7 @@ impl BackupHandle {
         os::lock(&self.0).version
     }
 
-    pub(super) fn set_summaries(&self, summaries: Vec<TargetSummary>) {
+    pub(in crate::recovery) fn set_summaries(&self, summaries: Vec<TargetSummary>) {
         os::lock(&self.0).summaries = summaries;
         os::lock(&self.0).version += 1;
         if let Some(finding) = self.not_run(None) {
@@ -190,16 +190,16 @@ impl BackupHandle {
     }
 
     /// The current targets. A reload replaces them.
-    pub(super) fn targets(&self) -> Arc<[TargetStatus]> {
+    pub(in crate::recovery) fn targets(&self) -> Arc<[TargetStatus]> {
         Arc::clone(&os::lock(&self.0).targets)
     }
 
-    pub(super) fn replace(&self, new: &Self) {
+    pub(in crate::recovery) fn replace(&self, new: &Self) {
         os::lock(&self.0).targets = new.targets();
     }
 
     /// Registers the reloader that later calls of `reload` use.
-    pub(super) fn reload_with(&self, reloader: Weak<dyn Reload>) {
+    pub(in crate::recovery) fn reload_with(&self, reloader: Weak<dyn Reload>) {
         os::lock(&self.0).reloader = Some(reloader);
     }
 
@@ -224,7 +224,7 @@ impl BackupHandle {
     }
 
     /// Records the outcome of a reload in the status, and logs each new error once.
-    pub(super) fn record_reload(&self, done: &Result<(), ReloadError>) {
+    pub(in crate::recovery) fn record_reload(&self, done: &Result<(), ReloadError>) {
         let reload_error = done.as_ref().err().map(ReloadError::to_string);
         let before = std::mem::replace(&mut os::lock(&self.0).reload_error, reload_error.clone());
         if let Some(message) = reload_error.filter(|message| before.as_ref() != Some(message)) {
@@ -255,7 +255,7 @@ impl BackupHandle {
     }
 
     /// For each target, a prefix of each public key that it encrypts to.
-    pub(super) fn recipients(&self) -> Vec<Vec<String>> {
+    pub(in crate::recovery) fn recipients(&self) -> Vec<Vec<String>> {
         self.targets().iter().map(|target| target.plan.keys.short_names()).collect()
     }
 
@@ -269,7 +269,7 @@ impl BackupHandle {
         matching.map(|target| Self::new([target].into()))
     }
 
-    pub(super) fn archives(&self) -> Vec<TargetStatus> {
+    pub(in crate::recovery) fn archives(&self) -> Vec<TargetStatus> {
         self.targets().iter().filter(|target| target.plan.log.is_some()).cloned().collect()
     }
 
@@ -433,7 +433,7 @@ impl BackupHandle {
     /// The targets for reading, with `identities` instead of the node's keys if there are any.
     pub(crate) fn readable_targets(
         &self,
-        node: &crate::node::Handle,
+        node: &dyn Source,
         identities: Option<&Identities>,
         stop: &Stop,
     ) -> ClusterTargets {
@@ -444,8 +444,8 @@ impl BackupHandle {
             }
             (location.folding(), known)
         };
-        let mut own_clusters = node.monitor().replaced_timelines();
-        own_clusters.push(node.cluster_name());
+        let mut own_clusters = node.replaced();
+        own_clusters.push(node.name());
         let targets = self.targets().iter().map(readable).collect();
         ClusterTargets { targets, own_clusters, stop: stop.clone() }
     }
@@ -453,14 +453,14 @@ impl BackupHandle {
     /// Reads the targets, and lists what they can restore. The status learns of any damage.
     pub(crate) fn inventory(
         &self,
-        node: &crate::node::Handle,
+        node: &dyn Source,
         version: impl FnOnce() -> Option<DataVersion>,
     ) -> BackupInventory {
         let targets = self.targets();
         let locations = targets.iter().map(TargetStatus::location);
         let listed = inventory(
             locations.map(|(location, known)| (location.folding(), known)),
-            || version().map(|version| LiveState { version, ..live_state(node) }),
+            || version().map(|version| LiveState { version, ..node.live_state() }),
             &Stop::default(),
         );
         for found in &listed.targets {

@@ -23,13 +23,13 @@ use super::target_status::TargetStatus;
 use crate::common::findings::{FindingKind, Probe};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
-use crate::node::Handle;
 use crate::recovery::archive::LogCheck;
 use crate::recovery::backends::{BackendError, BackendPurpose, hashing};
 use crate::recovery::core::backup_jobs::{BackupOutcome, BackupRequest};
 use crate::recovery::core::uploads::UploadRequest;
 use crate::recovery::driver::POLL_EVERY;
 use crate::recovery::restore::catalogue::BackupRecord;
+use crate::recovery::source::Source;
 
 /// The number of attempts to read a backup back. A newer backup can replace the one that is being
 /// read, but rarely twice in a row.
@@ -72,11 +72,12 @@ impl BackupHandle {
     /// if `keep_waiting` returned false, or a reload replaced the targets.
     pub(crate) fn sync(
         &self,
-        node: &Handle,
+        node: &dyn Source,
         request: &SyncRequest,
         keep_waiting: &dyn Fn() -> bool,
     ) -> Option<Vec<TargetOutcome>> {
-        let (goal, read_back) = (node.progress().1, &request.read_back);
+        let (goal, read_back) = (node.applied(), &request.read_back);
+        let data_dir = node.member()?.data_dir()?;
         let (targets, mut selected) = (self.targets(), self.summaries());
         let keep_waiting = &|| keep_waiting() && Arc::ptr_eq(&targets, &self.targets());
         if request.accept {
@@ -93,7 +94,7 @@ impl BackupHandle {
             .iter()
             .filter(|target| selected.iter().any(|summary| summary.label == target.plan.label))
         {
-            let accepted = match target.accept(request, node.folder()) {
+            let accepted = match target.accept(request, data_dir) {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     outcomes.push(target.report("failed", None, Some(error.to_string())));
@@ -163,7 +164,7 @@ impl BackupHandle {
 /// `restorable`).
 fn check_restorable(
     target: &TargetStatus,
-    node: &Handle,
+    node: &dyn Source,
     keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(), OnDemandError> {
     let find = || {

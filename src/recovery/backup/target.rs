@@ -44,7 +44,7 @@ pub enum Found {
 pub struct BackupTarget {
     /// Stores the files.
     pub backend: Box<dyn StorageBackend>,
-    pub(super) context: Context,
+    pub(in crate::recovery) context: Context,
     /// The state of the network connection, used only by `backend`.
     pub(super) link: Link,
     home: CatalogueHome,

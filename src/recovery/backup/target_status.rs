@@ -54,10 +54,10 @@ const WARNINGS: &[FindingKind] = &[
 
 /// A handle to one target's status. Clones are cheap and share their state.
 #[derive(Clone)]
-pub(super) struct TargetStatus {
-    pub(super) plan: Arc<BackupPlan>,
+pub(in crate::recovery) struct TargetStatus {
+    pub(in crate::recovery) plan: Arc<BackupPlan>,
     pub(super) destination: Arc<str>,
-    pub(super) archive: SharedArchiveStatus,
+    pub(in crate::recovery) archive: SharedArchiveStatus,
     pub(super) requests: Mailbox<BackupCore>,
     pub(super) transfer: Arc<TransferMeter>,
     state: Arc<Mutex<TargetState>>,
@@ -72,15 +72,15 @@ impl std::fmt::Debug for TargetStatus {
 
 /// The mutable part of a target's status.
 #[derive(Default)]
-pub(super) struct TargetState {
+pub(in crate::recovery) struct TargetState {
     /// The findings that a thread has set explicitly. Others are derived from the fields below.
     pub(super) findings: Vec<Finding>,
     /// Keeps the node from serving while the archive has writes that the node has lost.
     pub(super) rollback: Option<Arc<String>>,
     pub(super) heartbeat_error: Option<String>,
     /// Sends requests to the `backup-settings` thread, if the target stores the cluster's settings.
-    pub(super) request_settings: Option<Sender<(bool, Sender<()>)>>,
-    pub(super) settings_error: Option<String>,
+    pub(in crate::recovery) request_settings: Option<Sender<(bool, Sender<()>)>>,
+    pub(in crate::recovery) settings_error: Option<String>,
     /// Number of backups that are not encrypted.
     pub(super) unencrypted: usize,
     /// `None` until this node has read the catalogue as the leader.
@@ -202,7 +202,7 @@ pub struct Gauges {
 }
 
 impl TargetStatus {
-    pub(super) fn new(destination: String, plan: &BackupPlan) -> Self {
+    pub(in crate::recovery) fn new(destination: String, plan: &BackupPlan) -> Self {
         let (archive, plan) = (SharedArchiveStatus::new(plan.log.clone()), Arc::new(plan.clone()));
         archive.with(|log| log.label.clone_from(&plan.label));
         let destination = destination.into();
@@ -220,13 +220,16 @@ impl TargetStatus {
         self.plan.label.clone()
     }
 
-    pub(super) fn with<T>(&self, access: impl FnOnce(&mut TargetState) -> T) -> T {
+    pub(in crate::recovery) fn with<T>(&self, access: impl FnOnce(&mut TargetState) -> T) -> T {
         access(&mut os::lock(&self.state))
     }
 
     /// Reads or changes the status of the archive (the Raft log stored at the target). Returns the
     /// default value if there is no archive.
-    pub(super) fn archive<T: Default>(&self, access: impl FnOnce(&mut ArchiveStatus) -> T) -> T {
+    pub(in crate::recovery) fn archive<T: Default>(
+        &self,
+        access: impl FnOnce(&mut ArchiveStatus) -> T,
+    ) -> T {
         self.archive.with(access)
     }
 
@@ -246,7 +249,7 @@ impl TargetStatus {
         self.with(|state| state.failures > 0)
     }
 
-    pub(super) fn retention(&self) -> Option<RetentionInForce> {
+    pub(in crate::recovery) fn retention(&self) -> Option<RetentionInForce> {
         self.with(|state| state.retention)
     }
 
@@ -262,7 +265,7 @@ impl TargetStatus {
         Some(name)
     }
 
-    pub(super) fn newest(&self) -> Option<BackupRecord> {
+    pub(in crate::recovery) fn newest(&self) -> Option<BackupRecord> {
         self.with(|state| state.newest.clone())
     }
 

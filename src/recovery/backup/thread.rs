@@ -6,7 +6,6 @@
 use std::io;
 use std::time::Duration;
 
-use super::carry::writer::SettingsThread;
 use super::jobs::BackupPerformer;
 use super::run::BackupRunner;
 use crate::common::os::{GateKey, Sleeper, Worker};
@@ -14,25 +13,24 @@ use crate::common::util::stop::Stop;
 use crate::recovery::archive::ArchiverHandle;
 
 /// The running threads; dropping this ends them.
-pub struct Thread(pub(super) Vec<TargetThreads>);
+pub(crate) struct Thread(pub(in crate::recovery) Vec<TargetThreads>);
 
 /// The threads of one target.
-pub(super) struct TargetThreads {
+pub(in crate::recovery) struct TargetThreads {
     stop: Stop,
     worker: Worker,
-    settings: Option<SettingsThread>,
     /// Stops after the `backup` thread, so that the archive sees the last backup.
     archiving: Option<ArchiverHandle>,
 }
 
 impl Thread {
     /// Cancels the running backups without waiting for them.
-    pub fn begin_stop(&mut self) {
+    fn begin_stop(&mut self) {
         self.0.iter_mut().for_each(TargetThreads::begin_stop);
     }
 
     /// Ends the threads without archiving the pending log entries.
-    pub(super) fn cancel(self) {
+    pub(in crate::recovery) fn cancel(self) {
         self.0
             .iter()
             .filter_map(|threads| threads.archiving.as_ref())
@@ -41,7 +39,8 @@ impl Thread {
 
     /// Prepares for shutdown. Waits until each archive can restore all writes so far, or until
     /// `is_cancelled` returns true. Running backups to targets without an archive are cancelled.
-    pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) {
+    /// Returns false if the wait was cancelled.
+    pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) -> bool {
         self.0
             .iter_mut()
             .filter(|threads| threads.archiving.is_none())
@@ -59,12 +58,7 @@ impl Thread {
                 was_cancelled
             });
         }
-        if !was_cancelled {
-            self.0
-                .iter()
-                .filter_map(|threads| threads.settings.as_ref())
-                .for_each(SettingsThread::drain);
-        }
+        !was_cancelled
     }
 }
 
@@ -75,10 +69,9 @@ impl Drop for Thread {
 }
 
 impl TargetThreads {
-    pub(super) fn start(
+    pub(in crate::recovery) fn start(
         runner: BackupRunner,
         archiving: Option<ArchiverHandle>,
-        settings: Option<SettingsThread>,
         probing: GateKey,
     ) -> io::Result<Self> {
         let stop = runner.stop.clone();
@@ -91,12 +84,7 @@ impl TargetThreads {
             drop(probing);
             BackupPerformer::driver(runner, heartbeat).run(sleeper);
         };
-        Ok(Self {
-            stop,
-            worker: Worker::spawn("backup", Duration::MAX, work)?,
-            settings,
-            archiving,
-        })
+        Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
     }
 
     fn begin_stop(&mut self) {

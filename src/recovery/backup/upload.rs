@@ -118,7 +118,8 @@ impl BackupRunner {
     /// Waiting is safe because a staged file holds no snapshot, and a pinned snapshot is released
     /// at its usual limits.
     pub(super) fn waiter(&self) -> Waiter {
-        let (status, leads) = (self.status.clone(), self.host.watch_lead(self.term));
+        let (status, host, term) = (self.status.clone(), Arc::clone(&self.host), self.term);
+        let leads = move || host.is_leader() && host.term() == term;
         let before = status.with(|state| (state.failures, state.last_error.clone()));
         let is_wanted = running::not_killed_check();
         Arc::new(move |link| {

@@ -188,13 +188,13 @@ impl Core for BackupCore {
         let mut actions = Vec::new();
         match event {
             Event::Timer if self.running.is_none() => {
-                self.duties.extend(ROUND_START.iter().cloned())
+                self.duties.extend(ROUND_START.iter().cloned());
             }
             Event::Timer => {}
             Event::Request(id, request) => actions.extend(self.accept(id, request, now.monotonic)),
             // A claim gives up another timeline's writes, so it must not outlive its command.
             Event::Withdrawn(id) => {
-                self.waiting.retain(|waiting| *waiting != (id, BackupRequest::Claim))
+                self.waiting.retain(|waiting| *waiting != (id, BackupRequest::Claim));
             }
             Event::Finished(end) => self.finish(end, now),
         }
@@ -534,7 +534,7 @@ impl BackupCore {
             }
             (Duty::FindNewest, BackupJobEnd::Succeeded(false)) => self.probes.record_failure(),
             (Duty::FindNewest, _) if self.rules.kind != BackendKind::Folder => {
-                self.probes.record_paid_success()
+                self.probes.record_paid_success();
             }
             (Duty::SendSignOfLife, BackupJobEnd::Succeeded(is_stored)) => {
                 self.sign_of_life.record_attempt(is_stored, now.monotonic);
@@ -543,7 +543,7 @@ impl BackupCore {
                 self.insert(&[if is_damaged { Duty::CheckFiles } else { Duty::CheckPins }]);
             }
             (_, BackupJobEnd::FilesChecked { has_failed }) => {
-                self.finish_check(&job, has_failed, now.monotonic)
+                self.finish_check(&job, has_failed, now.monotonic);
             }
             (Duty::CheckRestore | Duty::CheckRestoreForProbe, _) => {
                 if let Role::Leader(leader) = &mut self.role {

@@ -25,7 +25,7 @@ use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::write::mirror::MirrorPosition;
-use crate::node::MirrorSteps;
+use crate::engine::write::mirror_steps::MirrorSteps;
 use crate::recovery::backends::{CATALOGUE, optional};
 
 pub(crate) struct FollowedTarget {

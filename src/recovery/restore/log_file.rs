@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::util::clock_record::{ClockRecord, DatedEntry};
 use crate::common::util::compact_bytes::CompactBytes;
-use crate::node::body_of;
+use crate::engine::entries::body_of;
 use crate::replication::command::{Command, HEAD_LENGTH, clock_step};
 use crate::replication::raft::{EntryId, EntryKind};
 use crate::replication::storage::Entry;

@@ -229,7 +229,10 @@ impl ArchiveStore {
 
     /// Like [`Self::index`], but rebuilds a lost index. The caller must know that the timeline
     /// exists.
-    pub(super) fn index_or_rebuilt(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
+    pub(in crate::recovery) fn index_or_rebuilt(
+        &self,
+        timeline: &str,
+    ) -> ArchiveLookup<ArchiveIndex> {
         match self.index(timeline)? {
             Err(error) if error.is_loss() => {
                 Ok(self.data_files()?.index(self, timeline)?.ok_or(error))

@@ -65,7 +65,6 @@
 //! | `replaying` | applying entries to a downloaded backup |
 //! | `protected_file` | the header, owner and mode of a protected file's state |
 //! | `purpose` | which check a restored state must pass |
-//! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 //! | `history`, `verify` | the commands of these names |
 //! | `history_answers` | the responses of the routes that list writes |
 //! | `inventory` | the list that `quorlite backups` prints |
@@ -112,7 +111,7 @@ mod planner;
 mod presence;
 mod protected_file;
 mod purpose;
-mod reader;
+pub(super) mod reader;
 mod rebuild;
 mod replaying;
 mod selection;
@@ -124,7 +123,6 @@ pub(crate) mod store;
 mod stored_files;
 mod strangers;
 mod succession;
-mod tail;
 mod takeover;
 mod timelines;
 mod verify;
@@ -172,6 +170,5 @@ pub(crate) use source_settings::SourceSettings;
 pub(crate) use store::{ArchiveError, ArchiveStore};
 pub(crate) use strangers::{OtherWriter, forked_timeline_at, other_writer};
 pub(crate) use succession::{Succession, TargetTimelines};
-pub(crate) use tail::ConfiguredArchives;
 pub(crate) use verify::{VerifiedBackup, ends_with_backup, verify, verify_together};
 pub(crate) use zones::local as local_zone;

@@ -35,8 +35,8 @@ const READ_PER_AHEAD: usize = 4;
 /// One timeline of an archive, as it was when it was opened.
 #[derive(Clone)]
 pub struct Archive {
-    pub(super) store: ArchiveStore,
-    pub(super) index: ArchiveIndex,
+    pub(in crate::recovery) store: ArchiveStore,
+    pub(in crate::recovery) index: ArchiveIndex,
     pub(super) stop: Stop,
     /// Bytes that a rebuild leaves free. `None` lets it use the whole disk.
     pub(super) reserve: Option<u64>,
@@ -421,7 +421,7 @@ impl Archive {
 }
 
 /// Adds the backups that are missing from an index because they were taken after it was saved.
-pub(super) fn add_later_backups<'c>(
+pub(in crate::recovery) fn add_later_backups<'c>(
     index: &mut ArchiveIndex,
     backups: impl Iterator<Item = &'c catalogue::BackupRecord>,
     store: &ArchiveStore,

@@ -26,7 +26,8 @@ use crate::common::encrypt::DecryptionError;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::engine::check::load::{self, IntegrityReport, LoadError};
-use crate::node::{Unapplied, body_of};
+use crate::engine::entries::body_of;
+use crate::engine::replay::Unapplied;
 use crate::recovery::backends::hashing::MeteredReader;
 use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::{Entry, durable};
@@ -279,7 +280,11 @@ impl Archive {
 
     /// Downloads and checks the detached body of an entry (its content, stored as a separate file),
     /// and returns its path. For an entry without one, the inner result is `ArchiveDamage::Load`.
-    pub(super) fn fetch_body(&self, entry: &Entry, temp_dir: &Path) -> ArchiveLookup<PathBuf> {
+    pub(in crate::recovery) fn fetch_body(
+        &self,
+        entry: &Entry,
+        temp_dir: &Path,
+    ) -> ArchiveLookup<PathBuf> {
         let Some(sha256) = body_of(entry) else { return Ok(Err(ArchiveDamage::Load)) };
         let name = self.store.body_path(self.timeline(), entry.id.index);
         let Some(mut stream) = self.store.open(&name)? else {

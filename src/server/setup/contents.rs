@@ -13,9 +13,10 @@ use serde_json::Value;
 
 use super::{FRESH, SetupDir, SetupError};
 use crate::common::os::fs;
+use crate::engine::entries::may_write;
 use crate::engine::files::cluster_state::state_in;
 use crate::engine::files::owner;
-use crate::node::{EMPTY_BYTES_MAX, may_write};
+use crate::node::EMPTY_BYTES_MAX;
 use crate::replication::raft::EntryKind;
 use crate::replication::storage::watermark::StoredWatermark;
 use crate::replication::storage::{Kind, inspect};

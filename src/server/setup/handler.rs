@@ -28,7 +28,7 @@ use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::os;
 use crate::common::util::hex;
 use crate::node::{Handle, Member};
-use crate::recovery::backup::InheritedAuthorities;
+use crate::recovery::cluster::InheritedAuthorities;
 use crate::replication::storage::durable;
 use crate::server::peers::{read_question, text};
 use crate::server::pending::{PendingReasons, PendingSettings};

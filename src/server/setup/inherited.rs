@@ -1,7 +1,7 @@
 //! Makes a restored cluster honour the certificate authorities (CAs) of the lost clusters before
 //! it, so that their `ca.pem` and `client.conf` keep working.
 //!
-//! A restore puts their keys into the cluster state; see `recovery::backup::carry::authority`. Each
+//! A restore puts their keys into the cluster state; see `recovery::cluster::carry::authority`. Each
 //! node copies that record to a setup file, because certificates are also issued before a node has
 //! started. It then reissues its certificates, which the listeners reload without a restart.
 
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{AUTHORITY_KEY, CERTIFICATE, SetupDir, SetupError, owner_password};
 use crate::common::auth::Users;
-use crate::recovery::backup::InheritedAuthorities;
+use crate::recovery::cluster::InheritedAuthorities;
 
 const INHERITED: &str = "inherited.keys";
 

@@ -21,6 +21,7 @@ use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::core::backup_jobs::BackupRequest;
 use crate::recovery::core::uploads::UploadRequest;
 use crate::recovery::driver::Driver;
+use crate::recovery::source::Source;
 use crate::replication::command::{Batch, Statement};
 
 /// The timeout of all waits. Reaching it means that something has failed.
@@ -69,7 +70,7 @@ impl Cluster {
         let handle = node.handle();
         handle.recover_unarchived(usize::from(plan["log"].is_string()));
         handle.keep_log_after(0);
-        wait("the node leads", || archive::is_ready_leader(&handle));
+        wait("the node leads", || handle.may_write());
         match from {
             Some((file, origin)) => load(&handle, file, origin),
             None => execute(&handle, "CREATE TABLE t(version)"),
@@ -80,10 +81,10 @@ impl Cluster {
         let status = TargetStatus::new(target.describe(), &plan);
         let progress = ArchiveProgress::new(1);
         let (peers, (_, probed)) = (Arc::new(NoPeers), crate::common::os::Gate::closed());
-        let log: Arc<dyn archive::LogSource> = Arc::new(handle.clone());
+        let log: Arc<dyn Source> = Arc::new(handle.clone());
         let archiver =
             archive::start(&status.archive, dir.path(), &log, peers, &progress, probed).unwrap();
-        let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), status.clone());
+        let runner = BackupRunner::new(plan, target, log, status.clone());
         let scheduler = clock.run(|| BackupPerformer::driver(runner, None));
         let mut cluster = Self {
             node: Some(node),

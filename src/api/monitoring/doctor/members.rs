@@ -9,9 +9,10 @@ use super::{ClusterFacts, format_span};
 use crate::api::monitoring::status::format_size;
 use crate::common::findings::check::HealthCheck;
 use crate::common::findings::{Finding, FindingKind, Tone};
+use crate::common::os::SET_SINCE;
 use crate::common::util::advice::advice;
 use crate::common::util::words::counted;
-use crate::node::{SET_SINCE, SKEW_MAX};
+use crate::node::SKEW_MAX;
 
 /// The number of entries by which a member may lag. Members are probed at slightly different times,
 /// so in a busy cluster they always appear to lag a little.

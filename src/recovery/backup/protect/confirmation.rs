@@ -36,8 +36,8 @@ impl Confirmation {
         let timeline = self.status.archive(|log| log.timeline()).unwrap_or_default();
         let activity = ForeignActivity::read(&self.store, &timeline)?;
         if activity.is_none() || activity != self.harmless {
-            let diverged = self.status.find_diverged(&self.source, &self.source.stop)?;
-            self.status.record_diverged(&self.source, diverged.as_ref());
+            let diverged = self.status.find_diverged(&*self.source, &self.source.stop)?;
+            self.status.record_diverged(&*self.source, diverged.as_ref());
             self.harmless = activity.filter(|_| diverged.is_none());
         }
         self.known_problem(probe).map_or(Ok(()), |problem| Err(ProtectError::target(problem)))

@@ -1,6 +1,6 @@
 //! Continuous backups of a SQLite file that another program writes, for `quorlite protect`.
 //!
-//! The file acts as a cluster of one node. `engine::follow` finds its changed pages, this module
+//! The file is a `Source` like a node. `engine::follow` finds its changed pages, this module
 //! turns them into log entries, and the ordinary `backup` and `archive` threads store the full
 //! backups and the log. Nothing that reads a target can therefore tell it from a cluster's.
 //!

@@ -16,7 +16,7 @@ use crate::common::duration;
 use crate::common::findings::Probe;
 use crate::common::os::{self, Gate, Worker};
 use crate::common::util::stop::Stop;
-use crate::recovery::archive::{self, Acceptance, ArchiveProgress, LogSource, NoPeers};
+use crate::recovery::archive::{self, Acceptance, ArchiveProgress, NoPeers};
 use crate::recovery::backup::heartbeat::MonitorHeartbeat;
 use crate::recovery::backup::on_demand::{OnDemandError, send_log};
 use crate::recovery::backup::run::BackupRunner;
@@ -25,6 +25,7 @@ use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::backup::thread::{TargetThreads, Thread};
 use crate::recovery::core::backup_jobs::BackupRequest;
 use crate::recovery::core::uploads::UploadRequest;
+use crate::recovery::source::Source;
 
 /// The pause between two polls of the WAL. By default, SQLite overwrites it after 1,000 frames, so
 /// the pause is shorter after a poll that has found `BUSY_PAGES`.
@@ -90,12 +91,12 @@ impl RunningProtection {
         // command may look empty while it is unavailable.
         let acceptance = (plan.address.kind != "exec").then_some(Acceptance::Stated);
         status.archive(|log| log.acceptance = acceptance);
-        let (log, (probing, probed)) = (Arc::clone(&source) as Arc<dyn LogSource>, Gate::closed());
+        let (log, (probing, probed)) = (Arc::clone(&source) as Arc<dyn Source>, Gate::closed());
         let (dir, progress) = (&target.context.folder, ArchiveProgress::new(1));
         let archiving =
             archive::start(&status.archive, dir, &log, Arc::new(NoPeers), &progress, probed)?;
-        let runner = BackupRunner::new(plan, target, Box::new(Arc::clone(&source)), status.clone());
-        let threads = Thread(vec![TargetThreads::start(runner, archiving, None, probing)?]);
+        let runner = BackupRunner::new(plan, target, log, status.clone());
+        let threads = Thread(vec![TargetThreads::start(runner, archiving, probing)?]);
         let confirmation = Confirmation::new(Arc::clone(&source), status.clone(), store);
         Ok(Self { source, status, confirmation, threads, every, heartbeat })
     }

@@ -1,4 +1,4 @@
-//! Presents a protected file to the `backup` and `archive` threads as a cluster of one node.
+//! Presents a protected file to the backups as their source.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,12 +18,12 @@ use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
-use crate::recovery::archive::{LogSource, NotLeading};
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::backup::error::BackupError;
-use crate::recovery::backup::host::BackupHost;
 use crate::recovery::backup::stage::{BackupSource, CheckedCopy};
 use crate::recovery::restore::sightings::{Approach, Sighting};
+use crate::recovery::source::NotLeading;
+use crate::recovery::source::{Source, SourceKind, WatchedFile};
 use crate::replication::storage::Entry;
 
 /// A changed database is checked after this many milliseconds, unless a full backup has done so.
@@ -160,12 +160,38 @@ impl ProtectedFile {
     }
 }
 
-impl LogSource for ProtectedFile {
+impl Source for ProtectedFile {
+    fn may_write(&self) -> bool {
+        true
+    }
+
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
+        Ok(self.term)
+    }
+
+    fn content_tag(&self) -> String {
+        os::lock(&self.journal).state.tag()
+    }
+
+    fn database_bytes(&self) -> Option<u64> {
+        Some(os::lock(&self.journal).state.bytes())
+    }
+
+    fn snapshot(self: Arc<Self>, _: Option<usize>) -> Result<BackupSource, String> {
+        let state = self.state();
+        let copy = Box::new(move || self.copy_for_backup());
+        Ok(BackupSource::File { tag: state.tag(), bytes: state.bytes(), copy })
+    }
+
+    fn kind(&self) -> SourceKind<'_> {
+        SourceKind::File(self)
+    }
+
     fn term(&self) -> u64 {
         self.term
     }
 
-    fn cluster_name(&self) -> String {
+    fn name(&self) -> String {
         os::lock(&self.journal).state.cluster.clone()
     }
 
@@ -184,15 +210,6 @@ impl LogSource for ProtectedFile {
 
     fn is_current(&self) -> bool {
         os::lock(&self.failure).is_none()
-    }
-
-    fn sighting(&self) -> Option<(Sighting, bool)> {
-        let vigil = os::lock(&self.vigil);
-        Some((vigil.last?, vigil.has_unwritten_start))
-    }
-
-    fn approach(&self, entry: u64) -> Approach {
-        os::lock(&self.vigil).approach(entry)
     }
 
     fn applied_entries(&self, from: u64, _: usize) -> Result<Vec<Entry>, String> {
@@ -216,40 +233,13 @@ impl LogSource for ProtectedFile {
     }
 }
 
-impl BackupHost for Arc<ProtectedFile> {
-    fn is_due(&self) -> bool {
-        true
+impl WatchedFile for ProtectedFile {
+    fn sighting(&self) -> Option<(Sighting, bool)> {
+        let vigil = os::lock(&self.vigil);
+        Some((vigil.last?, vigil.has_unwritten_start))
     }
 
-    fn confirm_lead(&self) -> Result<u64, NotLeading> {
-        Ok(self.term)
-    }
-
-    fn content_tag(&self) -> String {
-        os::lock(&self.journal).state.tag()
-    }
-
-    fn lineage(&self) -> Lineage {
-        os::lock(&self.journal).state.applied_state.lineage()
-    }
-
-    /// The start has already decided whether this file may follow the backups at the target.
-    fn is_empty(&self) -> Result<bool, BackupError> {
-        Ok(false)
-    }
-
-    fn database_bytes(&self) -> Option<u64> {
-        Some(os::lock(&self.journal).state.bytes())
-    }
-
-    /// The log holds the pages that were read, so a new backup is never needed to replace them.
-    fn is_damaged(&self) -> bool {
-        false
-    }
-
-    fn pin(&self, _: Option<usize>) -> Result<BackupSource, BackupError> {
-        let (state, file) = (self.state(), Arc::clone(self));
-        let copy = Box::new(move || file.copy_for_backup());
-        Ok(BackupSource::File { tag: state.tag(), bytes: state.bytes(), copy })
+    fn approach(&self, entry: u64) -> Approach {
+        os::lock(&self.vigil).approach(entry)
     }
 }

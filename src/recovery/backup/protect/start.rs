@@ -22,10 +22,11 @@ use crate::common::os::{self, fs};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::DataVersion;
-use crate::recovery::archive::{self, LogSource as _};
+use crate::recovery::archive::{self};
 use crate::recovery::backends::check_disk;
 use crate::recovery::restore::sidecar::Sidecar;
 use crate::recovery::restore::{self, ArchiveError, LiveState, TimelineDivergence};
+use crate::recovery::source::Source as _;
 use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
 

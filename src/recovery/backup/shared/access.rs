@@ -68,7 +68,7 @@ pub(super) fn check(dir: &Path, name: &str) -> Result<(), DirAccessError> {
 
 /// Logs the commands that fix the problem if the server is not allowed to read the backups at a
 /// target.
-pub(in crate::recovery::backup) fn warn_of_other_owner(address: &BackendConfig) {
+pub(in crate::recovery) fn warn_of_other_owner(address: &BackendConfig) {
     if let TargetDestination::Directory { dir, name } = TargetDestination::from_address(address)
         && let Err(error) = check_readable(&real_path(&dir), &name)
     {

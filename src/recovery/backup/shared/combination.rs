@@ -16,18 +16,18 @@ use crate::recovery::backup::config::BackupPlan;
 use crate::recovery::backup::needs::BackupNeeds;
 use crate::recovery::backup::spec::TargetSpec;
 
-pub(in crate::recovery::backup) struct CombinedTargets {
+pub(in crate::recovery) struct CombinedTargets {
     /// The settings of the targets to run. The file's targets come first.
-    pub(in crate::recovery::backup) plans: Vec<BackupPlan>,
+    pub(in crate::recovery) plans: Vec<BackupPlan>,
     /// The cluster's targets that affect the plans.
-    pub(in crate::recovery::backup) added: Vec<TargetSpec>,
+    pub(in crate::recovery) added: Vec<TargetSpec>,
     /// One for each plan, and then one for each target that this node cannot run.
-    pub(in crate::recovery::backup) summaries: Vec<TargetSummary>,
+    pub(in crate::recovery) summaries: Vec<TargetSummary>,
 }
 
 impl CombinedTargets {
     /// `budgeted` is the memory that was set aside at startup, or `None` before that is decided.
-    pub(in crate::recovery::backup) fn new(
+    pub(in crate::recovery) fn new(
         file: &[BackupPlan],
         cluster: &[TargetSpec],
         data_dir: &Path,

@@ -18,12 +18,12 @@
 //! | `trial` | testing a target before it is added |
 //! | `access` | why the server cannot write to a directory, and how to fix that |
 
-pub(super) mod access;
-pub(super) mod combination;
+pub(in crate::recovery) mod access;
+pub(in crate::recovery) mod combination;
 pub(super) mod destination;
 pub(super) mod directory;
 pub(super) mod file;
-pub(super) mod inherited;
-pub(super) mod record;
-pub(super) mod summary;
+pub(in crate::recovery) mod inherited;
+pub(in crate::recovery) mod record;
+pub(in crate::recovery) mod summary;
 pub(super) mod trial;

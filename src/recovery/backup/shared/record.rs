@@ -255,10 +255,7 @@ impl TargetSpec {
 
     /// Returns the target's validated settings for the node with this data directory. No variable
     /// is expanded.
-    pub(in crate::recovery::backup) fn plan(
-        &self,
-        data_dir: &Path,
-    ) -> Result<BackupPlan, TargetError> {
+    pub(in crate::recovery) fn plan(&self, data_dir: &Path) -> Result<BackupPlan, TargetError> {
         self.check_rules()?;
         directory::check_outside(&self.location.address, data_dir)?;
         let mut target = self.clone();

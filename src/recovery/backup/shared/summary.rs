@@ -68,7 +68,7 @@ pub(crate) struct TargetSummary {
 }
 
 impl TargetSummary {
-    pub(in crate::recovery::backup) fn from_plan(plan: &BackupPlan) -> Self {
+    pub(in crate::recovery) fn from_plan(plan: &BackupPlan) -> Self {
         let destination = TargetDestination::from_address(&plan.address);
         let (every, recipients) = (plan.describe_frequency(), plan.keys.short_names());
         let log = plan.log.as_ref().map(|log| log.every);

@@ -7,7 +7,7 @@
 
 use super::{ArchiveFacts, PlanInput};
 use crate::common::os;
-use crate::node::SET_SINCE;
+use crate::common::os::SET_SINCE;
 use crate::recovery::restore::descent::{self, TimelineStates};
 use crate::recovery::restore::sightings::Sightings;
 

@@ -21,12 +21,10 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file; refusing a command that would overwrite the backup |
-//! | `first_start` | whether the backup targets are known to be new |
 //! | `install` | the thread that waits until the backup can be loaded, or is not needed |
 //! | `settings` | the users and settings that a target holds |
 
-pub(super) mod config;
-mod first_start;
+pub(in crate::recovery) mod config;
 mod install;
 mod settings;
 
@@ -34,14 +32,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use self::config::RestoreGoal;
-use self::first_start::MissingDirectory;
-pub(crate) use self::first_start::is_first_start;
 use self::settings::SettingsSource;
 use crate::common::os::fs;
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::recovery::backup::config::{ConfigFileError, read_file};
+use crate::recovery::backup::first_start::MissingDirectory;
+use crate::recovery::backup::first_start::is_first_start;
 use crate::recovery::backup::shared::access;
 use crate::recovery::restore::{
     self, ArchiveError, ArchiveSet, BackupCandidates, BackupListing, FetchError, FetchedBackup,

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::spec::TargetSpec;
 use crate::common::text::FileDigest;
+use crate::recovery::backup::spec::TargetSpec;
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ConfigFingerprint {

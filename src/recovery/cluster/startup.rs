@@ -4,16 +4,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use super::BackupHandle;
-use super::config::{self, BackupPlan, ConfigFileError};
 use super::fingerprint::ConfigFingerprint;
-use super::needs::BackupNeeds;
-use super::rollback::marker_path;
-use super::shared::combination::CombinedTargets;
-use super::spec::TargetSpec;
+use super::tail::ConfiguredArchives;
 use crate::common::settings::ClusterState;
 use crate::engine::files::mark::Mark;
-use crate::recovery::restore::ConfiguredArchives;
+use crate::recovery::backup::BackupHandle;
+use crate::recovery::backup::config::{self, BackupPlan, ConfigFileError};
+use crate::recovery::backup::needs::BackupNeeds;
+use crate::recovery::backup::rollback::marker_path;
+use crate::recovery::backup::shared::combination::CombinedTargets;
+use crate::recovery::backup::spec::TargetSpec;
 
 /// The `-auto-backup` file as it was read. The default value represents a host without one.
 #[derive(Clone, Default)]

@@ -10,11 +10,11 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
-use crate::recovery::backup::host::live_state;
 use crate::recovery::backup::recorded_retention::{RecordedRetention, RetentionRecords};
 use crate::recovery::backup::shared::record::TargetError;
 use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::restore::{OtherWriter, local_time, other_writer};
+use crate::recovery::source::Source;
 
 impl TargetSpec {
     /// Compares the retention with the one that the target records, which outlasts `backups remove`
@@ -25,7 +25,8 @@ impl TargetSpec {
         node: &Handle,
         is_forced: bool,
     ) -> Result<(), TargetError> {
-        let (plan, position) = (self.plan(node.folder())?, &live_state(node).version);
+        let (plan, position) =
+            (self.plan(node.folder())?, &(node as &dyn Source).live_state().version);
         let (location, stop) =
             (plan.location().without_identity_files().folding(), &Stop::default());
         let catalogue = location.store(stop).ok().and_then(|store| store.catalogue());
@@ -48,7 +49,7 @@ impl TargetSpec {
     ) -> Result<Option<String>, TargetError> {
         let location = self.plan(node.folder())?.location();
         let Some(OtherWriter { last_write: written, is_claimed }) =
-            other_writer(location, &live_state(node))
+            other_writer(location, &(node as &dyn Source).live_state())
         else {
             return Ok(None);
         };

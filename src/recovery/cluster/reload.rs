@@ -14,22 +14,27 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::answers::BackupsReport;
-use super::file_guard::FileGuard;
 use super::fingerprint::ConfigFingerprint;
-use super::needs::BackupNeeds;
 use super::page_repair::{BackupRepairThread, start_page_repair};
-use super::shared::combination::CombinedTargets;
-use super::shared::inherited::InheritedTargets;
-use super::shared::summary::{TargetSource, TargetSummary, shortfalls};
-use super::spec::TargetSpec;
+use super::source::APPLY_WAIT_MAX;
 use super::startup::{BackupFile, StartingBackups};
-use super::status::{BackupHandle, Reload, ReloadError};
-use super::{Configured, Peers, Thread, config, rollback};
+use super::threads::{BackupThreads, Configured};
 use crate::common::auth::Users;
 use crate::common::memory::SetAside;
 use crate::common::os::{self, Sleeper, Worker};
 use crate::node::Handle;
+use crate::recovery::backup::answers::BackupsReport;
+use crate::recovery::backup::file_guard::FileGuard;
+use crate::recovery::backup::needs::BackupNeeds;
+use crate::recovery::backup::shared::combination::CombinedTargets;
+use crate::recovery::backup::shared::inherited::InheritedTargets;
+use crate::recovery::backup::shared::summary::{TargetSource, TargetSummary, shortfalls};
+use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::status::{BackupHandle, Reload, ReloadError};
+use crate::recovery::backup::{Peers, config, rollback};
+
+/// How long a start waits for the log entries that add the targets of its markers.
+const REPLAY_WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// How often the file is read. A change takes effect once two reads agree, so that an editor has
 /// time to finish writing.
@@ -65,17 +70,17 @@ struct ReloaderState {
     cluster: Vec<TargetSpec>,
     /// The targets in `cluster` that affect the threads of this node.
     added: Vec<TargetSpec>,
-    threads: BackupThreads,
+    threads: ThreadState,
     /// Started together with the first target.
     page_repair: Option<BackupRepairThread>,
     /// The memory that the targets need beyond `budgeted`.
     memory: Option<SetAside>,
 }
 
-enum BackupThreads {
+enum ThreadState {
     /// The node has not begun to join its cluster.
     Waiting(Configured),
-    Running(Thread),
+    Running(BackupThreads),
     /// The new threads could not start.
     Broken,
     Stopping,
@@ -90,7 +95,7 @@ impl ReloadingBackups {
         peers: Arc<dyn Peers>,
         users: Arc<Users>,
     ) -> io::Result<Self> {
-        rollback::await_marked_targets(&node);
+        await_marked_targets(&node);
         let guard = FileGuard::open(node.folder());
         let reloader = Arc::new(Reloader {
             node,
@@ -104,7 +109,7 @@ impl ReloadingBackups {
                 guard,
                 cluster: Vec::new(),
                 added: Vec::new(),
-                threads: BackupThreads::Waiting(Configured::new(Vec::new())),
+                threads: ThreadState::Waiting(Configured::new(Vec::new())),
                 page_repair: None,
                 memory: None,
             }),
@@ -123,8 +128,8 @@ impl ReloadingBackups {
     /// Starts the threads of the targets. Must be called only once.
     pub(crate) fn start(&self) -> io::Result<()> {
         let mut state = os::lock(&self.reloader.state);
-        let before = std::mem::replace(&mut state.threads, BackupThreads::Broken);
-        let BackupThreads::Waiting(configured) = before else { unreachable!("they have started") };
+        let before = std::mem::replace(&mut state.threads, ThreadState::Broken);
+        let ThreadState::Waiting(configured) = before else { unreachable!("they have started") };
         self.reloader.run(&mut state, configured)
     }
 
@@ -150,13 +155,11 @@ impl ReloadingBackups {
     }
 
     /// Stops reloading, and returns the targets' threads if they are running.
-    pub(crate) fn end(self) -> Option<Thread> {
-        match std::mem::replace(
-            &mut os::lock(&self.reloader.state).threads,
-            BackupThreads::Stopping,
-        ) {
-            BackupThreads::Running(threads) => Some(threads),
-            BackupThreads::Waiting(_) | BackupThreads::Broken | BackupThreads::Stopping => None,
+    pub(crate) fn end(self) -> Option<BackupThreads> {
+        match std::mem::replace(&mut os::lock(&self.reloader.state).threads, ThreadState::Stopping)
+        {
+            ThreadState::Running(threads) => Some(threads),
+            ThreadState::Waiting(_) | ThreadState::Broken | ThreadState::Stopping => None,
         }
     }
 }
@@ -187,7 +190,7 @@ impl Reloader {
     /// Records the outcome in the status.
     fn apply_changes(&self, current: Option<&ConfigFingerprint>) -> Result<(), ReloadError> {
         let mut state = os::lock(&self.state);
-        if matches!(state.threads, BackupThreads::Stopping) {
+        if matches!(state.threads, ThreadState::Stopping) {
             return Err(ReloadError::Stopping);
         }
         let changed = current.filter(|current| state.file.fingerprint.as_ref() != Some(current));
@@ -239,7 +242,7 @@ impl Reloader {
             state.guard.admit(&mut file.plans);
         }
         let cluster = self.cluster_targets(new.as_ref().unwrap_or(&state.file));
-        let must_restart = new.is_some() || matches!(state.threads, BackupThreads::Broken);
+        let must_restart = new.is_some() || matches!(state.threads, ThreadState::Broken);
         if !must_restart && cluster == state.cluster {
             return Ok(());
         }
@@ -268,20 +271,23 @@ impl Reloader {
     /// Ends the threads of all targets, and starts those of `new` unless the node is still waiting
     /// to join.
     fn replace(&self, state: &mut ReloaderState, new: Configured) -> Result<(), ReloadError> {
-        let is_waiting = matches!(state.threads, BackupThreads::Waiting(_));
-        if let BackupThreads::Running(threads) =
-            std::mem::replace(&mut state.threads, BackupThreads::Broken)
+        let is_waiting = matches!(state.threads, ThreadState::Waiting(_));
+        if let ThreadState::Running(threads) =
+            std::mem::replace(&mut state.threads, ThreadState::Broken)
             && new.backups.recipients() != self.backups.recipients()
         {
             // Pending log entries must not be sent unencrypted, or encrypted to a key that has been
             // removed.
             threads.cancel();
         }
-        new.backups.targets().iter().for_each(|target| target.resume_rollback(&self.node));
+        new.backups
+            .targets()
+            .iter()
+            .for_each(|target| target.resume_rollback(&self.node, self.node.folder()));
         self.node.change_archives(new.archive_count());
         self.backups.replace(&new.backups);
         if is_waiting {
-            state.threads = BackupThreads::Waiting(new);
+            state.threads = ThreadState::Waiting(new);
             return Ok(());
         }
         self.run(state, new).map_err(ReloadError::NoThread)
@@ -293,7 +299,7 @@ impl Reloader {
         }
         let new = Configured { users: Arc::clone(&self.users), ..new };
         let threads = new.start(&self.node, &self.peers)?;
-        state.threads = BackupThreads::Running(threads);
+        state.threads = ThreadState::Running(threads);
         Ok(())
     }
 }
@@ -350,5 +356,14 @@ impl Reload for Reloader {
         cluster.retain(|old| new.iter().all(|target| target.id() != old.id()));
         cluster.extend_from_slice(new);
         self.combine(&file, &cluster).summaries
+    }
+}
+
+/// If there is a rollback marker, waits until the starting `node` knows the cluster's targets.
+fn await_marked_targets(node: &Handle) {
+    if rollback::has_marker(node.folder()) {
+        node.await_replay(REPLAY_WAIT_MAX);
+        // A damaged database applies no entries, which must not keep the node from starting.
+        node.wait_applied(APPLY_WAIT_MAX).ok();
     }
 }

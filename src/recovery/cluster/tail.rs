@@ -9,17 +9,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::location::TargetLocation;
-use super::log_file::is_load;
-use super::reader::{Archive, add_later_backups};
-use super::store::{ArchiveDamage, ArchiveError};
 use crate::common::os::{self, fs};
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
+use crate::engine::entries::body_of;
+use crate::engine::entries::may_write;
 use crate::engine::files::lineage::Lineage;
-use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink, body_of, may_write};
+use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink};
+use crate::recovery::restore::TargetLocation;
+use crate::recovery::restore::log_file::is_load;
+use crate::recovery::restore::reader::{Archive, add_later_backups};
+use crate::recovery::restore::store::{ArchiveDamage, ArchiveError};
 use crate::replication::raft::{EntryId, Index};
 use crate::replication::storage::{Entry, durable};
 

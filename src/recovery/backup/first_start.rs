@@ -27,7 +27,7 @@ pub(crate) struct MissingDirectory {
     dir: String,
     command: Advice,
     /// Whether `-auto-backup` names all the targets.
-    pub(super) is_written: bool,
+    pub(in crate::recovery) is_written: bool,
 }
 
 /// Whether `targets` is not empty, and all of them are known to be new. `backup` is the

@@ -10,11 +10,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::BackupHandle;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
+use crate::recovery::backup::BackupHandle;
 use crate::recovery::restore::{
     ArchiveError, ArchiveSet, BackupCandidates, Downloads, Moment, TargetLocation, TimelineOptions,
 };

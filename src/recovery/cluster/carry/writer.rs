@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select, unbounded};
+use crossbeam_channel::{Receiver, Sender, select, unbounded};
 use serde_json::{Value, json};
 
 use super::authority;
@@ -19,7 +19,6 @@ use crate::common::os::{self, Gate, Sleeper, Worker};
 use crate::common::settings::{Setting, SettingValues};
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
-use crate::recovery::archive::{self, NotLeading};
 use crate::recovery::backends::{BackendError, BackendKind, BackendPurpose, StorageBackend};
 use crate::recovery::backup::safeguards::Safeguards;
 use crate::recovery::backup::spec::TargetSpec;
@@ -27,6 +26,8 @@ use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::{
     ArchiveError, ArchiveStore, SETTINGS_FORMAT, SourceSettings, StoredSettings,
 };
+use crate::recovery::source::NotLeading;
+use crate::recovery::source::Source;
 
 /// How often the settings are compared with those last stored. This needs no request to the target.
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -47,7 +48,7 @@ enum SettingsWriteError {
 }
 
 /// Dropping this ends the thread.
-pub(in crate::recovery::backup) struct SettingsThread {
+pub(in crate::recovery::cluster) struct SettingsThread {
     status: TargetStatus,
     stop: Stop,
     _worker: Worker,
@@ -86,7 +87,7 @@ struct SettingsStamp {
 
 impl SettingsThread {
     /// Starts the thread. Returns `None` for a target that does not store settings.
-    pub(in crate::recovery::backup) fn start(
+    pub(in crate::recovery::cluster) fn start(
         status: &TargetStatus,
         node: &Handle,
         users: Arc<Users>,
@@ -123,7 +124,7 @@ impl SettingsThread {
     }
 
     /// On shutdown, waits up to `DRAIN_MAX` for the last change to be stored.
-    pub(in crate::recovery::backup) fn drain(&self) {
+    pub(in crate::recovery::cluster) fn drain(&self) {
         let began = Instant::now();
         // The thread logs a failure.
         self.status.await_settings(false, &|| began.elapsed() < DRAIN_MAX);
@@ -136,27 +137,6 @@ impl Drop for SettingsThread {
     }
 }
 
-impl TargetStatus {
-    /// Waits until the settings are stored, for as long as `keep_waiting` returns true. Returns an
-    /// error message if the target does not have them. With `reads_back`, the target is asked even
-    /// if nothing has changed.
-    pub(in crate::recovery::backup) fn await_settings(
-        &self,
-        reads_back: bool,
-        keep_waiting: &dyn Fn() -> bool,
-    ) -> Option<String> {
-        let (reply, done) = bounded(1);
-        self.with(|state| state.request_settings.clone())?.send((reads_back, reply)).ok();
-        loop {
-            match done.recv_timeout(POLL_EVERY) {
-                Ok(()) => return self.with(|state| state.settings_error.clone()),
-                Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
-                Err(_) => return Some("the settings are not stored yet. Try again".to_owned()),
-            }
-        }
-    }
-}
-
 impl SettingsWriter {
     fn run(&mut self, requests: &Receiver<(bool, Sender<()>)>, sleeper: &Sleeper) {
         let mut pause = POLL_EVERY;
@@ -166,7 +146,7 @@ impl SettingsWriter {
                 recv(sleeper.0) -> _ => return,
                 default(pause) => None,
             };
-            if !archive::is_ready_leader(&self.node) {
+            if !self.node.may_write() {
                 (self.stored, pause) = (None, POLL_EVERY);
                 self.status.with(|state| state.settings_error = None);
                 continue;
@@ -214,7 +194,7 @@ impl SettingsWriter {
                 return if reads_back { Err(ArchiveError::from(error).into()) } else { Ok(()) };
             }
             let settings = self.collect(&stamp);
-            archive::confirm_lead(&self.node)?;
+            Source::confirm_lead(&self.node)?;
             self.checksum = Some(settings.write(&self.store)?);
             self.stored = Some(stamp);
         }

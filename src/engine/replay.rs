@@ -10,7 +10,6 @@ use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::directory::skipped;
 use crate::common::os::fs::{self, File};
 use crate::engine::export::snapshot::{self, Limits};
 use crate::engine::files::replace;
@@ -30,7 +29,7 @@ const WAL_BYTES_MAX: u64 = 128 << 20;
 
 /// Why an entry was not applied.
 #[derive(Debug, thiserror::Error)]
-pub enum Unapplied {
+pub(crate) enum Unapplied {
     /// The entry can never be applied to this database.
     #[error("{0}")]
     Entry(String),
@@ -41,18 +40,18 @@ pub enum Unapplied {
 
 /// Returns the path of the verified detached body (a file that an entry refers to) with this
 /// SHA-256.
-pub type BodyOf<'a> = &'a dyn Fn(&str) -> Result<PathBuf, String>;
+pub(crate) type BodyOf<'a> = &'a dyn Fn(&str) -> Result<PathBuf, String>;
 
 /// A database in a temporary directory, which no other thread uses.
-pub struct Replay {
+pub(crate) struct Replay {
     machine: StateMachine,
     /// The indexes of entries that are to be skipped instead of applied.
-    pub(super) skipped: BTreeSet<Index>,
+    pub(crate) skipped: BTreeSet<Index>,
 }
 
 impl Replay {
     /// Opens the database in `dir`, or creates an empty database there.
-    pub fn open(dir: &Path) -> Result<Self, String> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, String> {
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
         let options = Options { directory: dir.to_owned(), readers_max: 0, backup_limits };
@@ -61,12 +60,16 @@ impl Replay {
     }
 
     /// The database and its position in the log.
-    pub fn machine(&mut self) -> &mut StateMachine {
+    pub(crate) fn machine(&mut self) -> &mut StateMachine {
         &mut self.machine
     }
 
     /// Applies the next entries. After an error, all entries before the failing one are applied.
-    pub fn apply(&mut self, mut entries: &[Entry], body_of: BodyOf<'_>) -> Result<(), Unapplied> {
+    pub(crate) fn apply(
+        &mut self,
+        mut entries: &[Entry],
+        body_of: BodyOf<'_>,
+    ) -> Result<(), Unapplied> {
         while let Some(first) = entries.first() {
             // A shared transaction that fails changes nothing, so retry the first entry alone to
             // find the failing entry and its error.
@@ -92,7 +95,7 @@ impl Replay {
     }
 
     /// Closes the database and returns the path of its file, which then needs no WAL.
-    pub fn finish(mut self) -> Result<PathBuf, String> {
+    pub(crate) fn finish(mut self) -> Result<PathBuf, String> {
         let done = self.machine.checkpoint(Duration::ZERO).map_err(|fault| fault.to_string())?;
         if !done.complete {
             return Err("SQLite did not checkpoint the whole WAL: try again".to_owned());
@@ -126,7 +129,7 @@ impl Replay {
             Command::decode(&entry.body).map_err(|error| Unapplied::Entry(error.to_string()))?;
         let body_of = |sha256: &str| body_of(sha256).map_err(Unapplied::Entry);
         match &work {
-            _ if skipped::should_skip(&self.skipped, id.index, &work) => {
+            _ if should_skip(&self.skipped, id.index, &work) => {
                 self.machine.skip(id, Some(stamp));
             }
             Work::Read | Work::State(_) => self.machine.skip(id, Some(stamp)),
@@ -178,7 +181,7 @@ impl Unapplied {
         if written.contains(&Written::Differs) { Err(Self::differs()) } else { Ok(()) }
     }
 
-    pub(super) fn differs() -> Self {
+    pub(crate) fn differs() -> Self {
         Self::Entry("the entry was made from a different database".to_owned())
     }
 }
@@ -188,4 +191,9 @@ impl From<Fault> for Unapplied {
         let is_disk = fault.kind == FaultKind::DiskFull || fault.needs_restart;
         if is_disk { Self::Disk(fault.to_string()) } else { Self::Entry(fault.to_string()) }
     }
+}
+
+/// Whether to skip an entry. Page entries are never skipped, because later ones build on them.
+pub(crate) fn should_skip(skipped: &BTreeSet<Index>, index: Index, work: &Work) -> bool {
+    skipped.contains(&index) && !matches!(work, Work::Pages(_) | Work::Begin { .. })
 }

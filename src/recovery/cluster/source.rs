@@ -1,0 +1,143 @@
+//! Presents a node to the backups as their source.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::engine::files::fork::Fork;
+use crate::engine::files::lineage::Lineage;
+use crate::engine::running::{ListedWork, WorkClient, WorkKind};
+use crate::node::{Handle, ReadError};
+use crate::recovery::backends::BoxedReader;
+use crate::recovery::backup::stage::BackupSource;
+use crate::recovery::source::{ClusterMember, NotLeading, Source, SourceKind};
+use crate::replication::storage::Entry;
+
+/// Timeout for a majority to confirm this node's leadership.
+const CONFIRM_MAX: Duration = Duration::from_secs(10);
+
+/// How long to wait for a new leader to apply the entries of its predecessor.
+pub(super) const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
+
+impl Source for Handle {
+    fn name(&self) -> String {
+        self.cluster_name()
+    }
+
+    fn may_write(&self) -> bool {
+        // A backup taken before a restore finishes could replace the backup that the restore needs.
+        self.is_leader() && self.is_caught_up() && !self.is_restoring()
+    }
+
+    fn term(&self) -> u64 {
+        Self::term(self)
+    }
+
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
+        Self::confirm_lead(self, CONFIRM_MAX).map_err(|error| match error {
+            ReadError::TimedOut => NotLeading::Unconfirmed,
+            _ => NotLeading::Deposed,
+        })
+    }
+
+    fn applied(&self) -> u64 {
+        self.progress().1
+    }
+
+    fn applied_time(&self) -> i64 {
+        Self::applied_time(self)
+    }
+
+    fn lineage(&self) -> (u64, Lineage) {
+        Self::lineage(self)
+    }
+
+    fn content_tag(&self) -> String {
+        Self::content_tag(self)
+    }
+
+    fn database_bytes(&self) -> Option<u64> {
+        Self::database_bytes(self)
+    }
+
+    fn is_current(&self) -> bool {
+        self.damage().is_none()
+    }
+
+    fn snapshot(self: Arc<Self>, archive: Option<usize>) -> Result<BackupSource, String> {
+        if self.await_inherited(APPLY_WAIT_MAX).is_err() {
+            let reason = "this leader has not applied all acknowledged writes: see quorlite doctor";
+            return Err(self.damage().unwrap_or_else(|| reason.to_owned()));
+        }
+        let loaded = archive.and_then(|archive| self.take_loaded_for(archive));
+        loaded.map_or_else(|| self.take_snapshot(), Ok).map(BackupSource::Snapshot)
+    }
+
+    fn applied_entries(&self, from: u64, bytes_max: usize) -> Result<Vec<Entry>, String> {
+        Self::applied_entries(self, from, bytes_max)
+    }
+
+    fn body(&self, sha256: &str) -> Option<BoxedReader> {
+        Some(Box::new(self.body_file(sha256)?))
+    }
+
+    fn is_urgent_after(&self, archived: u64) -> bool {
+        self.has_load_after(archived)
+    }
+
+    fn keep_log_after(&self, archived: u64) {
+        Self::keep_log_after(self, archived);
+    }
+
+    fn kind(&self) -> SourceKind<'_> {
+        SourceKind::Node(self)
+    }
+}
+
+impl ClusterMember for Handle {
+    fn is_leader(&self) -> bool {
+        Self::is_leader(self)
+    }
+
+    fn leader_address(&self) -> Option<String> {
+        self.cluster().leader().map(|leader| leader.raft_address.clone())
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        Self::is_sole_voter(self)
+    }
+
+    fn wait_applied(&self, wait_max: Duration) -> Result<(), String> {
+        Self::wait_applied(self, wait_max)
+    }
+
+    fn takeover(&self) -> Option<Fork> {
+        self.monitor().fork()
+    }
+
+    fn replaced(&self) -> Vec<String> {
+        self.monitor().replaced_timelines()
+    }
+
+    fn is_empty(&self) -> Result<bool, String> {
+        Self::is_empty(self)
+    }
+
+    fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) -> bool {
+        // With `peers.json`, the operator has given up the writes that no survivor had.
+        let stops = term >= self.recovery_term();
+        if stops {
+            self.report_rollback(reason);
+        }
+        stops
+    }
+
+    fn data_dir(&self) -> Option<&Path> {
+        Some(self.folder())
+    }
+
+    fn begin_work(&self) -> Option<ListedWork> {
+        let client = WorkClient { is_node: true, ..WorkClient::default() };
+        Some(self.running().begin(WorkKind::Backup, client))
+    }
+}
