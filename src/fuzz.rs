@@ -17,7 +17,7 @@ pub type Target = fn(&[u8]);
 /// All targets by name. Each has a corpus directory of the same name.
 pub const TARGETS: [(&str, Target); 17] = [
     ("catalogue", backup::fuzz::catalogue),
-    ("configuration", backup::fuzz::configuration),
+    ("configuration", crate::recovery::cluster::fuzz::configuration),
     ("entry", command::fuzz::entry),
     ("frame", transport::fuzz::frame),
     ("hrana", api::fuzz::hrana),

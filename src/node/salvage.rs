@@ -10,8 +10,7 @@ use std::io::{self, BufRead, BufReader};
 
 use crate::common::os::fs::File;
 use crate::engine::files::remains::{DatabaseRemains, EntryFit};
-use crate::engine::replay::BodyOf;
-use crate::engine::replay::Unapplied;
+use crate::engine::replay::{BodyOf, Unapplied};
 use crate::engine::state_pages::StatePages as _;
 use crate::replication::command::{Changes, Command, Pages, Work};
 use crate::replication::raft::Index;

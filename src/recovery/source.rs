@@ -4,19 +4,24 @@
 //! write to a target. A protected file has that right for as long as its process runs, and each of
 //! its starts is a new term. The rest of a node is behind [`ClusterMember`].
 
+use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::backends::BoxedReader;
-use super::backup::stage::BackupSource;
 use super::restore::LiveState;
 use super::restore::sightings::{Approach, Sighting};
+use crate::engine::export::snapshot::Content;
+use crate::engine::export::start::Start;
 use crate::engine::files::fork::Fork;
 use crate::engine::files::lineage::Lineage;
+use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::running::ListedWork;
 use crate::replication::storage::Entry;
+use crate::replication::storage::checked_file::CheckedFile;
 
 pub(crate) trait Source: Send + Sync {
     /// The prefix of the names of this source's timelines.
@@ -113,6 +118,46 @@ pub(crate) trait WatchedFile {
 
     /// How the source has come to this entry from the one before.
     fn approach(&self, entry: u64) -> Approach;
+}
+
+/// The state of which a backup is taken.
+pub(crate) enum BackupSource {
+    /// A snapshot of a node's database.
+    Snapshot(Content),
+    /// A protected file with its present tag and size. It is copied only if `copy` is called.
+    File { tag: String, bytes: u64, copy: Box<dyn FnOnce() -> Result<CheckedCopy, CopyError>> },
+}
+
+/// A copy of a protected file that has passed the integrity check.
+pub(crate) struct CheckedCopy {
+    pub(crate) file: CheckedFile,
+    pub(crate) tag: String,
+    pub(crate) applied_state: AppliedState,
+    pub(crate) start: Start,
+    pub(crate) rows: BTreeMap<String, u64>,
+}
+
+impl BackupSource {
+    pub(crate) fn tag(&self) -> &str {
+        match self {
+            Self::Snapshot(Content { tag, .. }) | Self::File { tag, .. } => tag,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::Snapshot(content) => content.snapshot.bytes(),
+            Self::File { bytes, .. } => *bytes,
+        }
+    }
+}
+
+/// The reason why a protected file cannot be copied.
+#[derive(Debug, derive_more::From)]
+pub(crate) enum CopyError {
+    /// The file is unreadable or was rejected, as this message explains.
+    File(String),
+    Temporary(io::Error),
 }
 
 /// The reason why this node must not write to the target now.

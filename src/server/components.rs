@@ -19,8 +19,7 @@ use crate::integrations::cdc;
 use crate::integrations::discovery::DiscoveryClient;
 use crate::integrations::otlp::Collector;
 use crate::node::{Capture, JoinAs};
-use crate::recovery::cluster::ReloadingBackups;
-use crate::recovery::cluster::StartingBackups;
+use crate::recovery::cluster::{ReloadingBackups, StartingBackups};
 use crate::replication::transport::ClusterKey;
 
 /// The parts of a server that are built from its configuration files.

@@ -19,8 +19,7 @@ use crate::common::os;
 use crate::common::util::target_url::url_in;
 use crate::node::Node;
 use crate::recovery::backup::Stop;
-use crate::recovery::cluster::Installing;
-use crate::recovery::cluster::Restore;
+use crate::recovery::cluster::{Installing, Restore};
 use crate::recovery::restore;
 
 /// Interval between checks for signals.

@@ -13,13 +13,11 @@ use super::model::{DescentModel, StateKey};
 use super::source::NodeModel;
 use crate::chance::Random;
 use crate::common::os;
-use crate::engine::export::snapshot::Content;
-use crate::engine::export::snapshot::{self, Limits, OpenSnapshots};
+use crate::engine::export::snapshot::{self, Content, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::AppliedState;
 use crate::recovery::backup::error::BackupError;
-use crate::recovery::backup::stage::BackupSource;
-use crate::recovery::source::NotLeading;
+use crate::recovery::source::{BackupSource, NotLeading};
 use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
 

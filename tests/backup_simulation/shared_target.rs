@@ -8,17 +8,15 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::source::{NodeModel, WithoutLog};
-use crate::engine::export::snapshot::Content;
-use crate::engine::export::snapshot::{self, Limits, OpenSnapshots};
+use crate::engine::export::snapshot::{self, Content, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::backup::config;
 use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::run::BackupRunner;
-use crate::recovery::backup::stage::BackupSource;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
-use crate::recovery::source::NotLeading;
+use crate::recovery::source::{BackupSource, NotLeading};
 use crate::replication::raft::EntryId;
 
 /// A leader whose backups lose a race. As soon as it has recorded an upload as begun, another

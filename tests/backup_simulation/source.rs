@@ -9,8 +9,7 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::running::ListedWork;
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::backup::error::BackupError;
-use crate::recovery::backup::stage::BackupSource;
-use crate::recovery::source::{ClusterMember, NotLeading, Source, SourceKind};
+use crate::recovery::source::{BackupSource, ClusterMember, NotLeading, Source, SourceKind};
 use crate::replication::storage::Entry;
 
 /// What differs between the simulated nodes.

@@ -56,7 +56,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("core", &["backends", "duration", "fields", "os", "raft", "restore"]),
     ("driver", &["core", "os"]),
-    ("source", &["backends", "backup", "engine", "restore", "storage"]),
+    ("source", &["backends", "engine", "restore", "storage"]),
     (
         "cluster",
         &[

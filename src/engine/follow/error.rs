@@ -26,7 +26,7 @@ pub(crate) enum FollowError {
     #[error(
         "has the WAL of another database, because the file was replaced while it was in use. That \
          WAL may hold commits that exist nowhere else, so do not remove it. Stop the application, \
-         and put the previous file back or run quorlite restore with --replace, which keeps the WAL"
+         and put the previous file back, or restore a backup with --replace, which keeps the WAL"
     )]
     ForeignWal,
     #[error(

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use crate::common::encrypt::WasEncrypted;
 use crate::engine::check::load::LoadError;
 use crate::recovery::backends::BackendError;
-use crate::recovery::source::NotLeading;
+use crate::recovery::source::{CopyError, NotLeading};
 
 /// The reason why a backup failed. `Timetable` decides when to retry. In the variants, `target`
 /// describes the destination for the user.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupError {
+pub(super) enum BackupError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     #[error(transparent)]
@@ -61,4 +61,13 @@ pub(crate) enum BackupError {
          backup there yet. To continue with this cluster, run: quorlite backups now"
     )]
     Replaced { target: String, copy: String },
+}
+
+impl From<CopyError> for BackupError {
+    fn from(error: CopyError) -> Self {
+        match error {
+            CopyError::File(message) => Self::Node(message),
+            CopyError::Temporary(error) => error.into(),
+        }
+    }
 }

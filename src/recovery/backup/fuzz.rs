@@ -4,14 +4,16 @@
 use std::path::Path;
 
 use super::config::{self, BackupFrequency};
-use crate::common::util::stop::Stop;
 use crate::common::util::target_url::TargetUrl;
-use crate::recovery::cluster::auto_restore::config as restore;
 use crate::recovery::restore::catalogue::Catalogue;
 
-pub(crate) fn configuration(data: &[u8]) {
-    let Ok(text) = std::str::from_utf8(data) else { return };
-    let lookup = |name: &str| (name == "HOME").then(|| "a\"b$HOME".to_owned());
+pub(in crate::recovery) fn lookup(name: &str) -> Option<String> {
+    (name == "HOME").then(|| "a\"b$HOME".to_owned())
+}
+
+/// Returns the text, unless it is unsafe to parse.
+pub(in crate::recovery) fn configuration(data: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(data).ok()?;
     if let Ok(url) = TargetUrl::parse(text) {
         let printed = url.to_text();
         let again = TargetUrl::parse(&printed).expect("a printed URL is valid");
@@ -21,7 +23,7 @@ pub(crate) fn configuration(data: &[u8]) {
     let is_endless = text.contains("dev") || text.contains("proc") || text.contains(['\\', '%']);
     let has = |word| text.to_ascii_lowercase().contains(word);
     if is_endless && ["encrypt", "recipient", "ca_cert", "credentials"].into_iter().any(has) {
-        return;
+        return None;
     }
     for (plan, target) in config::parse(text, &lookup, Path::new("/data")).unwrap_or_default() {
         let is_removed = target.backend.can_remove() || plan.is_append_only;
@@ -38,7 +40,7 @@ pub(crate) fn configuration(data: &[u8]) {
             }
         }
     }
-    restore::parse(text, &lookup, &Stop::default()).map(drop).ok();
+    Some(text)
 }
 
 pub(crate) fn catalogue(data: &[u8]) {

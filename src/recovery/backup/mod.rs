@@ -83,7 +83,7 @@ pub(super) mod run;
 pub(super) mod safeguards;
 pub(super) mod shared;
 pub(super) mod spec;
-pub(super) mod stage;
+mod stage;
 pub(super) mod status;
 mod stored_backups;
 mod stored_settings;

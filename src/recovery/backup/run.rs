@@ -23,7 +23,7 @@ use std::time::Instant;
 use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
 use super::shared::directory::check_no_foreign_file;
-use super::stage::{self, BackupSource, StagedBackup};
+use super::stage::{self, StagedBackup};
 use super::target::{BackupTarget, Found};
 use super::target_status::TargetStatus;
 use crate::common::os;
@@ -36,8 +36,7 @@ use crate::recovery::core::backup_jobs::BackupOutcome;
 use crate::recovery::core::timetable::civil;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
 use crate::recovery::restore::{PinName, TimelineDivergence};
-use crate::recovery::source::NotLeading;
-use crate::recovery::source::{ClusterMember, Source};
+use crate::recovery::source::{BackupSource, ClusterMember, NotLeading, Source};
 
 /// Takes backups, and caches the state of the target while this node leads.
 pub(in crate::recovery) struct BackupRunner {

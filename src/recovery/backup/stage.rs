@@ -18,14 +18,14 @@ use crate::common::util::stop::Stop;
 use crate::engine::check::{inventory, load};
 use crate::engine::export::pages::{Journal, Pages};
 use crate::engine::export::pipe::Pipe;
-use crate::engine::export::snapshot::Content;
-use crate::engine::export::snapshot::Snapshot;
+use crate::engine::export::snapshot::{Content, Snapshot};
 use crate::engine::export::start::Start;
 use crate::engine::export::{compress, copy, vacuum};
 use crate::engine::files::mark::AppliedState;
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::backends::hashing::digest;
 use crate::recovery::restore::catalogue::BackupRecord;
+use crate::recovery::source::{BackupSource, CheckedCopy};
 use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::durable::{self, TemporaryPath};
 
@@ -34,38 +34,6 @@ const ZSTD_LEVEL: i32 = 3;
 
 /// Makes the targets copy one at a time, because each would otherwise rely on the same free space.
 static COPYING: Mutex<()> = Mutex::new(());
-
-/// The state of which a backup is taken.
-pub(crate) enum BackupSource {
-    /// A snapshot of a node's database.
-    Snapshot(Content),
-    /// A protected file with its present tag and size. It is copied only if `copy` is called.
-    File { tag: String, bytes: u64, copy: Box<dyn FnOnce() -> Result<CheckedCopy, BackupError>> },
-}
-
-/// A copy of a protected file that has passed the integrity check.
-pub(crate) struct CheckedCopy {
-    pub(super) file: CheckedFile,
-    pub(super) tag: String,
-    pub(super) applied_state: AppliedState,
-    pub(super) start: Start,
-    pub(super) rows: BTreeMap<String, u64>,
-}
-
-impl BackupSource {
-    pub(super) fn tag(&self) -> &str {
-        match self {
-            Self::Snapshot(Content { tag, .. }) | Self::File { tag, .. } => tag,
-        }
-    }
-
-    pub(super) fn bytes(&self) -> u64 {
-        match self {
-            Self::Snapshot(content) => content.snapshot.bytes(),
-            Self::File { bytes, .. } => *bytes,
-        }
-    }
-}
 
 /// A backup that is ready to be sent.
 pub(super) struct StagedBackup {

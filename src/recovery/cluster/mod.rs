@@ -11,9 +11,11 @@
 //! | `page_repair` | replacing corrupt pages from the backups and the archive |
 //! | `tail` | the end of the archives, for a node that may have lost the end of its log |
 
-pub(super) mod auto_restore;
+mod auto_restore;
 mod carry;
 mod fingerprint;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod page_repair;
 mod reload;
 mod source;

@@ -9,8 +9,7 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::running::{ListedWork, WorkClient, WorkKind};
 use crate::node::{Handle, ReadError};
 use crate::recovery::backends::BoxedReader;
-use crate::recovery::backup::stage::BackupSource;
-use crate::recovery::source::{ClusterMember, NotLeading, Source, SourceKind};
+use crate::recovery::source::{BackupSource, ClusterMember, NotLeading, Source, SourceKind};
 use crate::replication::storage::Entry;
 
 /// Timeout for a majority to confirm this node's leadership.

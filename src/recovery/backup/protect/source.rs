@@ -19,11 +19,10 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
 use crate::recovery::backends::BoxedReader;
-use crate::recovery::backup::error::BackupError;
-use crate::recovery::backup::stage::{BackupSource, CheckedCopy};
 use crate::recovery::restore::sightings::{Approach, Sighting};
-use crate::recovery::source::NotLeading;
-use crate::recovery::source::{Source, SourceKind, WatchedFile};
+use crate::recovery::source::{
+    BackupSource, CheckedCopy, CopyError, NotLeading, Source, SourceKind, WatchedFile,
+};
 use crate::replication::storage::Entry;
 
 /// A changed database is checked after this many milliseconds, unless a full backup has done so.
@@ -150,8 +149,8 @@ impl ProtectedFile {
         Ok(recorded)
     }
 
-    fn copy_for_backup(&self) -> Result<CheckedCopy, BackupError> {
-        let recorded = self.checked_copy().map_err(|error| BackupError::Node(error.to_string()));
+    fn copy_for_backup(&self) -> Result<CheckedCopy, CopyError> {
+        let recorded = self.checked_copy().map_err(|error| CopyError::File(error.to_string()));
         let RecordedCopy { copy, state, rows } = recorded?;
         let (file, mut start) = copy.finish(&state.applied_state, &self.stop)?;
         start.file = state.record.as_ref().and_then(|record| StoredRecord::new(record, None));

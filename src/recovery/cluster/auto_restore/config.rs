@@ -47,7 +47,7 @@ const BACKUP_ONLY_FIELDS: [&str; 15] = [
 const SEVERAL_MOMENTS: &str = "the targets specify different points in time: keep one";
 
 /// The restore settings.
-pub(in crate::recovery) struct AutoRestoreConfig {
+pub(in crate::recovery::cluster) struct AutoRestoreConfig {
     pub(super) goal: RestoreGoal,
     /// The timeline (one cluster's history at the target), if the user has specified one.
     pub(super) timeline: Option<String>,
@@ -72,7 +72,7 @@ pub(super) enum RestoreGoal {
     Moment(Vec<TargetLocation>, Result<Moment, TimeError>),
 }
 
-pub(in crate::recovery) fn parse(
+pub(in crate::recovery::cluster) fn parse(
     text: &str,
     lookup: EnvLookup<'_>,
     stop: &Stop,

@@ -24,7 +24,7 @@
 //! | `install` | the thread that waits until the backup can be loaded, or is not needed |
 //! | `settings` | the users and settings that a target holds |
 
-pub(in crate::recovery) mod config;
+pub(super) mod config;
 mod install;
 mod settings;
 

@@ -26,8 +26,7 @@ use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::restore::{
     ArchiveError, ArchiveStore, SETTINGS_FORMAT, SourceSettings, StoredSettings,
 };
-use crate::recovery::source::NotLeading;
-use crate::recovery::source::Source;
+use crate::recovery::source::{NotLeading, Source};
 
 /// How often the settings are compared with those last stored. This needs no request to the target.
 const POLL_EVERY: Duration = Duration::from_millis(500);
