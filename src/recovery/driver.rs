@@ -73,13 +73,17 @@ impl<C: Core> Mailbox<C> {
 }
 
 impl<A> PendingReply<A> {
-    /// Returns `None` once `keep_waiting` returns false, or if the driver has ended.
+    /// Returns `None` once `keep_waiting` returns false. The end of the driver does not end the wait,
+    /// because only the caller can learn whether a reload or a shutdown was the cause.
     pub(crate) fn wait(&self, keep_waiting: &dyn Fn() -> bool) -> Option<A> {
         loop {
             match self.0.recv_timeout(POLL_EVERY) {
                 Ok(answer) => return Some(answer),
-                Err(oneshot::RecvTimeoutError::Timeout) if keep_waiting() => {}
-                Err(_) => return None,
+                Err(oneshot::RecvTimeoutError::Timeout) => {}
+                Err(oneshot::RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_EVERY),
+            }
+            if !keep_waiting() {
+                return None;
             }
         }
     }
@@ -135,7 +139,8 @@ impl<P: Performer> Driver<P> {
         is_stopped: &dyn Fn() -> bool,
     ) -> Option<Duration> {
         let (mut events, mut pause) = (self.withdrawals(), Duration::ZERO);
-        events.push_back(event);
+        // The event may be a request that is withdrawn already.
+        events.push_front(event);
         let mut job = None;
         loop {
             while let Some(event) = events.pop_front() {
@@ -178,4 +183,18 @@ impl<P: Performer> Driver<P> {
 
 fn now(began: Instant) -> ClockTimes {
     ClockTimes { monotonic: os::since(began), wall: os::unix_milliseconds() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_the_caller_ends_the_wait_for_a_dropped_reply() {
+        let (pending, polls) = (PendingReply::<()>(oneshot::channel().1), Cell::new(0));
+        assert_eq!(pending.wait(&|| polls.replace(polls.get() + 1) < 2), None);
+        assert_eq!(polls.get(), 3);
+    }
 }

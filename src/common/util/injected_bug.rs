@@ -1,4 +1,4 @@
-//! Deliberate bugs that tests enable, one at a time, to check that the node simulation detects
+//! Deliberate bugs that tests enable, one at a time, to check that the simulations detect
 //! them. The product code calls `planted` where each bug would occur, and that call is a constant
 //! false outside unit tests.
 
@@ -57,6 +57,12 @@ pub(crate) enum InjectedBug {
     ForgetsDispute,
     /// A node learns of a fork only from the nodes that it knows, and not from those that call it.
     CallerStaysUnknown,
+    /// Retention keeps one backup fewer than the user has stated.
+    KeepsTooFewBackups,
+    /// A failed backup counts as proof that the newest one is current.
+    FailedBackupIsGreen,
+    /// A restore takes the last of several diverged timelines, instead of asking.
+    RestoreDoesNotAsk,
 }
 
 /// Always false outside unit tests.

@@ -10,6 +10,7 @@ use super::target_status::TargetStatus;
 use crate::common::findings::{FindingKind, Probe};
 use crate::common::os::{self, Worker};
 use crate::common::stats::{self, Stat};
+use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
 use crate::recovery::core::backup_jobs::{
     BackupFacts, BackupJob, BackupJobEnd, BackupOutcome, BackupReasons, BackupRules, BackupWork,
@@ -167,6 +168,12 @@ impl BackupPerformer {
                 stats::add(Stat::UploadsFailed, 1);
                 log::warn!("failed to upload to {}: {error}", self.status.destination);
                 self.status.record_failure(error);
+                if planted(InjectedBug::FailedBackupIsGreen) {
+                    self.runner
+                        .cached_catalogue
+                        .iter()
+                        .for_each(|known| self.status.record_unchanged(known));
+                }
             }
         }
         BackupJobEnd::BackedUp(outcome.map_err(|error| error.to_string()))
@@ -238,10 +245,7 @@ impl Performer for BackupPerformer {
             BackupWork::EndLeading => self.end_leading(),
             BackupWork::TestBucket => runner.check_reach(),
             BackupWork::CheckLocally => runner.repeat_local_checks(),
-            BackupWork::CheckPins { deleted } => {
-                runner.unpinned.extend(deleted);
-                runner.check_pins(None);
-            }
+            BackupWork::CheckPins => runner.check_pins(None),
             BackupWork::CheckRestore(check) => self.restore_watch.check(runner, check),
             BackupWork::ContestClaims => drop(runner.look_for_claims()),
             BackupWork::ReadLifecycleRules => runner.check_rules(),

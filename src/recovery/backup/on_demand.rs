@@ -44,12 +44,11 @@ impl super::BackupHandle {
         let request = |target: &TargetStatus| {
             // The archive must first see any load (replacement of the database), because a load
             // requires a new backup.
-            send_log(target, keep_waiting).ok();
-            target.requests.send(kind.clone())
+            send_log(target, keep_waiting).map(|()| target.requests.send(kind.clone()))
         };
         let reports: Vec<_> = statuses.iter().map(request).collect();
         let targets = statuses.iter().zip(reports).map(|(target, report)| {
-            let outcome = wait(&report, target, keep_waiting);
+            let outcome = report.and_then(|report| wait(&report, target, keep_waiting));
             let newest = target.newest().map(|backup| backup.name);
             let (result, backup) = match outcome {
                 Ok(BackupOutcome::Taken) => ("taken", newest),

@@ -38,7 +38,8 @@ impl BackupRunner {
 
     fn find_lost_pins(&mut self, added: Option<&PinName>) -> Result<Vec<PinName>, BackupError> {
         let Some(mut catalogue) = self.cached_catalogue.clone() else { return Ok(Vec::new()) };
-        let backend = &*self.target.backend;
+        let (backend, unpinned) =
+            (&*self.target.backend, self.status.with(|state| state.unpinned.clone()));
         // The listing adds the pins of an earlier release, and those of a lost catalogue.
         let mut names = pins_at(backend);
         names.extend(catalogue.pins.iter().chain(added).cloned());
@@ -49,7 +50,7 @@ impl BackupRunner {
         for name in names.clone() {
             match name.files_at(backend)? {
                 PinFiles::Intact(_) => {}
-                PinFiles::Absent if self.unpinned.contains(&name) => drop(names.remove(&name)),
+                PinFiles::Absent if unpinned.contains(&name) => drop(names.remove(&name)),
                 PinFiles::Absent | PinFiles::Damaged => lost.push(name),
             }
         }
@@ -57,8 +58,10 @@ impl BackupRunner {
             self.check_keys(&catalogue)?;
             self.update(&mut catalogue, |latest| latest.pins.clone_from(&names))?;
         }
-        self.unpinned.clear();
-        self.status.with(|state| state.pins = names);
+        self.status.with(|state| {
+            state.unpinned.retain(|name| !unpinned.contains(name));
+            state.pins = names;
+        });
         Ok(lost)
     }
 

@@ -106,8 +106,8 @@ impl TargetStatus {
     fn forget_pin(&self, name: &PinName) -> bool {
         let is_known = self.with(|state| state.pins.contains(name));
         if is_known {
-            let (reply, began) =
-                (self.requests.send(BackupRequest::ForgetPin(name.clone())), os::now());
+            self.with(|state| state.unpinned.insert(name.clone()));
+            let (reply, began) = (self.requests.send(BackupRequest::ForgetPins), os::now());
             reply.wait(&|| os::since(began) < FORGET_WAIT_MAX);
         }
         is_known

@@ -16,7 +16,7 @@
 //! or leader may have added a backup.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -34,8 +34,8 @@ use crate::recovery::backends::BackendError;
 use crate::recovery::backends::facts::TargetFacts;
 use crate::recovery::core::backup_jobs::BackupOutcome;
 use crate::recovery::core::timetable::civil;
+use crate::recovery::restore::TimelineDivergence;
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
-use crate::recovery::restore::{PinName, TimelineDivergence};
 use crate::recovery::source::{BackupSource, ClusterMember, NotLeading, Source};
 
 /// Takes backups, and caches the state of the target while this node leads.
@@ -70,8 +70,6 @@ pub(in crate::recovery) struct BackupRunner {
     pub(super) damaged: Vec<BackupRecord>,
     /// Stores the time of that daily check in the data directory.
     pub(super) check_record: TargetFacts,
-    /// The pins that were deleted on purpose, until the catalogue has forgotten them.
-    pub(super) unpinned: BTreeSet<PinName>,
     /// Whether the present job must pass `check_not_replaced`.
     pub(super) defers_to_takeover: bool,
 }
@@ -119,7 +117,6 @@ impl BackupRunner {
             staged,
             is_scheduled: true,
             claimed: None,
-            unpinned: BTreeSet::new(),
             defers_to_takeover: true,
             damaged: Vec::new(),
         }

@@ -134,6 +134,9 @@ pub(in crate::recovery) struct TargetState {
     pub(super) lookup_failure: Option<LookupFailure>,
     /// The pins that the catalogue lists.
     pub(super) pins: BTreeSet<PinName>,
+    /// The pins that were deleted on purpose, until the catalogue has forgotten them. A job that is
+    /// already running must see them too, or it would report them as lost.
+    pub(super) unpinned: BTreeSet<PinName>,
     /// Why the last daily check failed.
     pub(super) check_failure: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! Starts the threads of a target, and stops them in the right order.
 //!
-//! The `backup` thread drives `core::backups`, and the `archive` thread `core::uploads`. Every node
-//! runs both, but only the leader writes to the target.
+//! The `backup` thread drives `core::backups`. If the target has an archive, the `archive` thread
+//! drives `core::uploads`. They run on every node, but only the leader writes to the target.
 
 use std::io;
 use std::time::Duration;

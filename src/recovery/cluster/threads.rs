@@ -25,6 +25,8 @@ pub(crate) struct BackupThreads {
 impl BackupThreads {
     /// Ends the threads without archiving the pending log entries.
     pub(super) fn cancel(self) {
+        // They must not write with the old keys while an archive is slow to end.
+        drop(self.settings);
         self.targets.cancel();
     }
 

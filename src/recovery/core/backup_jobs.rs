@@ -94,8 +94,8 @@ pub(crate) enum BackupRequest {
     Settle,
     /// Like `LookUp`, and records that this cluster still runs if another claims to succeed it.
     ContestClaims,
-    /// Like `LookUp`, and makes the catalogue forget a pin that was deleted on purpose.
-    ForgetPin(PinName),
+    /// Like `LookUp`, and makes the catalogue forget the pins that were deleted on purpose.
+    ForgetPins,
     /// Makes the daily check due, because a listing has shown damage.
     Check,
 }
@@ -150,10 +150,8 @@ pub(crate) enum BackupWork {
     FindNewest {
         downloads_catalogue: bool,
     },
-    /// Compares the catalogue's pins with the files, and forgets those in `deleted`.
-    CheckPins {
-        deleted: Vec<PinName>,
-    },
+    /// Compares the catalogue's pins with the files.
+    CheckPins,
     /// Asks the planner whether a default restore would give this cluster's data.
     CheckRestore(RestoreCheck),
     ContestClaims,

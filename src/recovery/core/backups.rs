@@ -1,11 +1,11 @@
 //! Decides when a target's full backups are taken, checked and expired.
 //!
 //! A leader goes through [`LEADER_ROUND`] twice a second. A follower only tests whether it could back
-//! up as the leader. After each round, the oldest request that can be served is, together with all
-//! that are like it. A round always follows, so that requests and duties cannot starve each other.
+//! up as the leader. After each round, the core serves its oldest request, together with all requests
+//! of the same kind. Another round always follows, so that neither can starve the other.
 //!
-//! A failed backup is retried when the timetable says so, with a growing pause. Until then, only the
-//! archive or a user can cause another attempt.
+//! A failed backup is retried when the timetable says so, with a growing pause. A user's request does
+//! not wait for that pause, and neither does a stopping node whose archive needs the backup.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +20,6 @@ use super::timetable::{BackupFrequency, ClockTimes, Timetable};
 use super::{Action, Core, Event, RequestId};
 use crate::common::os::milliseconds;
 use crate::recovery::backends::BackendKind;
-use crate::recovery::restore::PinName;
 use crate::replication::raft::EntryId;
 
 /// The longest pause between two rounds, which notice changes of leadership and of the wall clock.
@@ -120,13 +119,15 @@ pub(crate) struct BackupCore {
     waiting: VecDeque<(RequestId, BackupRequest)>,
     /// The requests that the present duties serve, and their answer so far.
     serving: (Vec<RequestId>, BackupAnswer),
+    /// Those of them that are claims. A claim gives up another timeline's writes, so it must not
+    /// outlive its command.
+    claimants: Vec<RequestId>,
     /// The wall-clock time at which the monotonic time was zero, as of the last round.
     zero: i64,
     /// Until when jobs defer to a takeover. A user's request ends that.
     defers_until: Duration,
     is_check_requested: bool,
-    /// Deleted pins that no job has been told of yet.
-    deleted_pins: Vec<PinName>,
+    has_deleted_pins: bool,
     directory: DirectoryTest,
     next_bucket_test: Duration,
     next_expiry: Duration,
@@ -192,9 +193,9 @@ impl Core for BackupCore {
             }
             Event::Timer => {}
             Event::Request(id, request) => actions.extend(self.accept(id, request, now.monotonic)),
-            // A claim gives up another timeline's writes, so it must not outlive its command.
             Event::Withdrawn(id) => {
                 self.waiting.retain(|waiting| *waiting != (id, BackupRequest::Claim));
+                self.claimants.retain(|claimant| *claimant != id);
             }
             Event::Finished(end) => self.finish(end, now),
         }
@@ -233,10 +234,11 @@ impl BackupCore {
             running: None,
             waiting: VecDeque::new(),
             serving: (Vec::new(), Ok(BackupOutcome::Unchanged)),
+            claimants: Vec::new(),
             zero: zero(now),
             defers_until: now.monotonic + REJOIN_WAIT,
             is_check_requested: false,
-            deleted_pins: Vec::new(),
+            has_deleted_pins: false,
             directory: DirectoryTest { has_written, has_failed: !has_written, next },
             next_bucket_test: Duration::ZERO,
             next_expiry: Duration::ZERO,
@@ -257,8 +259,8 @@ impl BackupCore {
                 true
             }
             BackupRequest::Probe => !self.probes.admit(now),
-            BackupRequest::ForgetPin(name) => {
-                self.deleted_pins.push(name.clone());
+            BackupRequest::ForgetPins => {
+                self.has_deleted_pins = true;
                 false
             }
             _ => false,
@@ -280,9 +282,10 @@ impl BackupCore {
         let Some(first) = requests.find(can_serve).cloned() else { return false };
         let is_backup = |request: &_| matches!(request, BackUp | Claim);
         let is_alike = |request: &_| *request == first || is_backup(request) && is_backup(&first);
-        let claims = is_backup(&first) && self.waiting.iter().any(|(_, request)| *request == Claim);
         let (served, waiting): (VecDeque<_>, _) =
             self.waiting.drain(..).partition(|(_, request)| is_alike(request));
+        let claims = served.iter().filter(|(_, request)| *request == Claim);
+        self.claimants = claims.map(|(id, _)| *id).collect();
         (self.waiting, self.serving.0) = (waiting, served.into_iter().map(|(id, _)| id).collect());
         self.serving.1 = Ok(BackupOutcome::Unchanged);
         if is_backup(&first) || is_leading && first == ContestClaims {
@@ -291,10 +294,13 @@ impl BackupCore {
         let look_up = |last| vec![Duty::ForgetPins, Duty::FindNewest, last, Duty::CheckLocally];
         self.duties.extend(match first {
             BackUp | Claim => {
-                let claim = claims.then_some(Duty::PrepareClaim);
-                let backups =
-                    [Duty::RequestedBackup, Duty::ReadRules, Duty::BackUpUntil(facts.changed)];
-                [Duty::Recheck].into_iter().chain(claim).chain(backups).collect()
+                vec![
+                    Duty::Recheck,
+                    Duty::PrepareClaim,
+                    Duty::RequestedBackup,
+                    Duty::ReadRules,
+                    Duty::BackUpUntil(facts.changed),
+                ]
             }
             Pin(order) => vec![Duty::Pin(order)],
             _ if !is_leading => vec![Duty::TestDirectory, Duty::CheckLocally],
@@ -363,8 +369,6 @@ impl BackupCore {
     ) -> Option<BackupWork> {
         let (Role::Leader(leader), stored) = (&mut self.role, &facts.stored) else { return None };
         let (time, has_backup) = (now.monotonic, stored.newest.is_some());
-        let pins =
-            |deleted: &mut Vec<_>| BackupWork::CheckPins { deleted: std::mem::take(deleted) };
         match duty {
             Duty::DailyCheck => {
                 let is_due = facts.check.is_due || self.is_check_requested;
@@ -373,9 +377,9 @@ impl BackupCore {
             }
             Duty::Recheck if !facts.check.is_worth_repeating => Some(BackupWork::ReadNewest),
             Duty::Recheck | Duty::CheckFiles => Some(BackupWork::CheckFiles),
-            Duty::CheckPins => stored.has_pins.then(|| pins(&mut self.deleted_pins)),
+            Duty::CheckPins => stored.has_pins.then_some(BackupWork::CheckPins),
             Duty::ForgetPins => {
-                (!self.deleted_pins.is_empty()).then(|| pins(&mut self.deleted_pins))
+                std::mem::take(&mut self.has_deleted_pins).then_some(BackupWork::CheckPins)
             }
             Duty::FindNewest => has_backup.then(|| BackupWork::FindNewest {
                 downloads_catalogue: self.rules.kind == BackendKind::Bucket
@@ -392,7 +396,7 @@ impl BackupCore {
                 BackupWork::ReadLifecycleRules
             }),
             Duty::DueBackup => self.due_backup(facts, now),
-            Duty::PrepareClaim => Some(BackupWork::PrepareClaim),
+            Duty::PrepareClaim => (!self.claimants.is_empty()).then_some(BackupWork::PrepareClaim),
             Duty::BackUpUntil(goal) if stored.newest.is_none_or(|newest| newest >= *goal) => None,
             Duty::RequestedBackup | Duty::BackUpUntil(_) => {
                 Some(BackupWork::BackUp { is_scheduled: false })

@@ -4,9 +4,10 @@
 //! receives an [`Event`] together with the present facts and time, and returns [`Action`]s.
 //! `recovery::driver` performs them, and a test can drive a core through years in milliseconds.
 //!
-//! A target has two cores, so that a full backup never delays the log. Each runs one job at a time,
-//! in *rounds*: a round goes through a fixed list of *duties*, and runs a job for each that is due.
-//! Requests wait in the core until a round has ended, and their replies are actions too.
+//! A target has one core for its full backups and, if it has an archive, another one for the log, so
+//! that a full backup never delays the log. Each runs one job at a time, in *rounds*: a round goes
+//! through a fixed list of *duties*, and runs a job for each that is due. Requests wait in the core
+//! until a round has ended, and their replies are actions too.
 //!
 //! | file | purpose |
 //! |---|---|

@@ -191,6 +191,18 @@ fn a_claim_is_made_only_while_its_command_waits() {
 }
 
 #[test]
+fn a_claim_that_is_withdrawn_during_the_check_before_it_is_not_made() {
+    let mut bench = hourly_backups();
+    bench.send(Event::Timer);
+    let Bench { core, facts, now, .. } = &mut bench;
+    let started = core.step(Event::Request(1, BackupRequest::Claim), facts, *now);
+    assert!(matches!(&started[..], [Action::Run(job)] if job.work == BackupWork::ReadNewest));
+    assert!(core.step(Event::Withdrawn(1), facts, *now).is_empty());
+    bench.send(Event::Finished(BackupJobEnd::NewestRead { is_damaged: false }));
+    assert_eq!(bench.seconds_of(|job| job.work == BackupWork::PrepareClaim), [0; 0]);
+}
+
+#[test]
 fn only_a_request_or_time_ends_the_deference_to_a_takeover() {
     let defers = |bench: &Bench<BackupCore>| bench.jobs.last().unwrap().1.defers_to_takeover;
     let (mut asked, mut left_alone) = (hourly_backups(), hourly_backups());

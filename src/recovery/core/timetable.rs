@@ -1,5 +1,4 @@
-//! Computes when the next automatic backup is due. This is pure code: the caller, the `backup`
-//! thread, passes in both clocks.
+//! Computes when the next automatic backup is due. The backup core passes in both clocks.
 //!
 //! An interval uses the monotonic clock. A schedule has the five fields of cron, in UTC, and uses
 //! the wall clock, which may jump by years. After a jump forward, one backup makes up for all

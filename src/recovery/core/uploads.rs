@@ -1,9 +1,10 @@
 //! Decides when the log is uploaded to a target, and when the archive is verified.
 //!
 //! A leader goes through [`LEADER_ROUND`] four times a second, and uploads once in each interval. A
-//! *verification* checks that the previous backup plus the log reproduces a new backup. It runs
-//! concurrently with the rounds. A follower polls the leader for its progress, because it must keep
-//! all unarchived entries in case it becomes the leader.
+//! *verification* checks that the previous backup plus the log reproduces a new backup. It can take
+//! hours, so one job starts it in the background, and a later one collects its result. A follower
+//! polls the leader for its progress, because it must keep all unarchived entries in case it becomes
+//! the leader.
 //!
 //! An error ends the round. The next one begins after the interval or [`RETRY_MAX`], whichever is
 //! shorter, or at once if somebody asks.

@@ -34,7 +34,7 @@ use crate::replication::storage::Entry;
 /// The file that lists the timelines. It is plain text, so that an operator can repair it.
 pub(crate) const TIMELINES: &str = "timelines";
 
-/// The file with the time of the last sign of life; see `archive::sign_of_life`.
+/// The file with the time of the last sign of life; see `core::sign_of_life`.
 pub(super) const ALIVE: &str = "alive";
 
 /// A run (one leader's series of log files) ends where this many consecutive files are missing, so
