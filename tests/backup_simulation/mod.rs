@@ -43,6 +43,8 @@ mod world;
 use world::World;
 
 use crate::chance::env_number;
+use crate::common::os::simulated;
+use crate::common::util::injected_bug::{InjectedBug, plant};
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
@@ -51,6 +53,9 @@ const DAY: u64 = 24 * HOUR;
 /// The length of a short run. It is long enough to include the idle period of a run with a
 /// lifecycle rule.
 const TEST_DAYS: u32 = 60;
+
+/// One of this many seeds must reveal each planted bug.
+const SEEDS_MAX: u64 = 20;
 
 /// Every event that a seed allows happens long before this many days.
 const DAYS_MAX: u32 = 1000;
@@ -128,6 +133,31 @@ fn a_restore_is_exact_or_asks() {
     let mut world = World::new(2);
     world.rare_factor = 8;
     run_world(world, 2, 15, &RESTORE_EVENTS);
+}
+
+/// The first, third and fourth guarantee of the manual's `architecture`, each with a bug against it.
+#[test]
+fn a_lost_copy_a_false_green_and_a_silent_choice_are_found() {
+    for (bug, message) in [
+        (InjectedBug::KeepsTooFewBackups, "has gone for"),
+        (InjectedBug::FailedBackupIsGreen, "said to be"),
+        (InjectedBug::RestoreDoesNotAsk, "the sound heads are"),
+    ] {
+        plant(Some(bug));
+        let finds = |seed| {
+            let outcome = std::panic::catch_unwind(|| {
+                let mut world = World::new(seed);
+                world.rare_factor = 4;
+                run_world(world, seed, TEST_DAYS, &[]);
+            });
+            simulated::set(None);
+            let text = outcome.err().and_then(|failure| failure.downcast::<String>().ok());
+            text.is_some_and(|text| text.contains(message))
+        };
+        let seed = (0..SEEDS_MAX).find(|seed| finds(*seed));
+        plant(None);
+        println!("{bug:?}: by seed {}", seed.unwrap_or_else(|| panic!("{bug:?} is not found")));
+    }
 }
 
 #[test]

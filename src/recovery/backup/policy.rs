@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::common::fields::{self, ConfigError, Fields};
+use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::common::{duration, os};
 use crate::recovery::core::timetable::civil;
 use crate::recovery::restore::catalogue::{BackupOutline, BackupRecord, Catalogue};
@@ -191,7 +192,8 @@ impl RetentionPolicy {
     /// backups.
     fn newest_kept(&self, newest_first: &[&BackupOutline]) -> usize {
         let in_span = newest_first.iter().take_while(|backup| self.is_in_span(backup)).count();
-        to_usize(self.count).max(in_span + usize::from(self.within.is_some()))
+        let count = self.count.saturating_sub(planted(InjectedBug::KeepsTooFewBackups).into());
+        to_usize(count).max(in_span + usize::from(self.within.is_some()))
     }
 
     /// The sequence numbers of the backups that one of the rules keeps.

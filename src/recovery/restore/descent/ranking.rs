@@ -11,6 +11,7 @@
 //! timeline.
 
 use super::{StoredState, TimelineStates};
+use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::files::lineage::Ancestor;
 
 struct TimelineRanking<'s> {
@@ -112,7 +113,10 @@ fn is_idle_restore(new: &TimelineStates<'_>, source: &TimelineStates<'_>) -> boo
 /// Returns the timelines that no other outranks, the most recently stored first. If there are
 /// several, they have diverged.
 pub(crate) fn top_ranked(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
-    let listed = TimelineRanking::new(states).best();
+    let mut listed = TimelineRanking::new(states).best();
+    if planted(InjectedBug::RestoreDoesNotAsk) {
+        listed.truncate(1);
+    }
     if listed.len() <= 1 {
         return listed;
     }
