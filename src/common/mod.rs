@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `auth` | users, passwords and permissions |
 //! | `config` | the server's command line, from one table of flags |
+//! | `disk` | atomic, durable file operations; the lock on a directory |
 //! | `duration`, `size` | parsers for values such as `10s` and `64M` |
 //! | `encrypt` | encryption of backups in the age format |
 //! | `fields` | reads JSON configuration files, and rejects unknown fields |
@@ -22,6 +23,7 @@
 
 pub mod auth;
 pub mod config;
+pub mod disk;
 pub mod duration;
 pub(crate) mod encrypt;
 pub mod fields;

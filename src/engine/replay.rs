@@ -10,6 +10,7 @@ use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::engine::export::snapshot::{self, Limits};
 use crate::engine::files::replace;
@@ -19,7 +20,7 @@ use crate::engine::write::apply::Task;
 use crate::engine::write::drafting::{PagesTask, Written};
 use crate::replication::command::{Changes, Command, Pages, Stamp, Work};
 use crate::replication::raft::{EntryId, EntryKind, Index};
-use crate::replication::storage::{Entry, durable};
+use crate::replication::storage::Entry;
 
 /// Maximum number of page entries in one transaction. More would hardly save time.
 const ENTRIES_AT_ONCE: usize = 1024;

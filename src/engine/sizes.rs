@@ -73,7 +73,7 @@ impl StateMachine {
         self.shrink_wal()?;
         let path = wal::path_of(&self.marked.database());
         if fs::is_present(&path) {
-            let synced = crate::replication::storage::durable::sync_file(&path);
+            let synced = crate::common::disk::durable::sync_file(&path);
             synced.map_err(|error| Fault::unwritable(&error))?;
         }
         Ok(self.wal_file_bytes() == 0)

@@ -38,11 +38,11 @@ use super::write::base::BaseDatabase;
 use super::write::changes::ChainChecksum;
 use super::write::drafting::OpenDraft;
 use super::write_back::WriteBack;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::replication::command::Stamp;
 use crate::replication::command::sender::WriteSender;
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable;
 
 /// How long the checkpoint before a replacement waits for readers. If it cannot finish, the old
 /// database is kept for `quorlite undo` together with its WAL. A longer wait would stall writes.

@@ -1,6 +1,6 @@
 //! Finds the restores that releases up to 0.3.0 did not record at a backup target.
 
-use crate::recovery::restore::descent::TimelineStates;
+use crate::recovery::restore::choosing::descent::TimelineStates;
 
 /// Guesses whether the timeline `new` was restored from `old`. A cluster of those releases counts
 /// as restored from an earlier one, unless its oldest backup shows that it began without that data.
@@ -14,11 +14,11 @@ pub(crate) fn may_be_restored_from(new: &TimelineStates<'_>, old: &TimelineState
     if cluster == old_cluster || old_cluster.is_empty() {
         return false;
     }
-    let is_replaced = old.0.iter().any(|state| state.backup.replaces.contains(cluster));
+    let is_replaced = old.0.iter().any(|state| state.backup.standing.replaces.contains(cluster));
     if is_replaced || !first.is_stored_after(old.head()) {
         return false;
     }
-    let old_bytes = old.backups().next().map_or(0, |last| last.backup.bytes);
-    let is_much_smaller = first.backup.bytes > 0 && first.backup.bytes < old_bytes / 2;
+    let old_bytes = old.backups().next().map_or(0, |last| last.backup.file.bytes);
+    let is_much_smaller = first.backup.file.bytes > 0 && first.backup.file.bytes < old_bytes / 2;
     first.backup.rows() != Some(0) && !is_much_smaller
 }

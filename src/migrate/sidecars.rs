@@ -18,7 +18,7 @@ use serde::Deserialize;
 use crate::common::os::fs;
 use crate::common::os::parent_dir;
 use crate::engine::files::lineage::Lineage;
-use crate::recovery::restore::sidecar::{self, Sidecar, SidecarLocation};
+use crate::recovery::restore::format::sidecar::{self, Sidecar, SidecarLocation};
 
 const ATTRIBUTE: &str = "user.quorlite.sidecar";
 const ORIGIN_ATTRIBUTE: &str = "user.quorlite.origin";

@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::engine::files::mark::Stamp;
 use crate::replication::storage::bodies::{Bodies, Body, Staging};
-use crate::replication::storage::durable;
 
 /// How long a received body is kept for its entry after the leader last queried it. The leader
 /// repeats the query while it sends the body to other members. The entry follows immediately

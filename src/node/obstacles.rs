@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::saved_copies;
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::replication::raft::Index;
-use crate::replication::storage::durable;
 
 /// Name prefixes of the files of running work, which deletes them when it ends.
 const TEMPORARY: [&str; 7] =

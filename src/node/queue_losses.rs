@@ -8,8 +8,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
-use crate::replication::storage::durable;
 
 const NAME: &str = "queued";
 

@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 use super::directory::{StartError, forget, skipped, start_error};
 use super::salvage::{RemainsReplay, ReplayStart};
+use crate::common::disk::durable;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File};
 use crate::common::util::advice::advice;
@@ -30,9 +32,8 @@ use crate::engine::salvage;
 use crate::engine::state_pages::StatePages;
 use crate::replication::raft::{EntryId, Index};
 use crate::replication::storage::bodies::Bodies;
-use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::salvage::Salvage;
-use crate::replication::storage::{Log, copies, durable};
+use crate::replication::storage::{Log, copies};
 
 /// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];

@@ -33,13 +33,13 @@ use super::settings::{Capture, ClusterSettings, HostSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::{memory, os};
 use crate::engine::files::stopped;
 use crate::engine::query::readers::Readers;
 use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::undo_log;
 use crate::replication::storage::Reader;
-use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::transport::{Inbound, Links, LocalNode, Outbound};
 
 /// Stack size of the writer thread. SQLite compiles nested triggers recursively, up to 1000 deep at

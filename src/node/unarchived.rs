@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use crate::common::disk::durable;
 use crate::common::memory;
 use crate::common::os::fs::{self, File};
 use crate::common::os::{self, lock};
@@ -24,7 +25,7 @@ use crate::engine::entries::body_of;
 use crate::engine::export::snapshot::Snapshot;
 use crate::replication::raft::{EntryId, Index};
 use crate::replication::storage::bodies::Bodies;
-use crate::replication::storage::{Entry, Log, Options, Reader, durable};
+use crate::replication::storage::{Entry, Log, Options, Reader};
 
 /// Log size up to which entries are kept for the archive: a day of 30 small writes a second.
 pub(super) const BYTES_MAX: u64 = 512 << 20;

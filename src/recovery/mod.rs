@@ -8,8 +8,8 @@
 //! |---|---|
 //! | `cluster` | connects a node with the modules below; the restore at its first start |
 //! | `source` | what those modules need from a node or from a protected file |
-//! | `core` | pure state machines that decide when each job at a target runs |
-//! | `driver` | connects a core with the clock, with requests and with its jobs |
+//! | `core` | the state of a target, and pure state machines that decide when each job runs |
+//! | `driver` | one thread that owns all targets, and the workers that run their jobs |
 //! | `backup` | the jobs for full backups: taking, checking and removing them |
 //! | `archive` | the jobs for the log between the backups |
 //! | `restore` | reads backups and archives, and decides which ones a restore uses |

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::backends::BoxedReader;
 use super::restore::LiveState;
-use super::restore::sightings::{Approach, Sighting};
+use super::restore::format::sightings::{Approach, Sighting};
 use crate::engine::export::snapshot::Content;
 use crate::engine::export::start::Start;
 use crate::engine::files::fork::Fork;

@@ -23,14 +23,14 @@ use serde_json::Value;
 
 use self::raft_db::EntryEffect;
 use crate::common::config::{self, Config};
+use crate::common::disk::durable;
+use crate::common::disk::lock::{DirectoryLock, LockError};
 use crate::common::os::fs::{self, DirBuilder, File};
 use crate::common::util::advice::advice;
 use crate::engine::check::load;
 use crate::engine::files::mark;
 use crate::integrations::extensions;
 use crate::recovery::cluster::Restore;
-use crate::replication::storage::durable;
-use crate::replication::storage::lock::{DirectoryLock, LockError};
 
 /// rqlite's Raft log. Every version of rqlite has this file, locks it while running, and changes it
 /// with each write.

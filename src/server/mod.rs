@@ -64,7 +64,7 @@ use crate::engine::run::query_log::{self, ShownSql};
 use crate::integrations::{cdc, extensions};
 use crate::node::{HostSettings, Node, Settings, StartError};
 use crate::recovery::backup;
-use crate::recovery::cluster::{BackupThreads, ReloadingBackups};
+use crate::recovery::cluster::{BackupTasks, ReloadingBackups};
 use components::Components;
 use error::{failed_to, to_error};
 use peers::BackupPeers;
@@ -218,7 +218,7 @@ struct StartedServer {
     socket: Option<UnixSocketServer>,
     server: http::Server,
     queue: api::QueueThread,
-    backups: Option<BackupThreads>,
+    backups: Option<BackupTasks>,
     services: BackgroundServices,
     nodes_server: http::Server,
 }
@@ -407,7 +407,7 @@ fn confirm_restart(end: AfterStop, signals: &mut Signals) -> AfterStop {
 
 /// Waits until all writes so far are in the archive. Another SIGINT or SIGTERM ends the wait, and
 /// cancels a restart.
-fn drain_archives(backups: Option<&mut BackupThreads>, signals: &mut Signals, end: &mut AfterStop) {
+fn drain_archives(backups: Option<&mut BackupTasks>, signals: &mut Signals, end: &mut AfterStop) {
     let Some(backups) = backups else { return };
     let mut extended_at = None;
     // No timeout is needed here, because the archive stops waiting when it makes no progress.

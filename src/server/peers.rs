@@ -75,7 +75,7 @@ struct PeerHandler {
     setup_api: Option<Arc<SetupHandler>>,
 }
 
-/// Lets the backup thread reach the other nodes.
+/// Lets the backups reach the other nodes.
 pub(super) struct BackupPeers {
     pub(super) node: node::Handle,
     pub(super) api: Arc<api::Api>,

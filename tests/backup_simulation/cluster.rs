@@ -1,4 +1,4 @@
-//! The cluster and application of the backup simulation, as the backup thread sees them. There is
+//! The cluster and application of the backup simulation, as the backup jobs see them. There is
 //! no Raft: all nodes share one SQLite file, and the simulation sets the leader and the term. Each
 //! write stores a unique version number, which identifies the state in a backup.
 

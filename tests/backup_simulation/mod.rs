@@ -36,6 +36,7 @@ mod keys;
 mod model;
 mod power_cut;
 mod shared_target;
+mod single_runs;
 mod source;
 mod target;
 mod world;

@@ -10,23 +10,22 @@ use serde_json::json;
 
 use super::cluster::{SimulatedCluster, SimulatedNode};
 use super::disks::{DiskFaults, FaultyBackend};
+use super::single_runs::{link, run};
 use super::source::WithoutLog;
 use crate::common::os;
-use crate::recovery::backup::config;
-use crate::recovery::backup::run::BackupRunner;
-use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::backup::jobs::job::TargetLink;
+use crate::recovery::backup::settings::config;
 use crate::recovery::core::backup_jobs::BackupOutcome;
 
-fn runner(dir: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>) -> BackupRunner {
+fn new_link(dir: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>) -> TargetLink {
     let sub = json!({ "dir": dir, "name": "b" });
     let plan =
         json!({ "type": "file", "interval": "1h", "timestamp": false, "min_free": 0, "sub": sub });
     let (plan, mut target) = config::parse(&plan.to_string(), &|_| None, dir).unwrap().remove(0);
     let shared = Arc::new(Mutex::new(DiskFaults { power, ..DiskFaults::default() }));
     target.backend = Box::new(FaultyBackend { inner: target.backend, shared });
-    let status = TargetStatus::new(target.describe(), &plan);
     let node = SimulatedNode { number: 0, site: Arc::clone(site) };
-    BackupRunner::new(plan, target, Arc::new(WithoutLog(node)), status)
+    link(&plan, target, Arc::new(WithoutLog(node)))
 }
 
 /// Cuts the power after `steps` operations of a backup, and checks the next run. Returns whether
@@ -37,10 +36,10 @@ fn cut_and_recover(steps: u32, is_damaged: bool) -> bool {
     let site =
         SimulatedCluster::create(("c".to_owned(), dir.join("live"), 1), Arc::default(), None);
     let site = Arc::new(Mutex::new(site));
-    runner(dir, &site, None).run().unwrap();
+    run(&new_link(dir, &site, None)).unwrap();
     let old = fs::read(&path).unwrap();
     os::lock(&site).write(1, 100);
-    let has_ended = runner(dir, &site, Some(steps)).run().is_ok();
+    let has_ended = run(&new_link(dir, &site, Some(steps))).is_ok();
     let mut stored = fs::read(&path).unwrap();
     let is_current = stored != old && !is_damaged;
     if is_damaged {
@@ -49,7 +48,7 @@ fn cut_and_recover(steps: u32, is_damaged: bool) -> bool {
     }
     File::open(&path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     let expected = if is_current { BackupOutcome::Unchanged } else { BackupOutcome::Taken };
-    let outcome = runner(dir, &site, None).run().unwrap();
+    let outcome = run(&new_link(dir, &site, None)).unwrap();
     assert_eq!(outcome, expected, "after {steps} steps, damaged: {is_damaged}");
     has_ended
 }

@@ -7,15 +7,19 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::single_runs::{link, run};
 use super::source::{NodeModel, WithoutLog};
 use crate::engine::export::snapshot::{self, Content, Limits, OpenSnapshots};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
-use crate::recovery::backup::config;
 use crate::recovery::backup::error::BackupError;
-use crate::recovery::backup::run::BackupRunner;
-use crate::recovery::backup::target_status::TargetStatus;
-use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::backup::jobs::job::TargetLink;
+use crate::recovery::backup::jobs::reconcile::CatalogueKeeper;
+use crate::recovery::backup::jobs::stored_backups::BackupInspector;
+use crate::recovery::backup::settings::config;
+use crate::recovery::restore::format::catalogue::{
+    BackupDigests, BackupRecord, Catalogue, ClusterStanding,
+};
 use crate::recovery::source::{BackupSource, NotLeading};
 use crate::replication::raft::EntryId;
 
@@ -66,21 +70,20 @@ fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path())
 }
 
-fn runner(dir: &Path, timestamp: bool) -> BackupRunner {
+fn new_link(dir: &Path, timestamp: bool) -> TargetLink {
     let plan = json!({
         "type": "file", "interval": "1h", "timestamp": timestamp, "min_free": 0,
         "sub": {"dir": dir, "name": "b"},
     });
     let (plan, target) = config::parse(&plan.to_string(), &|_| None, dir).unwrap().remove(0);
-    let status = TargetStatus::new(target.describe(), &plan);
-    BackupRunner::new(plan, target, Arc::new(WithoutLog(Overtaken(dir.to_owned()))), status)
+    link(&plan, target, Arc::new(WithoutLog(Overtaken(dir.to_owned()))))
 }
 
 #[test]
 fn another_clusters_backup_that_arrives_after_the_check_is_not_overwritten() {
     for timestamp in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let error = runner(dir.path(), timestamp).run().unwrap_err().to_string();
+        let error = run(&new_link(dir.path(), timestamp)).unwrap_err().to_string();
         assert!(error.contains("another backup has taken the name"), "{error}");
         assert!(files(dir.path()).any(|path| fs::read(path).unwrap() == b"theirs"));
     }
@@ -89,16 +92,18 @@ fn another_clusters_backup_that_arrives_after_the_check_is_not_overwritten() {
 #[test]
 fn a_backup_is_not_reused_if_renamed_or_if_it_replaces_other_clusters() {
     let dir = tempfile::tempdir().unwrap();
-    let mut runner = runner(dir.path(), false);
-    let mut is_usable = |name: &str, replaces| {
+    let link = new_link(dir.path(), false);
+    let is_usable = |name: &str, replaces| {
         fs::write(dir.path().join(name), "ours").unwrap();
         let backup = BackupRecord {
             name: name.into(),
-            stored_bytes: 4,
-            replaces,
+            file: BackupDigests { stored_bytes: 4, ..BackupDigests::default() },
+            standing: ClusterStanding { replaces, ..ClusterStanding::default() },
             ..BackupRecord::default()
         };
-        runner.is_usable(&BackupRecord { is_verified: true, ..backup }).unwrap()
+        BackupInspector::default()
+            .is_usable(link.job(), &BackupRecord { is_verified: true, ..backup })
+            .unwrap()
     };
     assert!(is_usable("b", Vec::new()));
     assert!(!is_usable("1_b", Vec::new()));
@@ -109,9 +114,9 @@ fn a_backup_is_not_reused_if_renamed_or_if_it_replaces_other_clusters() {
 fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
     for is_taken in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let mut runner = runner(dir.path(), true);
+        let link = new_link(dir.path(), true);
         fs::write(dir.path().join("1_b"), "theirs").unwrap();
-        let version = runner.target.version("1_b").unwrap();
+        let version = link.target.version("1_b").unwrap();
         let version = if is_taken { version } else { None };
         let entry = |tag: &str| BackupRecord {
             name: "1_b".into(),
@@ -119,10 +124,11 @@ fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
             ..BackupRecord::default()
         };
         let mut catalogue = Catalogue::default();
-        catalogue.begin(BackupRecord { sequence: 1, is_taken, version, ..entry("they-1-1") });
+        let file = BackupDigests { version, ..BackupDigests::default() };
+        catalogue.begin(BackupRecord { sequence: 1, is_taken, file, ..entry("they-1-1") });
         catalogue.begin(BackupRecord { sequence: 2, ..entry("we-1-1") });
-        runner.target.save_catalogue(catalogue.summed(), &mut || Ok(())).unwrap();
-        let loaded = runner.load().unwrap();
+        link.target.save_catalogue(catalogue.summed(), &mut || Ok(())).unwrap();
+        let loaded = CatalogueKeeper::new(None).load(link.job()).unwrap();
         assert_eq!((loaded.records.len(), loaded.others.len()), (0, 1));
         assert!(dir.path().join("1_b").exists());
     }

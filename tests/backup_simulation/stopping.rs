@@ -4,7 +4,10 @@ use super::super::NoPeers;
 use super::*;
 use crate::common::fields::Fields;
 use crate::node::{Node, test_settings};
-use crate::recovery::restore::index::ArchiveIndex;
+use crate::recovery::core::state::TargetState;
+use crate::recovery::core::state::stored::{CatalogueSummary, StoredEvent};
+use crate::recovery::driver::{Driver, StateHandle};
+use crate::recovery::restore::format::index::ArchiveIndex;
 
 #[test]
 fn a_stop_right_after_retention_leaves_no_deleted_backup_in_the_index() {
@@ -21,10 +24,11 @@ fn a_stop_right_after_retention_leaves_no_deleted_backup_in_the_index() {
         keys: crate::common::encrypt::EncryptionKeys::default(),
         number: 0,
     };
-    let status = SharedArchiveStatus::new(Some(settings.clone()));
+    let state = TargetState { archive: Some(settings.initial_state()), ..TargetState::default() };
+    let state = StateHandle::new(&Driver::start().unwrap(), state);
+    let parts = TargetArchive::new(Some(settings), "", "", &state).0.unwrap();
     let archiver = Archiver::new(
-        settings,
-        &status,
+        &parts,
         data.path(),
         &(Arc::new(node.handle()) as Arc<dyn Source>),
         Arc::new(NoPeers),
@@ -34,25 +38,29 @@ fn a_stop_right_after_retention_leaves_no_deleted_backup_in_the_index() {
     while !node.handle().may_write() {
         std::thread::sleep(Duration::from_millis(5));
     }
-    let mut driver = archiver.driver();
-    driver.tick();
-    let timeline = driver.performer.writer.as_ref().unwrap().index.timeline.clone();
+    let mut runner = archiver.into_runner(parts.requests.clone());
+    runner.tick();
+    let timeline = runner.performer.writer.as_ref().unwrap().index.timeline.clone();
     let catalogue = |backups: &[BaseBackup]| {
         let backups = backups.iter().map(|backup| (Arc::new(timeline.clone()), backup.clone()));
-        status.with(|status| status.backups = Some(backups.collect()));
+        let summary = CatalogueSummary { bases: Some(backups.collect()), ..Default::default() };
+        let summary = Box::new(summary);
+        state.report(StoredEvent::Summarised { summary, pins: [].into(), gone: Vec::new() });
     };
-    let store = driver.performer.store.clone();
+    let store = runner.performer.store.clone();
     let stored = || store.index(&timeline).unwrap().unwrap().bases;
-    let backups =
-        ArchiveIndex::parse("t", include_bytes!("../../src/recovery/restore/index.golden.json"))
-            .unwrap()
-            .bases;
+    let backups = ArchiveIndex::parse(
+        "t",
+        include_bytes!("../../src/recovery/restore/format/index.golden.json"),
+    )
+    .unwrap()
+    .bases;
     catalogue(&backups);
-    driver.tick();
+    runner.tick();
     assert_eq!(stored(), backups);
 
     catalogue(&backups[1..]);
-    driver.performer.finish();
+    runner.performer.finish();
     assert_eq!(stored(), backups[1..]);
     node.stop();
 }

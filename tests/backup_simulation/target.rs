@@ -22,7 +22,8 @@ use crate::chance::Random;
 use crate::common::encrypt::is_encrypted;
 use crate::common::fields::Fields;
 use crate::common::os;
-use crate::recovery::backup::{PruneOptions, prune};
+use crate::recovery::backup::PruneOptions;
+use crate::recovery::backup::prune;
 use crate::recovery::restore::TargetLocation;
 
 /// The configured backup name.

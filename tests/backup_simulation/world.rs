@@ -22,18 +22,18 @@ use super::{DAY, HOUR, MINUTE};
 use crate::chance::Random;
 use crate::common::os;
 use crate::common::os::simulated::{self, Machine as Clocks};
-use crate::recovery::backup::config;
-use crate::recovery::backup::jobs::BackupPerformer;
-use crate::recovery::backup::run::BackupRunner;
+use crate::recovery::backup::jobs::job::TargetLink;
+use crate::recovery::backup::jobs::performer::BackupPerformer;
+use crate::recovery::backup::settings::config;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::core::backup_jobs::BackupRequest;
-use crate::recovery::driver::Driver;
+use crate::recovery::driver::{CoreRunner, Driver};
 
 /// Event counts by name.
 pub(super) type Counts = BTreeMap<&'static str, u64>;
 
-/// The backup threads of a node, one for each target.
-type Threads = Vec<(Driver<BackupPerformer>, TargetStatus)>;
+/// The backup tasks of a node, one for each target.
+type Threads = Vec<(CoreRunner<BackupPerformer>, TargetStatus)>;
 
 /// 2026-12-01, when the first year begins.
 pub(super) const BEGIN: u64 = 1_796_083_200_000;
@@ -133,7 +133,7 @@ impl World {
         self.targets[0].disks.data(&format!("data-{}", self.clusters_created))
     }
 
-    /// Creates the initial state of this node's backup threads.
+    /// Creates the initial state of this node's backup tasks.
     fn start(&self, node: usize, site: &Arc<Mutex<SimulatedCluster>>) -> Threads {
         let mut plans: Vec<Value> = self.targets.iter().map(|target| target.plan.clone()).collect();
         if !self.omits_encrypt
@@ -144,17 +144,18 @@ impl World {
             }
         }
         let parsed = config::parse(&Value::from(plans).to_string(), &|_| None, &self.data());
+        let driver = Driver::start().unwrap();
         let all = parsed.expect("the configuration is good").into_iter().zip(&self.targets);
         all.map(|((plan, mut target), Target { shared, .. })| {
             target.backend =
                 Box::new(FaultyBackend { inner: target.backend, shared: Arc::clone(shared) });
-            let status = TargetStatus::new(target.describe(), &plan);
+            let status = TargetStatus::new(target.describe(), &plan, &driver);
             drop(target.backend.probe());
             let origin =
                 Arc::new(WithoutLog(SimulatedNode { number: node, site: Arc::clone(site) }));
             (
-                BackupPerformer::driver(
-                    BackupRunner::new(plan, target, origin, status.clone()),
+                BackupPerformer::runner(
+                    TargetLink { target, host: origin, status: status.clone() },
                     None,
                 ),
                 status,

@@ -33,6 +33,7 @@ mod small;
 mod swapped;
 mod sync;
 pub(crate) mod test_target;
+mod threads;
 #[cfg(test)]
 mod unnamed_targets;
 pub(crate) mod urls;

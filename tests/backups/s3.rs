@@ -121,7 +121,7 @@ fn backups_of_every_size_round_trip() {
 fn names_catalogue_and_removal_work_as_a_target_must() {
     let bucket = Bucket::start();
     let sub = bucket.sub("x/y/db.gz");
-    let mut target = open_target("s3", sub.clone()).unwrap();
+    let target = open_target("s3", sub.clone()).unwrap();
     assert_eq!(target.name(), "db.gz");
     assert_eq!(target.describe(), "s3://copies/x/y/db.gz");
     assert_eq!(target.catalogue(), Ok(None));
@@ -199,7 +199,7 @@ fn keys_that_may_only_create_are_enough() {
     for words in [&["HEAD"][..], &["GET"], &["DELETE"]] {
         bucket.proxy.inject(words, u32::MAX, denied());
     }
-    let mut target = open_target("s3", bucket.sub("db")).unwrap();
+    let target = open_target("s3", bucket.sub("db")).unwrap();
     assert_eq!(target.catalogue(), Ok(None));
     upload(&target, &copy("1_db", None), b"small").unwrap();
     upload(&target, &copy("2_db", None), &noise(LARGE)).unwrap();

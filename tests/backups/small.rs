@@ -57,7 +57,7 @@ fn a_host_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_star
     let options = Options::default().environment(faults.environment("one"));
     let mut server = options.flags(&["-auto-backup", &config]).start();
     server.execute(&["CREATE TABLE t AS SELECT 1 v"]);
-    // The backup thread records when the schedule began before it reports the next time.
+    // The target records when the schedule began before it reports the next time.
     eventually("a schedule", WAIT_MAX, || status(&server)["next_due"].is_string().then_some(()));
     server.kill9();
     faults.begin("one", Fault::Clock(8 * 366 * 86_400));

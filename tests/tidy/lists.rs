@@ -3,47 +3,51 @@
 /// The modules that each top-level module of `src/` may use through `crate::`.
 pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("raft", &[]),
-    ("storage", &["memory", "raft", "os", "stats"]),
+    ("disk", &["os", "stats"]),
+    ("storage", &["disk", "memory", "raft", "os", "stats"]),
     ("command", &[]),
     (
         "cdc",
         &[
             "auth", "command", "engine", "fields", "memory", "node", "os", "outbound", "backends",
-            "proxy", "stats", "storage", "text", "tls",
+            "proxy", "stats", "storage", "disk", "text", "tls",
         ],
     ),
-    ("extensions", &["engine", "os", "storage"]),
+    ("extensions", &["engine", "os", "storage", "disk"]),
     ("config", &["duration", "fields", "manual", "os", "size", "text"]),
     ("discovery", &["auth", "config", "fields", "node", "os", "outbound", "proxy", "text", "tls"]),
     ("duration", &[]),
     ("fields", &["duration", "size"]),
     ("findings", &["os"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    ("engine", &["command", "encrypt", "memory", "raft", "stats", "storage", "text", "os"]),
+    ("engine", &["command", "encrypt", "memory", "raft", "stats", "storage", "disk", "text", "os"]),
     (
         "revert",
-        &["command", "engine", "memory", "node", "os", "raft", "restore", "storage", "text"],
+        &[
+            "command", "engine", "memory", "node", "os", "raft", "restore", "storage", "disk",
+            "text",
+        ],
     ),
     ("encrypt", &["text"]),
     (
         "backends",
         &[
-            "duration", "fields", "memory", "os", "outbound", "proxy", "stats", "storage", "text",
-            "tls",
+            "duration", "fields", "memory", "os", "outbound", "proxy", "stats", "storage", "disk",
+            "text", "tls",
         ],
     ),
     (
         "archive",
         &[
             "command", "engine", "duration", "encrypt", "fields", "memory", "os", "restore",
-            "backends", "storage", "core", "driver", "source",
+            "backends", "storage", "disk", "core", "driver", "source",
         ],
     ),
     (
         "restore",
         &[
             "auth", "command", "engine", "encrypt", "fields", "os", "backends", "raft", "stats",
-            "storage", "text",
+            "storage", "disk", "text",
         ],
     ),
     (
@@ -51,24 +55,24 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         &[
             "archive", "auth", "command", "raft", "config", "engine", "duration", "encrypt",
             "fields", "memory", "os", "outbound", "restore", "backends", "proxy", "tls", "stats",
-            "storage", "text", "core", "driver", "source",
+            "storage", "disk", "text", "core", "driver", "source",
         ],
     ),
-    ("core", &["backends", "duration", "fields", "os", "raft", "restore"]),
-    ("driver", &["core", "os"]),
-    ("source", &["backends", "engine", "restore", "storage"]),
+    ("core", &["backends", "duration", "engine", "fields", "os", "raft", "restore"]),
+    ("driver", &["core", "os", "restore"]),
+    ("source", &["backends", "engine", "restore", "storage", "disk"]),
     (
         "cluster",
         &[
             "archive", "auth", "backends", "backup", "command", "config", "duration", "encrypt",
             "engine", "fields", "memory", "node", "os", "raft", "restore", "source", "stats",
-            "storage", "text", "tls",
+            "core", "driver", "storage", "disk", "text", "tls",
         ],
     ),
     ("http", &["memory", "os", "tls"]),
     (
         "transport",
-        &["command", "http", "memory", "os", "outbound", "raft", "stats", "storage", "tls"],
+        &["command", "http", "memory", "os", "outbound", "raft", "stats", "storage", "disk", "tls"],
     ),
     (
         "node",
@@ -80,6 +84,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "raft",
             "stats",
             "storage",
+            "disk",
             "text",
             "tls",
             "transport",
@@ -119,6 +124,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "proxy",
             "size",
             "storage",
+            "disk",
             "text",
             "tls",
         ],
@@ -129,7 +135,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("proxy", &[]),
     ("manual", &[]),
     ("migrate", &["auth", "engine", "os", "restore"]),
-    ("inspect", &["command", "raft", "storage"]),
+    ("inspect", &["command", "raft", "storage", "disk"]),
     ("settings", &["duration", "os", "size"]),
     ("size", &[]),
     ("stats", &[]),
@@ -139,7 +145,9 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
-pub(super) const FENCES: [(&str, &[&str]); 17] = [
+pub(super) const FENCES: [(&str, &[&str]); 18] = [
+    // Everything else can get only a shared reference to the state of a backup target.
+    ("ArcSwap", &["recovery/driver/mod.rs"]),
     (
         "migrate::",
         &[
@@ -179,8 +187,8 @@ pub(super) const FENCES: [(&str, &[&str]); 17] = [
     ("x509_cert", &["common/tls/"]),
     ("httparse", &["client/bench/", "common/http/"]),
     ("simplelog", &["common/config/logging.rs"]),
-    ("sync_all", &["common/os/fs/", "replication/storage/"]),
-    ("sync_data", &["common/os/fs/", "replication/storage/"]),
+    ("sync_all", &["common/disk/", "common/os/fs/", "replication/storage/"]),
+    ("sync_data", &["common/disk/", "common/os/fs/", "replication/storage/"]),
     ("println!", &["bin/"]),
     ("eprintln!", &["bin/"]),
     ("SystemTime::now", &["common/os/"]),
@@ -213,7 +221,13 @@ pub(super) const NEVER: [(&str, &[&str]); 2] = [
             "now()",
             "since(",
             "unix_milliseconds()",
-            "std::sync",
+            "Mutex",
+            "RwLock",
+            "atomic",
+            "mpsc",
+            "Cell",
+            "RefCell",
+            "ArcSwap",
             "crossbeam_channel",
             "oneshot",
             "random_u64",
@@ -235,8 +249,14 @@ pub(super) const UNWATCHED: &[&str] = &[
 ];
 
 /// The folders that own the data directory. Even a question about a path goes through `os::fs`.
-pub(super) const DATA_OWNERS: &[&str] =
-    &["recovery/archive/", "engine/", "node/", "recovery/revert/sql/", "replication/storage/"];
+pub(super) const DATA_OWNERS: &[&str] = &[
+    "common/disk/",
+    "recovery/archive/",
+    "engine/",
+    "node/",
+    "recovery/revert/sql/",
+    "replication/storage/",
+];
 
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[
@@ -265,6 +285,7 @@ pub(super) const UNSAFE: &[&str] = &[
 /// The allowed dependencies. Listing them here makes each addition a deliberate decision.
 pub(super) const DEPENDENCIES: &[&str] = &[
     "age",
+    "arc-swap",
     "argon2",
     "base64",
     "bcrypt",

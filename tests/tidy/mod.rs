@@ -3,6 +3,7 @@
 //! Each rule maps a file's text to the offending lines, and is itself tested on bad input. Nothing
 //! here parses Rust. A rule that needs more than text matching belongs in a lint.
 
+mod backup_library;
 mod cycles;
 mod layers;
 mod lists;

@@ -214,7 +214,7 @@ pub(in crate::api) enum NoRecentBackup {
         duration::print(*.age_max)
     )]
     TooOld { age: Duration, age_max: Duration },
-    /// A message from the leader's backup thread.
+    /// A message from the leader's backups.
     #[error("{0}")]
     Alarm(String),
     #[error("the leader takes no automatic backups (-auto-backup)")]

@@ -25,7 +25,6 @@ use crate::common::stats::latency::{self, LatencySnapshot, RequestClass};
 use crate::common::stats::{self, Sample};
 use crate::common::util::packed::PackedText;
 use crate::node::{Cluster, Status};
-use crate::recovery::backup::BackupHandle;
 
 /// Content type of the Prometheus text format.
 pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -64,7 +63,11 @@ fn grouped_samples(api: &Api) -> Vec<Sample> {
         key: "last_upload_bytes",
         help: "Bytes of the last automatic backup of this process.",
         is_gauge: true,
-        value: api.settings.backups.as_ref().map_or(0, |all| all.gauges().last_upload_bytes),
+        value: api
+            .settings
+            .backups
+            .as_ref()
+            .map_or(0, |all| all.metrics().gauges().last_upload_bytes),
     });
     all
 }
@@ -152,7 +155,8 @@ pub(in crate::api) fn metrics(call: &mut RouteCall<'_, '_>) -> RouteResult {
     push_findings(&mut text, &findings);
     push_member_problems(&mut text, &judgement);
     push_latencies(&mut text);
-    for (name, help, values) in call.api.backups().into_iter().flat_map(BackupHandle::target_gauges)
+    for (name, help, values) in
+        call.api.backups().into_iter().flat_map(|all| all.metrics().target_gauges())
     {
         push_header(&mut text, &format!("quorlite_{name}"), help, "gauge");
         for (label, value) in values {
@@ -307,7 +311,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
 
 /// Returns the automatic backup gauges. Unknown ages are omitted, so alerts can test for absence.
 fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
-    let Some(gauges) = api.backups().map(BackupHandle::gauges) else {
+    let Some(gauges) = api.backups().map(|all| all.metrics().gauges()) else {
         return Vec::new();
     };
     let failures = u64::from(gauges.failures);
@@ -324,7 +328,7 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
         ),
     ];
     all.extend(ages.into_iter().filter_map(|(name, help, age)| Some((name, help, age?.as_secs()))));
-    all.extend(api.settings.backups.iter().flat_map(BackupHandle::archive_gauges));
+    all.extend(api.settings.backups.iter().flat_map(|all| all.metrics().archive_gauges()));
     all
 }
 

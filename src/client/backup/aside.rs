@@ -6,9 +6,10 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::Path;
 
 use crate::client::signals::interrupt::TempPath;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::engine::files::wal::with_suffix;
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// Copies a database and its journals without SQLite. The database is copied last, so that the name
 /// `to` appears only when the copy is complete. The WAL's copy gets the suffix `wal_ending`.

@@ -21,10 +21,10 @@ use crate::client::input::inspect;
 use crate::client::input::inspect::unwritable;
 use crate::client::signals::interrupt::TempPath;
 use crate::client::temporary::private_dir;
+use crate::common::disk::durable;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
-use crate::replication::storage::durable;
 
 /// Maximum number of chunks queued in memory. These 2 MiB even out the pace of the two threads.
 const IN_MEMORY_MAX: usize = 8;

@@ -28,12 +28,12 @@ use crate::client::input::decrypt;
 use crate::client::input::sidecar::Sidecar;
 use crate::client::temporary::private_dir;
 use crate::client::terminal::Terminal;
+use crate::common::disk::pacing::WriteBehind;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::engine::files::lineage::{self, Lineage};
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::restore::SourceSettings;
-use crate::replication::storage::pacing::WriteBehind;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
 /// are unlikely to help.

@@ -28,8 +28,9 @@ use crate::client::failure::Failure;
 use crate::client::input::sidecar::{self, Sidecar};
 use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal::{Terminal, warn};
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// Suffixes of the hidden names of the new and the old sidecar.
 const NEW_SIDECAR: &str = ".json.part";

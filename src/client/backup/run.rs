@@ -37,12 +37,13 @@ use crate::client::output::read_ahead;
 use crate::client::session::Session;
 use crate::client::temporary::private_dir;
 use crate::client::terminal::{Terminal, warn};
+use crate::common::disk::durable;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::engine::check::upload::Kind;
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.
 pub(super) fn run(

@@ -22,9 +22,9 @@ use ureq::{Error, Timeout};
 
 use super::client::is_socket;
 use super::liveness::{LivenessProbe, SILENCE_MAX};
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::outbound::CoalescingSocket;
-use crate::replication::storage::durable;
 
 /// The state of the request in flight.
 #[derive(Debug, Default)]

@@ -11,8 +11,8 @@ use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::recovery::backends::hashing::digest;
-use crate::recovery::restore::sidecar::check_readable;
-pub(crate) use crate::recovery::restore::sidecar::{
+use crate::recovery::restore::format::sidecar::check_readable;
+pub(crate) use crate::recovery::restore::format::sidecar::{
     BackupFacts, BackupForm, Sidecar, is_replaceable, path_for, path_of,
 };
 

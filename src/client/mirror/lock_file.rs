@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use crate::client::failure::Failure;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{File, OpenOptions};
 use crate::common::os::process_tree::uptime;
 use crate::engine::write::mirror::{LOCK_ENDING, with_suffix};
-use crate::replication::storage::durable;
 
 /// Interval between writes of the time to the file, and so the maximum error of the age after a
 /// kill.

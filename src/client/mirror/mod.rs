@@ -32,12 +32,12 @@ use super::failure::{Failure, Status};
 use super::session::Session;
 use super::signals::interrupt;
 use super::terminal;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::engine::export::delta::{self, Patched};
 use crate::engine::write::mirror as file;
 use crate::engine::write::mirror::{ContentRecord, MirrorError, with_suffix};
-use crate::replication::storage::durable;
 
 /// Minimum time between two requests, so that the mirror of a busy cluster applies entries in
 /// batches.

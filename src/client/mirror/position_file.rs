@@ -17,11 +17,11 @@ use std::time::UNIX_EPOCH;
 
 use crate::client::backup::PreserveReason;
 use crate::client::failure::Failure;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::engine::files::lineage::{Ancestor, Lineage, TermRange};
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::write::mirror::{LINE_BYTES, MirrorPosition, ORIGIN_ENDING, with_suffix};
-use crate::replication::storage::durable;
 
 /// Precedes the resume note (see `target`), which follows the position on its line.
 const NOTE_START: &str = " =";

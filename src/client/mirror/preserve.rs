@@ -11,9 +11,9 @@ use crate::client::backup::aside::{copy_with_journals, write_like};
 use crate::client::backup::{PreserveReason, PreservedFile, UNKNOWN_WAL_ENDING};
 use crate::client::connection::ConnectionSettings;
 use crate::client::terminal;
+use crate::common::disk::durable;
 use crate::common::util::advice::{absolute, advice};
 use crate::engine::write::mirror::{Mirror, MirrorError, with_suffix};
-use crate::replication::storage::durable;
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
 

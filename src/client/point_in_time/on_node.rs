@@ -112,7 +112,7 @@ impl NodeState {
         // Fall back to copying, because a reindexed database may be on another disk.
         fs::rename(&contents, &file)
             .or_else(|_| fs::copy(&contents, &file).map(drop))
-            .and_then(|()| crate::replication::storage::durable::sync_file(&file))
+            .and_then(|()| crate::common::disk::durable::sync_file(&file))
             .map_err(|error| Failure::unwritable(&file, &error))?;
         Ok((file, temp_dir))
     }

@@ -9,7 +9,7 @@ use crate::client::backup::aside::write_like;
 use crate::common::os::fs::{self, File, Metadata};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::hashing::digest;
-use crate::recovery::restore::sidecar::{self, BackupFacts, Sidecar};
+use crate::recovery::restore::format::sidecar::{self, BackupFacts, Sidecar};
 
 /// Writes the sidecar of a restored file. `facts` says where its data came from. `is_in_place` means
 /// that the file is meant for an application, not as a backup.

@@ -26,13 +26,14 @@ use crate::client::failure::Failure;
 use crate::client::point_in_time::{OutputFile, temp_dir_in};
 use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal::warn;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::engine::files::header::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::engine::files::settle::settle;
 use crate::engine::files::wal::with_suffix;
 use crate::recovery::restore::RestoredFile;
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// The suffixes of the files that can hold a part of a database.
 const JOURNALS: [&str; 2] = ["-wal", "-journal"];

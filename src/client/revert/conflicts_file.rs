@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use crate::client::failure::{Failure, Status};
 use crate::client::input::inspect;
 use crate::client::signals::interrupt::TempPath;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::common::util::advice::{Advice, advice};
 use crate::recovery::revert::{ConflictCounts, Resolution, RevertOptions};
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// A new conflicts file, which has a temporary name until the database has been changed.
 pub(in crate::client) struct ConflictsFile {

@@ -19,9 +19,10 @@ use crate::client::input::sidecar::format_time;
 use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal::{Terminal, warn};
 use crate::common::auth::{Scheme, hash};
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::common::{encrypt, os};
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// Help text below the options.
 const DETAILS: &str = "\

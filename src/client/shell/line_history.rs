@@ -8,8 +8,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
 use crate::client::output::screen;
+use crate::common::disk::durable::TemporaryPath;
 use crate::common::os::fs::{self, OpenOptions};
-use crate::replication::storage::durable::TemporaryPath;
 
 /// The name of the file in the home directory.
 const FILE_NAME: &str = ".quorlite_history";

@@ -25,6 +25,7 @@ use crate::common::util::stop::Stop;
 use crate::engine::follow::error::FollowError;
 use crate::recovery::backup::protect::{ProtectError, ProtectOptions, Protection};
 use crate::recovery::backup::{TargetSpec, is_first_start};
+use crate::recovery::restore::building::rebuild;
 use crate::recovery::restore::{Moment, Point};
 
 /// A heartbeat URL is a secret, so a service keeps it out of its command line.
@@ -181,7 +182,7 @@ impl ProtectCommand {
         let mut find = || -> Result<Option<Point>, Failure> {
             let target = ArchiveOptions::with_from(Some(Path::new(&self.target)));
             let (path, _temp_dir) = temp_dir_in(dir)?;
-            Ok(target.open(Moment::Latest, session)?.newest_intact(&path)?)
+            Ok(rebuild::newest_intact(&target.open(Moment::Latest, session)?, &path)?)
         };
         if let Ok(Some(point)) = find() {
             let command = options.restore_advice().and([advice!("--before {}", point.entry + 1)]);

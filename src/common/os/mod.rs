@@ -56,4 +56,4 @@ pub use threads::{
     Activity, lock, lower_priority, spawn, spawn_owner, spawn_with_stack, thread_id, yield_priority,
 };
 pub(crate) use threads::{spawn_small, wake_promptly, wake_without_preempting};
-pub(crate) use worker::{BackgroundQueue, BackgroundTask, Gate, GateKey, Sleeper, Worker};
+pub(crate) use worker::{BackgroundQueue, BackgroundTask, Gate, Sleeper, Worker};

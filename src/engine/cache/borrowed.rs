@@ -12,13 +12,13 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::slots::read_checked;
+use crate::common::disk::pacing;
 use crate::common::memory::{Borrower, Loan};
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 use crate::engine::files::checksum;
 use crate::engine::files::mapping::Mapping;
-use crate::replication::storage::pacing;
 
 /// Memory and disk space are allocated in chunks of this size, a multiple of every page size. Each
 /// chunk costs two system calls.
@@ -203,7 +203,7 @@ mod tests {
     }
 
     fn temporary_file(dir: &tempfile::TempDir) -> File {
-        crate::replication::storage::durable::unnamed(&dir.path().join("cache")).unwrap()
+        crate::common::disk::durable::unnamed(&dir.path().join("cache")).unwrap()
     }
 
     #[test]

@@ -8,9 +8,9 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use super::{CacheVersion, ReadPurpose, StoredPages, WriteBackCache};
+use crate::common::disk::pacing;
 use crate::engine::files::header;
 use crate::engine::files::page_sums::PageLocation;
-use crate::replication::storage::pacing;
 
 /// The database after one entry. Its pages may move from the cache to the files, but their contents
 /// stay the same.

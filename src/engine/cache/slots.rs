@@ -16,13 +16,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use super::borrowed::{BorrowedPages, CHUNK_BYTES};
+use crate::common::disk::{durable, pacing};
 use crate::common::memory::{self, SpareMemory};
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 use crate::engine::files::checksum;
 use crate::engine::files::mapping::{Mapping, PADDING_BYTES};
-use crate::replication::storage::{durable, pacing};
 
 /// An attempt to borrow memory creates a file and trims the heap. After a failure, for example on a
 /// file system without `fallocate`, the next attempt is delayed by this many pages.

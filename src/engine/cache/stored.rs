@@ -15,6 +15,7 @@ use std::sync::{Arc, Weak};
 
 use super::ReadPurpose;
 use super::write_costs::WriteCosts;
+use crate::common::disk::{durable, pacing};
 use crate::common::os;
 use crate::common::os::fs::{File, OpenOptions};
 use crate::common::stats::{self, Stat};
@@ -25,7 +26,6 @@ use crate::engine::files::wal_index::{self, WalPosition};
 use crate::engine::files::{checksum, wal};
 use crate::engine::run::fault::PageCorruption;
 use crate::engine::run::sliced_checkpoint::SlicedCheckpoint;
-use crate::replication::storage::{durable, pacing};
 
 /// The byte range of the main file that a connection locks (SQLite: os.h, `SHARED_FIRST`). A
 /// closing connection that can lock the range exclusively checkpoints the WAL and deletes it.

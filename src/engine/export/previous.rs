@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use super::pages::{Journal, Pages};
 use super::snapshot::{self, NO_LIMITS, OpenSnapshots};
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::engine::files::mark::{Mark, Stamp};
 use crate::engine::files::{undo_checksum, wal};
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable;
 
 /// The previous database, open for reading. A later load does not affect this reader.
 pub struct Previous {

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use super::copy;
 use super::snapshot::Snapshot;
+use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::engine::state_pages::StatePages;
 use crate::engine::temporary_vfs;
 use crate::engine::virtual_file::VirtualDatabase;
 use crate::replication::storage::checked_file::{CheckedFile, CheckedReader};
-use crate::replication::storage::durable::{self, TemporaryPath};
 
 /// A vacuumed backup. Its file is deleted on drop.
 #[derive(Debug)]

@@ -7,9 +7,9 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable;
 
 const PREFIX: &str = "alone-";
 

@@ -31,9 +31,9 @@ use super::page_sums::PageSums;
 use super::verify::{self, VerifiedSums};
 use super::wal::{self, FrameSummary};
 use super::{spare_mark, undo_checksum};
+use crate::common::disk::durable;
 use crate::engine::run::fault::Fault;
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable;
 
 /// The checkpoint record as stored on disk, with its directory and the page checksums. The writer
 /// thread owns this value.

@@ -11,9 +11,9 @@ use std::path::Path;
 
 use super::header::{DatabaseHeader, HEADER_BYTES};
 use super::wal::FrameSummary;
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::engine::run::{meanwhile, random};
-use crate::replication::storage::durable;
 
 /// Bytes read at a time: few system calls, and still within the processor's cache.
 const READ_BYTES: usize = 256 << 10;

@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 use super::checksum::{self, PageId};
 use super::page_sums::{PageLocation, PageSums};
 use super::wal;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::run::fault::PageCorruption;
-use crate::replication::storage::durable;
 
 /// After a failed repair, reads of the page fail immediately for this long, so that they do not
 /// queue up.

@@ -24,9 +24,9 @@ use serde_json::{Value, json};
 use super::checksum::DatabaseChecksum;
 pub use super::restores::Restores;
 use super::spare_mark;
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable;
 
 /// The file name of the checkpoint record.
 pub const NAME: &str = "mark";

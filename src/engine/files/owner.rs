@@ -7,8 +7,8 @@
 
 use std::path::Path;
 
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
-use crate::replication::storage::durable;
 
 const PREFIX: &str = "member-";
 

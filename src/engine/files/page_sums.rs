@@ -15,10 +15,10 @@ use super::healing::{CorruptPages, Healer};
 use super::resident::ResidentPages;
 use super::sums_table::{self, SumsTable};
 use super::wal::{self, FrameSummary};
+use crate::common::disk::durable;
 use crate::common::memory;
 use crate::common::os::fs::File;
 use crate::common::util::injected_bug::{InjectedBug, planted};
-use crate::replication::storage::durable;
 
 /// Where a page is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

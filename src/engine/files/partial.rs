@@ -15,8 +15,8 @@ use super::header::DatabaseHeader;
 use super::mark::{self, AppliedState, BadMark, Mark, Stamp, State};
 use super::recovery::{self, EMPTY_BYTES};
 use super::{spare_mark, sums_table, wal};
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
-use crate::replication::storage::durable;
 
 /// The subdirectory of the data directory to which an unusable database is moved.
 pub(crate) const QUARANTINE_DIR: &str = "damaged-database";

@@ -15,10 +15,10 @@ use super::checkpoint::Marked;
 use super::checksum::DatabaseChecksum;
 use super::mark::{self, AppliedState, Mark, MarkError, NAME_SUFFIX, Stamp, State, number_in};
 use super::{spare_mark, sums_table, wal, wal_index};
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::migrate;
-use crate::replication::storage::durable;
 
 /// Size of a newly created database: one empty page.
 pub(super) const EMPTY_BYTES: u64 = 4096;

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use super::checkpoint::{Checkpoint, Marked};
 use super::mark::{AppliedState, Mark, Stamp, State};
 use super::{recovery, wal, wal_index};
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File, OpenOptions};
 use crate::common::stats::{self, Stat};
 use crate::engine::check::load::{self, LoadError};
 use crate::engine::run::fault::{Fault, FaultKind};
-use crate::replication::storage::durable;
 
 pub use super::header::{JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
 

@@ -12,9 +12,9 @@ use std::path::Path;
 
 use super::checksum::DatabaseChecksum;
 use super::mark::Mark;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::common::stats::{self, Stat};
-use crate::replication::storage::durable;
 
 pub(crate) const NAME: &str = "mark.spare";
 

@@ -8,9 +8,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable;
 
 const PREFIX: &str = "stopped-";
 

@@ -8,8 +8,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::checksum::{self, DatabaseChecksum};
+use crate::common::disk::durable;
 use crate::common::os::fs;
-use crate::replication::storage::durable;
 
 const NAME: &str = "undo.seal";
 

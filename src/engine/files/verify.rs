@@ -14,11 +14,11 @@ use super::mark::{Mark, State};
 use super::page_sums::{ExpectedSums, PageSums, WalSums};
 use super::sums_table::{NAME, SumsTable};
 use super::wal::{self, FrameSummary};
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::run::connection::PAGE_BYTES;
 use crate::migrate;
-use crate::replication::storage::durable;
 
 /// The checksums of the database state that the checkpoint record describes.
 #[derive(Clone, Debug)]

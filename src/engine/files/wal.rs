@@ -23,8 +23,8 @@ use std::path::{Path, PathBuf};
 
 use super::checksum::{self, PageId};
 use super::header::word;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File, OpenOptions};
-use crate::replication::storage::durable;
 
 /// Bytes before the first frame (SQLite: fileformat2.html, section 4.1).
 const HEADER_BYTES: usize = 32;

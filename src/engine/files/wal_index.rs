@@ -13,9 +13,9 @@ use std::path::Path;
 
 use super::header::word;
 use super::{checksum, wal};
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
-use crate::replication::storage::durable;
 
 /// The index consists of blocks of this size.
 pub(in crate::engine) const BLOCK_BYTES: usize = 32 << 10;

@@ -14,6 +14,7 @@ use super::hints::ChangeHints;
 use super::page_set::PageSet;
 use super::sums::{PageSum, PageSums};
 use super::view::{FileView, normalise};
+use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::check::load::{self, LoadError};
@@ -25,7 +26,6 @@ use crate::engine::files::mark::AppliedState;
 use crate::engine::state_pages::StatePages;
 use crate::engine::temporary_vfs;
 use crate::replication::storage::checked_file::CheckedFile;
-use crate::replication::storage::durable::{self, TemporaryPath};
 
 /// The file is a valid database in rollback-journal mode, like any other backup.
 pub(crate) struct WholeCopy {

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::error::FollowError;
 use super::page_set::PageSet;
 use super::wal_view::{NewFrames, WalView};
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File, Metadata};
 use crate::engine::files::checksum::read_up_to;
@@ -33,7 +34,6 @@ use crate::engine::files::wal_index::{IndexState, SharedHeader};
 use crate::engine::run::random::mix;
 use crate::engine::state_pages::StatePages;
 use crate::engine::write::changes::{PAGE_COUNT, without_counters};
-use crate::replication::storage::durable;
 
 /// The bytes of the database file on which SQLite takes its locks (os.h, `PENDING_BYTE`).
 pub(super) const PENDING_LOCK: i32 = 1 << 30;

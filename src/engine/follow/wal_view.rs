@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use super::error::FollowError;
 use super::written::WrittenPages;
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::engine::files::checksum::read_up_to;
 use crate::engine::files::header::word;
 use crate::engine::files::wal::{FRAME_HEADER_BYTES, Header, frame_offset};
 use crate::engine::files::wal_index::SharedHeader;
-use crate::replication::storage::durable;
 
 /// One generation of the WAL, up to a commit.
 #[derive(Clone)]

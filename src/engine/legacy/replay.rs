@@ -8,6 +8,7 @@
 
 use std::path::Path;
 
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::engine::run::fault::{Fault, FaultKind};
@@ -21,7 +22,6 @@ use crate::engine::write::draft::unless_files_fail;
 use crate::engine::write::drafting::{DraftPart, OpenDraft, Written};
 use crate::replication::command::Stamp;
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable;
 
 impl StateMachine {
     /// Runs and commits SQL entries in order, up to the first one that hits a fault.

@@ -12,10 +12,10 @@ use super::error::{UndoError, UndoPoint};
 use super::records::UndoView;
 use super::segment::{self, SegmentCut, UndoSegment};
 use super::segment_list::UndoLog;
+use crate::common::disk::durable::TemporaryPath;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::replication::raft::Index;
-use crate::replication::storage::durable::TemporaryPath;
 
 impl UndoLog {
     /// Returns up to `bytes_max` bytes at `offset` of the segment that contains entry `up_to`, as

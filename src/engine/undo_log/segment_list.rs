@@ -15,11 +15,11 @@ use super::error::{UndoError, UndoPoint};
 use super::format::{UndoPosition, damaged};
 use super::retention::{self, UndoLimits};
 use super::segment::{self, SegmentCut, UndoSegment};
+use crate::common::disk::{durable, pacing};
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File};
 use crate::common::util::advice::advice;
 use crate::replication::raft::Index;
-use crate::replication::storage::{durable, pacing};
 
 /// The shared handle of the undo log. The default value is disabled.
 #[derive(Debug, Default)]

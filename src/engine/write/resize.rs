@@ -11,13 +11,13 @@ use std::path::Path;
 use super::base::PageWriteError;
 use super::changes::{ChainChecksum, ChangeDecoder, peek_page_bytes};
 use super::drafting::{PagesTask, Written};
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 use crate::engine::files::replace;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::meanwhile;
 use crate::engine::state_machine::StateMachine;
-use crate::replication::storage::durable;
 
 impl StateMachine {
     /// Whether these changes have a different page size. Applying them also advances the checkpoint

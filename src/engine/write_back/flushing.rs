@@ -7,11 +7,11 @@
 
 use super::pace::UNSENT_PAGES_MAX;
 use super::{WriteBackGoal, WriteBackPhase};
+use crate::common::disk::pacing;
 use crate::engine::files::mark::AppliedState;
 use crate::engine::run::fault::Fault;
 use crate::engine::state_machine::StateMachine;
 use crate::engine::write::caching::Flush;
-use crate::replication::storage::pacing;
 
 /// The minimum number of pages in a slice of a flush. They take a quarter of a millisecond.
 const FLUSHED_PAGES_MIN: usize = 32;

@@ -40,8 +40,8 @@ use super::state_machine::StateMachine;
 use super::write::base::StepChanges;
 use super::write::caching::Flush;
 use super::write::prepared::PreparedPages;
+use crate::common::disk::{durable, pacing};
 use crate::common::os::{self, BackgroundQueue, BackgroundTask};
-use crate::replication::storage::{durable, pacing};
 
 /// The smallest cache into which a draft may put pages. A smaller limit means that the disk is
 /// nearly full, and then no page may go to the cache's temporary file before its entry is admitted.

@@ -13,9 +13,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::common::disk::pacing;
 use crate::common::os::{self, BackgroundQueue, BackgroundTask};
 use crate::engine::cache::{CacheVersion, WriteCosts};
-use crate::replication::storage::pacing;
 
 /// A slice writes at least this many pages for each page that entries have changed since the last
 /// slice. The slice then takes about as long as those entries did, and the cache grows little until

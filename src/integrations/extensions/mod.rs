@@ -10,8 +10,8 @@ mod sources;
 
 use std::path::{Path, PathBuf};
 
+use crate::common::disk::lock::{DirectoryLock, LockError};
 use crate::engine;
-use crate::replication::storage::lock::{DirectoryLock, LockError};
 
 /// The directory for extensions within the data directory. We write only to its subdirectory
 /// `unpacked`.

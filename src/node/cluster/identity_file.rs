@@ -31,11 +31,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::membership::{Member, Membership, read_incarnation};
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::engine::files::recovery;
 use crate::replication::raft::{Index, NodeId};
-use crate::replication::storage::durable;
 
 const NAME: &str = "identity";
 

@@ -39,13 +39,13 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::membership::{Member, Membership, is_address};
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::text;
 use crate::node::identity::facts::ask_all;
 use crate::node::joining::info::NodeInfo;
 use crate::node::settings::Settings;
 use crate::replication::raft::Term;
-use crate::replication::storage::durable;
 
 /// The file's name in the log directory.
 const NAME: &str = "peers.json";

@@ -22,6 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::common::disk::durable;
 use crate::common::memory;
 use crate::common::os::fs::File;
 use crate::common::settings::ClusterState;
@@ -33,7 +34,7 @@ use crate::node::cluster::membership::Membership;
 use crate::replication::command::Command;
 use crate::replication::raft::{EntryId, EntryKind, HardState, Index};
 use crate::replication::storage::bodies::Bodies;
-use crate::replication::storage::{Entry, Log, durable};
+use crate::replication::storage::{Entry, Log};
 
 /// How long a start waits for the targets if its log shows no damage. After a power cut, the
 /// network is often not back yet.

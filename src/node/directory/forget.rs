@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use super::database::DatabasePlan;
 use super::plan::StartPlan;
 use super::{SCAN_BYTES, StartError, start_error};
+use crate::common::disk::durable;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::memory;
 use crate::common::os::fs;
 use crate::engine::entries::may_write;
@@ -22,8 +24,6 @@ use crate::node::identity::files::{CLAIMED, DISPUTED, SUPERSEDED, remove_order};
 use crate::node::saved_copies::FORGOTTEN;
 use crate::node::settings::Settings;
 use crate::replication::raft::EntryKind;
-use crate::replication::storage::durable;
-use crate::replication::storage::lock::DirectoryLock;
 
 /// The files to move, in order. The log goes first and the identity last. A node with an identity
 /// but no log knows that it has lost data, so a crash midway cannot leave a node that trusts

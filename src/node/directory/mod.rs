@@ -36,6 +36,8 @@ use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::identity::files::{DISPUTED, SUPERSEDED};
 use super::settings::{Capture, HostSettings, Settings};
+use crate::common::disk::durable;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::common::stats::{self, Stat};
@@ -45,10 +47,9 @@ use crate::replication::command::{Command, Pages, Work};
 use crate::replication::raft::{
     Configuration, EntryId, EntryKind, HardState, Index, Leaderships, NO_ID, Term,
 };
-use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::outbox::{Opening, Outbox};
 use crate::replication::storage::reserve::Reserve;
-use crate::replication::storage::{Entry, Log, durable};
+use crate::replication::storage::{Entry, Log};
 
 /// Bytes read at a time when scanning the log at startup.
 const SCAN_BYTES: usize = 4 << 20;

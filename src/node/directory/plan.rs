@@ -18,6 +18,8 @@ use super::database::DatabasePlan;
 use super::opening::{self, LogOpener, LogRepair};
 use super::scan::{self, LogContent};
 use super::{StartError, is_full, skipped, start_error};
+use crate::common::disk::durable;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::engine::files::checkpoint::Marked;
@@ -30,10 +32,9 @@ use crate::node::cluster::peers_file;
 use crate::node::settings::Settings;
 use crate::replication::raft::{EntryId, Index, LogSummary, Term};
 use crate::replication::storage::bodies::Bodies;
-use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::reserve::Reserve;
 use crate::replication::storage::watermark::{StoredWatermark, Watermark};
-use crate::replication::storage::{Log, Options, durable};
+use crate::replication::storage::{Log, Options};
 use crate::replication::transport::NAME_BYTES_MAX;
 
 /// A data directory as it will be after [`super::DataDirectory::carry_out`]. Most fields are

@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::common::disk::durable;
 use crate::replication::raft::Index;
-use crate::replication::storage::durable;
 
 /// The file's name in the log directory.
 pub(in crate::node) const NAME: &str = "skip.json";

@@ -21,6 +21,7 @@ use super::facts::{NodeFacts, PeerAnswers};
 use super::files::{self, RecoveryOrder};
 use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::rules::{self, RecoveryRefusal};
+use crate::common::disk::durable;
 use crate::common::os::{self, lock};
 use crate::common::settings::calls::{RecordsAnswer, SettingsQuery};
 use crate::engine::files::fork::Fork;
@@ -29,7 +30,6 @@ use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::saved_copies::{BEFORE_REJOIN, BEFORE_REPAIR, LOST_WRITES};
 use crate::node::settings::TICKS_PER_ELECTION;
-use crate::replication::storage::durable;
 
 /// A recovery command from an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,12 +16,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::node::joining::info::NodeInfo;
 use crate::node::saved_copies::LOST_WRITES;
 use crate::replication::raft::Term;
-use crate::replication::storage::durable;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
 pub(in crate::node) const DISPUTED: &str = "disputed";

@@ -16,6 +16,7 @@ use super::facts::{NodeFacts, NodePhase, PeerAnswers};
 use super::files::{self, RecoveryOrder};
 use super::monitor::RecoveryOutcome;
 use super::rules;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
@@ -31,7 +32,6 @@ use crate::node::joining::calls::PeerCaller;
 use crate::node::rescue;
 use crate::node::settings::Settings;
 use crate::replication::raft::EntryId;
-use crate::replication::storage::lock::DirectoryLock;
 
 /// Opens the data directory. If the node must reset, its files are moved aside first, and the
 /// result is an empty directory.

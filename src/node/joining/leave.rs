@@ -19,11 +19,11 @@ use serde_json::json;
 use super::calls::{JoinHost, JoinState, PeerCaller};
 use super::error::LeaveError;
 use super::messages::MemberAnswer;
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::os::lock;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::requests::MemberError;
-use crate::replication::storage::durable;
 
 const VOTER: &[u8] = b"voter";
 const REPLICA: &[u8] = b"replica";

@@ -18,6 +18,8 @@ use serde_json::{Value, json};
 
 use super::decide::{NoSource, Offer, OwnFacts};
 use super::source::{DeltaHead, DeltaQuestion, DeltaWindow, SILENCE_MAX, WINDOW_BYTES};
+use crate::common::disk::durable;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::os::{self, fs, lock};
 use crate::common::util::advice::advice;
 use crate::engine::export::delta::{self, Patched};
@@ -35,9 +37,8 @@ use crate::node::joining::messages::MemberRequest;
 use crate::node::scrub;
 use crate::node::settings::Settings;
 use crate::replication::raft::EntryId;
-use crate::replication::storage::lock::DirectoryLock;
+use crate::replication::storage::Log;
 use crate::replication::storage::watermark::{StoredWatermark, Watermark};
-use crate::replication::storage::{Log, durable};
 use crate::replication::transport::CallConnection;
 
 /// The name of an empty file with which a running node requests a refill at its next start.

@@ -8,9 +8,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::fetch::{REQUEST_FILE, Refill};
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::node::handle::Handle;
-use crate::replication::storage::durable;
 
 /// How long the refusals must last. The writer thread may free space meanwhile, which avoids the
 /// restart.

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::node::status::Comparison;
-use crate::replication::storage::durable;
 
 const NAME: &str = "damage";
 

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::common::util::injected_bug::{InjectedBug, planted};
@@ -24,7 +25,6 @@ use crate::node::bodies::BodyRefs;
 use crate::node::clocks::is_due;
 use crate::node::messages::ScrubTask;
 use crate::replication::raft::Index;
-use crate::replication::storage::durable;
 
 /// Interval between requests for a missing body.
 const FETCH_EVERY: Duration = Duration::from_secs(5);

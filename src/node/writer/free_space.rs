@@ -24,6 +24,7 @@ use super::Writer;
 use super::deposed::DraftError;
 use super::disk_space::{DiskSpace, MARGIN_BYTES, SMALL_BYTES};
 use super::space_policy::{SpaceCheck, SpaceUsage};
+use crate::common::disk::durable;
 use crate::common::os::{self, UndoTrimming, fs};
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::meanwhile;
@@ -31,7 +32,6 @@ use crate::engine::undo_log::{DiskCost, StepSizes};
 use crate::engine::write::drafting::{Drafted, counting_spills};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::Allowance;
-use crate::replication::storage::durable;
 
 /// The free space that must remain when a change is applied. It is less than the margin at
 /// admission, so that an admitted change still fits.

@@ -78,13 +78,13 @@ use super::proposals::AnswerQueue;
 use super::sessions::table::Sessions;
 use super::settings::{HostSettings, Settings};
 use super::shared::SharedState;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::os;
 use crate::engine::files::stopped;
 use crate::engine::run::heap;
 use crate::engine::run::meanwhile::do_meanwhile;
 use crate::engine::state_machine::StateMachine;
 use crate::replication::raft::{Index, Term};
-use crate::replication::storage::lock::DirectoryLock;
 use crate::replication::storage::outbox::Outbox;
 
 /// The state of the writer thread.

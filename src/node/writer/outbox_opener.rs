@@ -6,10 +6,10 @@
 
 use std::path::PathBuf;
 
+use crate::common::disk::durable;
 use crate::engine::run::fault::Fault;
 use crate::node::settings::Settings;
 use crate::replication::raft::Index;
-use crate::replication::storage::durable;
 use crate::replication::storage::outbox::{Opening, Outbox};
 
 pub(super) struct OutboxOpener {

@@ -18,6 +18,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use super::entry_bodies::EntryBodies;
 use super::pending::UnappliedEntries;
 use super::sync_latency::SyncLatency;
+use crate::common::disk::pacing;
 use crate::common::stats::{self, Stat};
 use crate::common::{memory, os};
 use crate::node::bodies::discard;
@@ -27,7 +28,7 @@ use crate::node::proposals::{NewEntry, WriterRequest};
 use crate::node::shared::SharedState;
 use crate::replication::command::{Command, Work};
 use crate::replication::raft::{EntryId, EntryKind, Index};
-use crate::replication::storage::{Entry, Log, LogError, Options, pacing};
+use crate::replication::storage::{Entry, Log, LogError, Options};
 
 /// Limit on the messages received at a time. The consensus thread already combines proposals into
 /// few messages.

@@ -17,10 +17,13 @@ use serde_json::json;
 
 use super::cluster::Peers;
 use super::report::ArchiveReport;
-use super::status::SharedArchiveStatus;
-use crate::common::os::{self, Worker};
+use super::status::TargetArchive;
+use crate::common::os;
 use crate::common::util::stop::Stop;
+use crate::recovery::core::state::archive::{ArchiveEvent, SourcePhase};
+use crate::recovery::core::state::archive_alarms::write_alarm;
 use crate::recovery::core::uploads::UploadRequest;
+use crate::recovery::driver::TaskHandle;
 use crate::recovery::source::Source;
 
 /// Interval between progress checks, and between a follower's requests to the leader.
@@ -39,22 +42,22 @@ const ATTEMPTS: u32 = 2;
 /// How much later the leader may get the signal when a whole cluster is stopped.
 const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
-/// A handle to the archiver thread. Dropping it uploads the last entries and ends the thread.
+/// A handle to the task that uploads the log. Dropping it uploads the last entries and ends the task.
 pub(crate) struct ArchiverHandle {
     pub(super) stop: Stop,
-    pub(super) worker: Worker,
+    pub(super) task: TaskHandle,
     pub(super) node: Arc<dyn Source>,
     pub(super) peers: Arc<dyn Peers>,
-    pub(super) status: SharedArchiveStatus,
+    pub(super) status: TargetArchive,
     /// An earlier `drain` has failed, so later calls do not wait again.
     pub(super) has_given_up: bool,
 }
 
 impl Drop for ArchiverHandle {
     fn drop(&mut self) {
-        self.worker.stop();
+        self.task.stop();
         // Cancel pending I/O, because a target that hangs must not block the shutdown. Dropping the
-        // worker then waits for the thread once more.
+        // handle then waits for the task once more.
         self.stop.set();
     }
 }
@@ -65,27 +68,27 @@ impl ArchiverHandle {
         drop(self.status.request(UploadRequest::Hurry));
     }
 
-    /// Skips the final upload, leaving the last entries to the thread that replaces this one.
+    /// Skips the final upload, leaving the last entries to the task that replaces this one.
     pub(crate) fn cancel(&self) {
         self.stop.set();
     }
 
     /// Whether archiving is failing, so that waiting for it is probably futile.
     pub(crate) fn has_alarm(&self) -> bool {
-        self.status.with(|status| status.write_alarm().is_some())
+        self.status.read(|log| write_alarm(log, self.status.now()).is_some())
     }
 
     /// Waits until the entries applied so far can be restored, or until `is_cancelled` returns
     /// true.
     pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) {
-        self.status.with(|status| status.is_stopping = true);
+        self.status.report(ArchiveEvent::Entered(SourcePhase::Stopping));
         if self.has_given_up {
             return;
         }
         if !self.node.is_leader() {
             return self.drain_as_follower(is_cancelled);
         }
-        self.status.with(|status| status.is_draining = true);
+        self.status.report(ArchiveEvent::Entered(SourcePhase::Draining));
         if let Err(error) = self.drain_as_leader(is_cancelled) {
             self.has_given_up = true;
             if self.node.is_empty() != Ok(true) {
@@ -95,32 +98,31 @@ impl ArchiverHandle {
                 );
             }
         }
-        self.status.with(|status| status.is_draining = false);
+        self.status.report(ArchiveEvent::Entered(SourcePhase::Stopping));
     }
 
     fn drain_as_leader(&self, is_cancelled: &mut dyn FnMut() -> bool) -> Result<(), DrainError> {
         // The goal is the applied index.
         let (goal, began) = (self.node.applied(), os::now());
         let (mut progressed_at, mut reached, mut attempts, mut has_logged) = (began, 0, 0, false);
-        while !self.status.with(|status| status.can_restore(goal)) {
-            let (archived, needs_backup, error) = self.status.with(|status| {
+        while !self.status.read(|status| status.can_restore(goal)) {
+            let (archived, needs_backup, error) = self.status.read(|status| {
                 let needs_backup = status.needs_backup();
                 let no_backup =
-                    (needs_backup && status.has_backup_failed).then(|| NO_BACKUP.to_owned());
-                (status.archived, needs_backup, status.error.clone().or(no_backup))
+                    (needs_backup && status.backups.has_failed).then(|| NO_BACKUP.to_owned());
+                (status.progress.archived, needs_backup, status.error.clone().or(no_backup))
             });
             match error {
                 Some(error) if attempts == ATTEMPTS => return Err(DrainError::Failed(error)),
                 None if attempts > 0 => {}
                 Some(_) | None => {
                     attempts += 1;
-                    // Clearing the errors makes the archive and backup threads retry immediately.
-                    self.status
-                        .with(|status| (status.error, status.has_backup_failed) = (None, false));
+                    self.status.report(ArchiveEvent::RetryRequested);
                     self.send_now();
                 }
             }
-            let is_backing_up = needs_backup && self.status.with(|status| status.is_backing_up);
+            let is_backing_up =
+                needs_backup && self.status.read(|status| status.backups.is_running);
             if is_backing_up && !std::mem::replace(&mut has_logged, true) {
                 log::info!(
                     "waiting for a backup that the archive needs; send a second signal to stop \
@@ -151,7 +153,8 @@ impl ArchiverHandle {
                 self.node.leader_address().map(|leader| self.peers.ask(&leader, &json!({})));
             let Some(Ok(answer)) = answer else {
                 let applied = self.node.applied();
-                if answer.is_none() && self.status.with(|status| status.archived) < applied {
+                if answer.is_none() && self.status.read(|status| status.progress.archived) < applied
+                {
                     log::warn!(
                         "there is no leader, so the archive may lack the newest writes. Keep the \
                          data directory until a leader has archived them"

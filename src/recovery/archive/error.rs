@@ -1,13 +1,13 @@
-//! The errors of the archiver, the thread that uploads the Raft log to a backup target.
+//! The errors of the archiver, the task that uploads the Raft log to a backup target.
 
 use std::io;
 
 use crate::common::encrypt::WasEncrypted;
 use crate::recovery::backends::BackendError;
-use crate::recovery::restore::store::ArchiveError;
+use crate::recovery::restore::reading::store::ArchiveError;
 use crate::recovery::source::NotLeading;
 
-/// The reason why the log cannot be archived now. The thread retries after a pause.
+/// The reason why the log cannot be archived now. `core::uploads` decides when to retry.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ArchiveWriteError {
     #[error(transparent)]

@@ -15,9 +15,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::recovery::restore::index::{ArchiveIndex, LogRun};
-use crate::recovery::restore::log_file::{FileDefect, LogFileSummary};
-use crate::recovery::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, index_name};
+use crate::recovery::restore::format::index::{ArchiveIndex, LogRun};
+use crate::recovery::restore::format::log_file::{FileDefect, LogFileSummary};
+use crate::recovery::restore::reading::store::{
+    ArchiveDamage, ArchiveError, ArchiveStore, index_name,
+};
 
 /// Deletes up to `max_files` log files that hold only entries up to the Raft index `expired`, drops
 /// them from `index`, and returns their number. The last file is kept, and so is the last run,
@@ -46,7 +48,7 @@ pub(super) fn remove_expired(
         }
         paths.push(store.path(&run.file(number)));
     }
-    store.remove_all(&paths)?;
+    store.edit().remove_all(&paths)?;
     (0..count).for_each(|_| index.forget_first_file());
     Ok(count)
 }
@@ -110,7 +112,7 @@ fn bodies_in(
 fn remove_unlisted(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveError> {
     let merged = store.path(&run.merged_file(run.files.end - 1));
     if store.has(&merged)? {
-        store.remove(&merged)?;
+        store.edit().remove(&merged)?;
     }
     remove_series(store, &LogRun { files: run.files.end..u32::MAX, ..run.clone() })
 }
@@ -127,7 +129,7 @@ pub(super) fn remove_small_files(
         && let Some(small_files) = groups.clone().reduce(join)
         && let Some(paths) = store.listed_paths(&small_files)?
     {
-        return store.remove_all(&Vec::from_iter(paths));
+        return store.edit().remove_all(&Vec::from_iter(paths));
     }
     groups.try_for_each(|small_files| remove_series(store, &small_files))
 }
@@ -146,7 +148,7 @@ fn remove_series(store: &ArchiveStore, small_files: &LogRun) -> Result<(), Archi
 pub(super) fn remove_files(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveError> {
     let paths: Vec<_> =
         run.files.clone().rev().map(|number| store.path(&run.file(number))).collect();
-    store.remove_all(&paths)
+    store.edit().remove_all(&paths)
 }
 
 /// Deletes, in all timelines, the log that only `backups` need, and the small files that were
@@ -203,7 +205,7 @@ pub(crate) fn prune_ended(
         remove_expired(store, &mut index, expired, usize::MAX)?;
         let lists = lists.filter(|lists| !lists.is_append_only);
         // `false`: the index has no new backup.
-        return lists.map_or(Ok(()), |lists| lists.put_index(&index, false));
+        return lists.map_or(Ok(()), |lists| lists.edit().put_index(&index, false));
     }
     unlist(lists, timeline)?;
     // At an append-only target, which is recognised by the numbered versions of its indexes, the
@@ -222,8 +224,8 @@ pub(crate) fn prune_ended(
     }
     // Delete the index first, because an index whose last files are missing would look like a
     // diverged timeline.
-    store.remove_list(&index_name(timeline))?;
-    store.remove_all(&paths)
+    store.edit().remove_list(&index_name(timeline))?;
+    store.edit().remove_all(&paths)
 }
 
 /// Prunes a timeline whose index is lost. Its log is kept whole until its newest backup is deleted.
@@ -241,8 +243,8 @@ fn prune_unindexed(
     let bodies = store.listed_bodies(timeline)?.into_iter().flatten();
     let mut paths: Vec<_> = bodies.map(|entry| store.body_path(timeline, entry)).collect();
     paths.extend(data.log_of(timeline).iter().map(|name| store.path(name)));
-    store.remove_list(&index_name(timeline))?;
-    store.remove_all(&paths)
+    store.edit().remove_list(&index_name(timeline))?;
+    store.edit().remove_all(&paths)
 }
 
 /// Removes a timeline from the target's list of timelines. Does nothing in a dry run, where `lists`
@@ -253,7 +255,7 @@ fn unlist(lists: Option<&ArchiveStore>, timeline: &str) -> Result<(), ArchiveErr
     if let Some(lists) = lists
         && (!lists.is_append_only || lists.timelines()?.last().is_some_and(|last| last == timeline))
     {
-        lists.unlist(timeline)?;
+        lists.edit().unlist(timeline)?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Gathers the facts for the core of a target's archive, and performs its jobs on the `archive`
-//! thread. `core::uploads` decides when each job runs, and when a failed one is retried.
+//! Gathers the facts for the core of a target's archive, and performs its jobs.
+//! `core::uploads` decides when each job runs, and when a failed one is retried.
 //!
 //! The *catalogue* is the target's list of backups, and the *index* lists the files of the archive.
 //! A *verification* checks on a thread of its own that the previous backup plus the log reproduces
@@ -19,25 +19,25 @@ use super::error::ArchiveWriteError;
 use super::log_check::repair_index;
 use super::receipts::LogReceipts;
 use super::report::{ArchiveReport, ArchiveReportRequest};
-use super::status::{ArchiveSettings, SharedArchiveStatus};
+use super::status::{ArchiveParts, ArchiveSettings, TargetArchive};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
 use crate::common::os::fs;
-use crate::common::os::{self, Gate, Worker};
+use crate::common::os::{self, Gate};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::{BackendPurpose, BackupDisk, StorageBackend};
+use crate::recovery::core::state::archive::{ArchiveEvent, SourcePhase, UploadProgress};
 use crate::recovery::core::timetable::ClockTimes;
 use crate::recovery::core::uploads::{
-    UploadAnswer, UploadCore, UploadFacts, UploadJob, UploadJobEnd, Verification, VerificationEnd,
+    UploadAnswer, UploadCore, UploadFacts, UploadJob, UploadJobEnd, UploadRequest, Verification,
+    VerificationEnd,
 };
-use crate::recovery::driver::{Driver, Performer};
+use crate::recovery::driver::{CoreRunner, Mailbox, Performer};
 use crate::recovery::restore::Archive;
-use crate::recovery::restore::index::{BaseBackup, ReplayCheck};
-use crate::recovery::restore::store::{ArchiveError, ArchiveStore};
+use crate::recovery::restore::building::rebuild;
+use crate::recovery::restore::format::index::{BaseBackup, ReplayCheck};
+use crate::recovery::restore::reading::store::{ArchiveError, ArchiveStore};
 use crate::recovery::source::{Source, WatchedFile};
-
-/// An upload that takes longer raises the alarm, because a target that hangs reports no error.
-const SEND_MAX: Duration = Duration::from_mins(1);
 
 /// How long a stopping node tries to upload its last entries.
 const LAST_SEND_MAX: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ struct Archiver {
     lookup: TimelineLookup,
     node: Arc<dyn Source>,
     peers: Arc<dyn Peers>,
-    status: SharedArchiveStatus,
+    status: TargetArchive,
     data_dir: PathBuf,
     stop: Stop,
     /// `Some` while this node leads and has the archive open.
@@ -73,91 +73,64 @@ struct Archiver {
     progress: ArchiveProgress,
 }
 
-/// Starts the thread, or returns `None` if the target has no archive. The thread first waits for
-/// `probed`, which opens once the backup thread has probed the target.
+/// Starts the task, or returns `None` if the target has no archive. The task first waits for
+/// `probed`, which opens once the target has been probed.
 pub(crate) fn start(
-    status: &SharedArchiveStatus,
+    status: &TargetArchive,
     data_dir: &Path,
     node: &Arc<dyn Source>,
     peers: Arc<dyn Peers>,
     progress: &ArchiveProgress,
     probed: Gate,
 ) -> io::Result<Option<ArchiverHandle>> {
-    let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
-    let archiver = Archiver::new(settings, status, data_dir, node, peers, progress.clone())?;
+    let Some(parts) = &status.0 else { return Ok(None) };
+    let archiver = Archiver::new(parts, data_dir, node, peers, progress.clone())?;
     let (stop, peers) = (archiver.stop.clone(), Arc::clone(&archiver.peers));
-    let (node, status) = (node.clone(), status.clone());
-    let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| {
+    let (node, status, requests) = (node.clone(), status.clone(), parts.requests.clone());
+    let task = parts.requests.start_task(LAST_SEND_MAX, move || {
         probed.wait();
-        let mut driver = archiver.driver();
-        driver.run(sleeper);
-        driver.performer.finish();
-    })?;
-    Ok(Some(ArchiverHandle { stop, worker, node, peers, status, has_given_up: false }))
+        archiver.into_runner(requests)
+    });
+    Ok(Some(ArchiverHandle { stop, task, node, peers, status, has_given_up: false }))
 }
 
 impl Archiver {
     fn new(
-        settings: ArchiveSettings,
-        status: &SharedArchiveStatus,
+        parts: &Arc<ArchiveParts>,
         data_dir: &Path,
         node: &Arc<dyn Source>,
         peers: Arc<dyn Peers>,
         progress: ArchiveProgress,
     ) -> io::Result<Self> {
+        let ArchiveParts { settings, key, receipts, .. } = &**parts;
         let (stop, purpose) = (Stop::default(), BackendPurpose::Backup(data_dir.to_owned()));
         let target = settings.address.open(purpose, &stop).map_err(io::Error::other)?;
         let store = ArchiveStore::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
-        let lookup = TimelineLookup::new(&settings, &target.describe(), data_dir);
-        let receipts = LogReceipts::load(data_dir.join(format!("log-receipts-{:.8}", lookup.key)));
-        status
-            .with(|status| (status.key, status.receipts) = (lookup.key.clone(), receipts.clone()));
+        receipts.attach(data_dir.join(format!("log-receipts-{key:.8}")));
         Ok(Self {
             store,
             target,
-            lookup,
-            settings,
+            lookup: TimelineLookup::new(parts, data_dir),
+            settings: settings.clone(),
             node: node.clone(),
             peers,
-            status: status.clone(),
+            status: TargetArchive(Some(Arc::clone(parts))),
             data_dir: data_dir.to_owned(),
             stop,
             writer: None,
             verification: None,
-            receipts,
+            receipts: receipts.clone(),
             garbled: None,
             progress,
         })
     }
 
-    fn driver(self) -> Driver<Self> {
+    fn into_runner(self, requests: Mailbox<UploadRequest, UploadAnswer>) -> CoreRunner<Self> {
         // A crash may have left this directory behind.
         fs::remove_dir_all(self.verification_dir()).ok();
-        let (mailbox, ArchiveSettings { every, alive_every, .. }) =
-            (self.status.1.clone(), &self.settings);
-        let (every, alive_every) = (*every, *alive_every);
-        Driver::new(self, &mailbox, |_, now| UploadCore::new(every, alive_every, now))
-    }
-
-    /// Uploads the last entries when the thread ends.
-    fn finish(&mut self) {
-        self.receipts.save();
-        if self.stop.is_set() {
-            return;
-        }
-        if let Err(error) = self.send(self.status.with(|status| status.is_stopping)) {
-            log::info!("the last entries are left to the next leader's archive: {error}");
-        }
-        // Retention may have deleted a backup since the last tick. The expired log is left to the
-        // next leader, because deleting it can take a long time.
-        if self.node.may_write()
-            && let Err(error) = self.sync_with_catalogue().and_then(|()| self.save_end())
-        {
-            log::info!(
-                "the last change of the backups is left to the next leader's archive: {error}"
-            );
-        }
+        let ArchiveSettings { every, alive_every, .. } = self.settings;
+        CoreRunner::new(self, requests, |_, now| UploadCore::new(every, alive_every, now))
     }
 
     /// Records the last log files in the index, so that a restore notices if they get lost. While
@@ -176,13 +149,13 @@ impl Archiver {
     /// Saves the last daily check and the catalogue's changes in the archive's index.
     fn sync_with_catalogue(&mut self) -> Result<(), ArchiveWriteError> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        if let Some(check) = self.status.with(|status| status.unsaved_check(&writer.saved)) {
+        if let Some(check) = self.status.read(|status| status.unsaved_check(&writer.saved)) {
             writer.index.check = Some(check);
             writer.save()?;
         }
-        let backups = self.status.with(|status| status.backups_of(&writer.index.timeline));
+        let backups = self.status.read(|status| status.backups_of(&writer.index.timeline));
         let Some(backups) = backups else { return Ok(()) };
-        writer.follow_catalogue(&backups, self.status.with(|status| status.retired))
+        writer.follow_catalogue(&backups, self.status.read(|status| status.retired))
     }
 
     fn refresh(&mut self) {
@@ -196,7 +169,7 @@ impl Archiver {
 
     fn conclude(&mut self, result: UploadAnswer) {
         if let Err(error) = &result {
-            if self.status.with(|status| status.error.is_none()) {
+            if self.status.read(|status| status.error.is_none()) {
                 log::warn!("cannot archive the log at {}: {error}", self.target.describe());
             }
             if let Some(writer) = self.writer.take_if(|writer| writer.is_orphaned)
@@ -206,29 +179,29 @@ impl Archiver {
             }
         }
         self.publish();
-        self.status.with(|status| status.error = result.err());
+        if result.is_err() || self.status.read(|log| log.error.is_some()) {
+            self.status.report(ArchiveEvent::RoundEnded(result.err()));
+        }
     }
 
-    /// Updates the shared status, and lets the node drop the archived entries.
+    /// Reports any progress, and lets the node drop the archived entries.
     fn publish(&self) {
-        let (writer, applied) = (self.writer.as_ref(), self.node.applied());
-        let archived = self.status.with(|status| {
-            if status.index.as_ref() != writer.map(|writer| &writer.saved) {
-                status.index = writer.map(|writer| &writer.saved).cloned();
-            }
-            if writer.is_none() {
-                status.retired = 0;
-            }
-            status.lag_max = self.settings.every.saturating_add(SEND_MAX);
-            status.archived = writer.map_or(status.archived, |writer| writer.archived);
-            status.applied = applied;
-            status.small_files_end =
-                writer.and_then(|writer| writer.index.runs.last()).map_or(0, |run| run.files.end);
-            let since = status.behind_since.unwrap_or_else(os::now);
-            status.behind_since = (status.archived < applied).then_some(since);
-            status.archived
-        });
-        self.progress.record(self.settings.number, archived, &*self.node);
+        let writer = self.writer.as_ref();
+        let (known, archived) = self.status.read(|log| (log.index.clone(), log.progress.archived));
+        let progress = UploadProgress {
+            archived: writer.map_or(archived, |writer| writer.archived),
+            applied: self.node.applied(),
+            small_files_end: writer
+                .and_then(|writer| writer.index.runs.last())
+                .map_or(0, |run| run.files.end),
+        };
+        let saved = writer.map(|writer| &writer.saved);
+        if known.as_deref() != saved {
+            self.status.report(ArchiveEvent::Progressed(saved.cloned().map(Arc::new), progress));
+        } else if !self.status.read(|log| log.has_progress(progress)) {
+            self.status.report(ArchiveEvent::Progressed(known, progress));
+        }
+        self.progress.record(self.settings.number, progress.archived, &*self.node);
     }
 
     /// On a follower, asks the leader how far the archive has got.
@@ -252,11 +225,7 @@ impl Archiver {
             }
         }
         if let Some(archived) = archived {
-            self.status.with(|status| {
-                if std::mem::replace(&mut status.archived, archived) != archived {
-                    status.behind_since = None;
-                }
-            });
+            self.status.report(ArchiveEvent::LeaderReached(archived));
         }
         UploadJobEnd::Done
     }
@@ -271,7 +240,7 @@ impl Archiver {
             return Err(ArchiveWriteError::Garbled(timeline.clone()));
         }
         let disk = BackupDisk::for_target(&self.settings.address, &self.data_dir);
-        self.lookup.prepare(disk.as_ref(), &self.status);
+        self.lookup.prepare(disk.as_ref());
         let (disk, remembered) = (disk.and_then(|disk| disk.id), self.lookup.remembered());
         let Self { store, node, lookup, receipts, stop, .. } = self;
         let opened = ArchiveWriter::open(store, node, lookup, receipts, stop);
@@ -284,7 +253,7 @@ impl Archiver {
         let former =
             former.filter(|timeline| disk.is_none() || remembered.as_ref() == Some(timeline));
         let former = former.filter(|former| !self.lookup.is_elsewhere(&self.store, former));
-        self.status.with(|status| status.record_opening(former, disk));
+        self.status.report(ArchiveEvent::Opened { former, disk });
         // The previous leader may have stopped before it had deleted the small files that it
         // merged.
         writer.remove_small_files(None);
@@ -294,7 +263,7 @@ impl Archiver {
 
     /// Uploads all entries that are applied now.
     fn send(&mut self, saves_end: bool) -> Result<(), ArchiveWriteError> {
-        let (began, (applied, lineage)) = (os::now(), self.node.lineage());
+        let (began, (applied, lineage)) = (self.status.now(), self.node.lineage());
         while let Some(writer) = self.writer.as_mut().filter(|writer| writer.archived < applied) {
             self.target.check()?;
             let free = self.target.free_bytes();
@@ -315,7 +284,9 @@ impl Archiver {
         if saves_end && self.node.may_write() {
             self.with_writer(ArchiveWriter::save_with_sighting)?;
         }
-        self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
+        if self.status.read(|log| log.progress.archived < log.progress.applied) {
+            self.status.report(ArchiveEvent::CaughtUp(began));
+        }
         Ok(())
     }
 
@@ -323,14 +294,14 @@ impl Archiver {
     /// keep it off the mount point of a missing disk, and off a disk that has been exchanged.
     fn offer_sign_of_life(&mut self) -> UploadJobEnd {
         let Some(writer) = &mut self.writer else { return UploadJobEnd::Done };
-        if !self.status.with(|status| status.can_restore(0)) || !self.node.is_current() {
+        if !self.status.read(|status| status.can_restore(0)) || !self.node.is_current() {
             return UploadJobEnd::Done;
         }
         let is_stored = self.target.check().is_ok()
             && self.store.has_index(&writer.saved) == Ok(true)
             && (self.node.file().and_then(WatchedFile::sighting).is_none()
                 || writer.save_with_sighting().is_ok())
-            && self.store.offer_sign_of_life();
+            && self.store.edit().offer_sign_of_life();
         UploadJobEnd::Signed { is_stored }
     }
 
@@ -351,7 +322,7 @@ impl Archiver {
         match thread.join().unwrap_or_else(panicked) {
             Ok(()) => writer.record_verification(&pair[1], ReplayCheck::Passed),
             // Retention may have deleted the older backup during the verification.
-            Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
+            Err(_) if !self.status.read(|status| status.lists(&pair[0])) => {}
             Err(ArchiveError::Damaged(reason)) => {
                 writer.record_verification(&pair[1], ReplayCheck::Failed(reason));
             }
@@ -366,7 +337,7 @@ impl Archiver {
                 (skip_reason, end) = (Some(error.to_string()), VerificationEnd::Inconclusive);
             }
         }
-        self.status.with(|status| status.verification_error = skip_reason);
+        self.status.report(ArchiveEvent::VerificationEnded(skip_reason));
         UploadJobEnd::Verified(end)
     }
 
@@ -375,15 +346,17 @@ impl Archiver {
         let is_possible = self.settings.verifies && !self.settings.keys.is_missing_identity();
         let writer = self.writer.as_ref().filter(|_| is_possible)?;
         let pair = writer.index.unverified(writer.archived)?;
-        self.status.with(|status| status.lists(&pair[0])).then_some(pair.each_ref())
+        self.status.read(|status| status.lists(&pair[0])).then_some(pair.each_ref())
     }
 
     fn start_verification(&mut self) -> io::Result<()> {
         let (Some(writer), Some(pair)) = (&self.writer, self.unverified()) else { return Ok(()) };
         let pair = pair.map(BaseBackup::clone);
         let (temp_dir, backups) = (self.verification_dir(), pair.clone());
-        let (bytes, reserve) =
-            (self.status.with(|status| status.newest_bytes), self.settings.min_free.bytes());
+        let (bytes, reserve) = (
+            self.status.read(|status| status.backups.summary.newest_bytes),
+            self.settings.min_free.bytes(),
+        );
         let needed = (bytes + os::margin(&self.data_dir, VERIFY_BYTES)).saturating_add(reserve);
         // A verification waits for an outage of the target to end, unlike an upload, which must
         // report the outage immediately.
@@ -411,17 +384,17 @@ impl Performer for Archiver {
             (None, Some([_, newer])) => Verification::Possible(newer.name.clone()),
             (None, None) => Verification::NotNeeded,
         };
-        let known = || self.status.with(|status| status.archived);
+        let known = || self.status.read(|status| status.progress.archived);
         let archived = self.writer.as_ref().map_or_else(known, |writer| writer.archived);
         let (is_leading, is_open) = (self.node.may_write(), self.writer.is_some());
         let is_behind = archived < self.node.applied();
         let is_urgent = is_open && is_behind && self.node.is_urgent_after(archived);
-        self.status.with(|status| UploadFacts {
+        self.status.read(|status| UploadFacts {
             is_leading,
-            is_stopping: status.is_stopping,
+            is_stopping: status.phase != SourcePhase::Running,
             is_open,
             needs_index_check: status.needs_index_check,
-            has_catalogue: status.backups.is_some(),
+            has_catalogue: status.backups.summary.bases.is_some(),
             expires: self.settings.expires,
             is_behind,
             is_urgent,
@@ -436,13 +409,15 @@ impl Performer for Archiver {
                 Ok(())
             }
             UploadJob::Follow { polls } => {
-                self.status.with(|status| (status.error, status.new_check) = (None, None));
+                if self.status.read(|log| log.error.is_some() || log.new_check.is_some()) {
+                    self.status.report(ArchiveEvent::Following);
+                }
                 return if polls { self.poll_leader() } else { UploadJobEnd::Done };
             }
             UploadJob::Open => self.open(),
             UploadJob::CheckIndex => self
                 .with_writer(ArchiveWriter::check_index)
-                .map(|()| self.status.with(|status| status.needs_index_check = false)),
+                .map(|()| self.status.report(ArchiveEvent::IndexConfirmed)),
             UploadJob::UpdateIndex => self
                 .with_writer(ArchiveWriter::check_index_if_due)
                 .and_then(|()| self.sync_with_catalogue()),
@@ -450,10 +425,12 @@ impl Performer for Archiver {
             UploadJob::RemoveExpired => self.with_writer(ArchiveWriter::remove_expired),
             UploadJob::Send { saves_end } => self.send(saves_end),
             UploadJob::SignOfLife { is_required: false } => return self.offer_sign_of_life(),
-            UploadJob::SignOfLife { is_required: true } => match self.store.put_sign_of_life() {
-                Ok(()) => return UploadJobEnd::Signed { is_stored: true },
-                Err(error) => Err(error.into()),
-            },
+            UploadJob::SignOfLife { is_required: true } => {
+                match self.store.edit().put_sign_of_life() {
+                    Ok(()) => return UploadJobEnd::Signed { is_stored: true },
+                    Err(error) => Err(error.into()),
+                }
+            }
             UploadJob::StartVerification => {
                 self.start_verification().map_err(ArchiveWriteError::NoThread)
             }
@@ -463,6 +440,28 @@ impl Performer for Archiver {
             }
         };
         result.map_or_else(|error| UploadJobEnd::Failed(error.to_string()), |()| UploadJobEnd::Done)
+    }
+
+    /// Uploads the last entries.
+    fn finish(&mut self) {
+        self.receipts.save();
+        if self.stop.is_set() {
+            return;
+        }
+        if let Err(error) =
+            self.send(self.status.read(|status| status.phase != SourcePhase::Running))
+        {
+            log::info!("the last entries are left to the next leader's archive: {error}");
+        }
+        // Retention may have deleted a backup since the last tick. The expired log is left to the
+        // next leader, because deleting it can take a long time.
+        if self.node.may_write()
+            && let Err(error) = self.sync_with_catalogue().and_then(|()| self.save_end())
+        {
+            log::info!(
+                "the last change of the backups is left to the next leader's archive: {error}"
+            );
+        }
     }
 }
 
@@ -485,7 +484,7 @@ fn verify_archive(
         return Err(local(io::Error::other(format!("{needed} bytes must be free, {free} are"))));
     }
     fs::create_dir(temp_dir).map_err(local)?;
-    let result = archive.verify_replay(pair, temp_dir);
+    let result = rebuild::verify_replay(archive, pair, temp_dir);
     fs::remove_dir_all(temp_dir).map_err(local)?;
     result
 }

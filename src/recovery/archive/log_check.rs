@@ -16,15 +16,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::receipts::{LogReceipt, LogReceipts};
-use super::status::SharedArchiveStatus;
+use super::status::{ArchiveParts, TargetArchive};
 use crate::common::os::fs;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::{BackendError, BackendKind, ListedFile, optional};
-use crate::recovery::restore::file_fingerprint::{FileFingerprint, FingerprintingReader};
-use crate::recovery::restore::index::{ArchiveIndex, BaseBackup, LogRun};
-use crate::recovery::restore::log_file::FileDefect;
-use crate::recovery::restore::loss::ArchiveLoss;
-use crate::recovery::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
+use crate::recovery::core::state::archive::ArchiveEvent;
+use crate::recovery::restore::format::file_fingerprint::{FileFingerprint, FingerprintingReader};
+use crate::recovery::restore::format::index::{ArchiveIndex, BaseBackup, LogRun};
+use crate::recovery::restore::format::log_file::FileDefect;
+use crate::recovery::restore::format::loss::ArchiveLoss;
+use crate::recovery::restore::reading::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 
 /// One check of the archive as it was when the check began. The leader keeps writing meanwhile.
 pub(crate) struct LogCheck {
@@ -40,7 +41,7 @@ pub(crate) struct LogCheck {
     /// The runs (each a leader's series of log files) that were listed separately, because the
     /// target has too many files for one listing.
     listed_prefixes: BTreeSet<String>,
-    status: SharedArchiveStatus,
+    status: TargetArchive,
     /// The last entry and the path of each checked file that is listed in a cold storage class.
     cold_files: BTreeSet<(u64, String)>,
 }
@@ -51,22 +52,21 @@ type LogFileCheck = Result<(LogReceipt, Vec<u64>), String>;
 
 impl LogCheck {
     /// Returns `None` unless this node writes the archive.
-    pub(crate) fn new(status: &SharedArchiveStatus, stop: &Stop) -> Option<Self> {
-        let settings = status.with(|status| status.settings.clone())?;
-        let store = ArchiveStore::new(&settings.address, settings.keys, stop).ok()?;
-        let shared = status.clone();
-        status.with(|status| {
-            let mut index = status.index.clone()?;
-            index.runs.last_mut()?.files.end = status.small_files_end;
+    pub(crate) fn new(status: &TargetArchive, stop: &Stop) -> Option<Self> {
+        let ArchiveParts { settings, receipts, .. } = &**status.0.as_ref()?;
+        let store = ArchiveStore::new(&settings.address, settings.keys.clone(), stop).ok()?;
+        status.read(|log| {
+            let mut index = log.index.as_deref()?.clone();
+            index.runs.last_mut()?.files.end = log.progress.small_files_end;
             Some(Self {
                 store,
                 stop: stop.clone(),
                 index,
-                archived: status.archived,
-                receipts: status.receipts.clone(),
+                archived: log.progress.archived,
+                receipts: receipts.clone(),
                 listed: BTreeMap::new(),
                 listed_prefixes: BTreeSet::new(),
-                status: shared,
+                status: status.clone(),
                 cold_files: BTreeSet::new(),
             })
         })
@@ -156,7 +156,7 @@ impl LogCheck {
         Ok(self.can_list()? && (!self.check_log(&base)?.is_empty() || self.record_cold_log()?))
     }
 
-    /// Records in the shared status, and returns, whether a restore from the newest backup needs a
+    /// Reports, and returns, whether a restore from the newest backup needs a
     /// checked file that is in cold storage.
     fn record_cold_log(&self) -> Result<bool, ArchiveError> {
         let newest = self.index.bases.last().map_or(0, BaseBackup::entry);
@@ -167,7 +167,7 @@ impl LogCheck {
                 break;
             }
         }
-        self.status.with(|status| status.cold_log.clone_from(&cold));
+        self.status.report(ArchiveEvent::ColdLogChecked(cold.clone()));
         Ok(cold.is_some())
     }
 
@@ -193,7 +193,7 @@ impl LogCheck {
             receipts: LogReceipts::load(dir.join(&index.timeline)),
             listed: self.listed.clone(),
             listed_prefixes: BTreeSet::new(),
-            status: SharedArchiveStatus::default(),
+            status: TargetArchive::default(),
             cold_files: BTreeSet::new(),
         };
         earlier.receipts.follow_timeline(&index.timeline);
@@ -401,7 +401,7 @@ pub(super) fn repair_index(store: &ArchiveStore, index: &ArchiveIndex) -> Result
         store.stored_index(&index.timeline)?
         && has_newest_file(store, index)?
     {
-        store.put_index(index, false)?;
+        store.edit().put_index(index, false)?;
         log::warn!("{damage}: it was stored again");
     }
     Ok(())

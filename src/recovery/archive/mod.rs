@@ -22,7 +22,7 @@
 //! | `drain` | completing the archive before the node stops |
 //! | `report` | the progress that the leader reports to its followers |
 //! | `error` | the reasons why archiving can fail |
-//! | `status` | the state that is shared with the backup thread and with `/status` |
+//! | `status` | the settings; the handle for the state, which `core::state` defines |
 
 mod cluster;
 mod drain;
@@ -43,6 +43,5 @@ pub(crate) use expiry::{prune, prune_ended};
 pub(crate) use jobs::start;
 pub(crate) use log_check::LogCheck;
 pub(crate) use report::{ArchiveReport, ArchiveReportRequest, DrainState};
-pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
-pub(crate) use timeline_lookup::Acceptance;
+pub(crate) use status::{ArchiveSettings, TargetArchive};
 pub(crate) use writer::is_rolled_back;

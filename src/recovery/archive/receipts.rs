@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::report::SharedReceipts;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs;
-use crate::recovery::restore::file_fingerprint::FileFingerprint;
-use crate::recovery::restore::index::MERGED;
-use crate::recovery::restore::log_file::LogFileSummary;
-use crate::replication::storage::durable;
+use crate::recovery::restore::format::file_fingerprint::FileFingerprint;
+use crate::recovery::restore::format::index::MERGED;
+use crate::recovery::restore::format::log_file::LogFileSummary;
 
 /// Interval between saves. It is long because each save rewrites the whole file. After a crash, the
 /// check downloads the log files of this period once.
@@ -75,13 +75,19 @@ struct ReceiptState {
 
 impl LogReceipts {
     pub(super) fn load(file: PathBuf) -> Self {
-        let text = fs::read_to_string(&file).unwrap_or_default();
-        let (all, mut lines) = (Self::default(), text.lines());
-        all.follow_timeline(lines.next().unwrap_or_default());
-        lines.for_each(|line| all.add_line(line));
-        os::lock(&all.0).file = file;
-        os::lock(&all.0).unsaved_since = None;
+        let all = Self::default();
+        all.attach(file);
         all
+    }
+
+    /// Reads the receipts from `file`, in which they are saved from now on.
+    pub(super) fn attach(&self, file: PathBuf) {
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        let mut lines = text.lines();
+        self.follow_timeline(lines.next().unwrap_or_default());
+        lines.for_each(|line| self.add_line(line));
+        os::lock(&self.0).file = file;
+        os::lock(&self.0).unsaved_since = None;
     }
 
     /// The directory for the receipts of earlier timelines.

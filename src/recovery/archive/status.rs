@@ -1,463 +1,33 @@
-//! The settings of an archive (the Raft log at a backup target), and the state that the archiver
-//! thread shares with other threads.
-//!
-//! The backup thread uses this state to decide whether a backup is due and whether retention may
-//! delete one. `/status` and `/metrics` derive their alarms and gauges from it.
-//!
-//! Terms used here:
-//!
-//! * The *catalogue* lists all backups at the target. The *index* lists the backups and log files
-//!   of one *timeline*, which is one cluster's sequence of entries.
-//! * A *break* is a load (which replaced the database) or a gap. The log cannot be replayed across
-//!   it.
-//! * *Verification* checks that a backup plus the log reproduces the next backup.
-//! * The *daily check* looks for files that the target has lost.
+//! The settings of an archive (the log at a backup target), and the handle through which jobs and
+//! request handlers read its state, report events and send requests to its core.
 
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::receipts::LogReceipts;
 use super::report::{ArchiveLocation, ArchiveReport, ArchiveReportRequest};
-use super::timeline_lookup::Acceptance;
 use crate::common::encrypt::EncryptionKeys;
+use crate::common::util::hex;
+use crate::common::util::stop::Stop;
 use crate::common::{duration, os};
 use crate::recovery::backends::BackendConfig;
-use crate::recovery::core::uploads::{UploadAnswer, UploadCore, UploadRequest};
-use crate::recovery::driver::{Mailbox, PendingReply};
-use crate::recovery::restore::catalogue::rfc3339;
-use crate::recovery::restore::index::{ArchiveIndex, BaseBackup, ReplayCheck};
-use crate::recovery::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
-use crate::recovery::restore::store::ArchiveDamage;
+use crate::recovery::core::state::archive::{ArchiveEvent, ArchiveRules, ArchiveState};
+use crate::recovery::core::state::archive_alarms;
+use crate::recovery::core::uploads::{UploadAnswer, UploadRequest};
+use crate::recovery::driver::{Mailbox, PendingReply, StateHandle};
+use crate::recovery::restore::format::catalogue::rfc3339;
+use crate::recovery::restore::format::index::{BaseBackup, ReplayCheck};
+use crate::recovery::restore::{Archive, ArchiveError, ArchiveStore};
 
-/// After this many entries, a scheduled backup is taken even if they changed nothing.
-const ENTRIES_WITHOUT_BACKUP_MAX: u64 = 10_000;
-
-const LOST: &str = "the archive has lost a file";
-
-const ALARM_ENDS: &str = "This alarm ends after a day, or with: quorlite backups now";
+/// An upload that takes longer raises the alarm, because a target that hangs reports no error.
+const SEND_MAX: Duration = Duration::from_mins(1);
 
 const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify where the key is";
 
-#[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent messages between threads")]
-pub(crate) struct ArchiveStatus {
-    /// Where the archive is.
-    pub(super) settings: Option<ArchiveSettings>,
-    /// The index as it is stored at the target. `None` unless this node writes the archive.
-    pub(super) index: Option<ArchiveIndex>,
-    /// The backups in the catalogue with their timelines. `None` until the catalogue is read.
-    pub(crate) backups: Option<Vec<(Arc<String>, BaseBackup)>>,
-    /// The entry of the newest backup that retention has begun to delete together with its log.
-    pub(super) retired: u64,
-    /// Later backups in the index that retention has begun to delete. Their log is kept.
-    redundant: Vec<String>,
-    /// Whether the newest backup was taken while the archive was off, so that no log continues it.
-    pub(crate) is_newest_without_log: bool,
-    /// The size of the database in the newest backup.
-    pub(crate) newest_bytes: u64,
-    /// A backup is running.
-    pub(crate) is_backing_up: bool,
-    pub(crate) has_backup_failed: bool,
-    /// A backup has disappeared, and the archiver has not yet checked that its index still exists.
-    pub(crate) needs_index_check: bool,
-    /// A sync has found a log file missing, and no check has run since.
-    pub(crate) has_missed_file: bool,
-    /// The name of a backup that was the newest when it was found in cold storage.
-    pub(crate) cold_backup: Option<String>,
-    /// The timeline and the last entry of the newest log file that was found in cold storage.
-    pub(super) cold_log: Option<(String, u64)>,
-    /// Set while the user declares that the target is new, emptied or swapped.
-    pub(crate) acceptance: Option<Acceptance>,
-    /// Whether `acceptance` has made the archive begin a new timeline.
-    pub(crate) has_started_over: bool,
-    /// The target's label, used in suggested commands.
-    pub(crate) label: String,
-    /// The node has received the signal to stop.
-    pub(super) is_stopping: bool,
-    /// The leader is stopping and waits for the archive to catch up.
-    pub(crate) is_draining: bool,
-    /// A hash that identifies the target in messages between nodes.
-    pub(crate) key: String,
-    /// A longer lag than this raises the alarm.
-    pub(super) lag_max: Duration,
-    /// The last entry in the archive.
-    pub(crate) archived: u64,
-    /// The node's applied entry at the last check.
-    pub(super) applied: u64,
-    /// Since when entries have been waiting for their upload, or the target has not responded.
-    pub(super) behind_since: Option<Instant>,
-    /// Why the leader's last round of archiving failed, if it did.
-    pub(crate) error: Option<String>,
-    /// The reason why the last verification could not run.
-    pub(super) verification_error: Option<String>,
-    /// The number after that of the last small log file. The stored index may be behind this.
-    pub(super) small_files_end: u32,
-    pub(super) receipts: LogReceipts,
-    /// The result of this leader's last daily check, with the name of its timeline.
-    pub(super) new_check: Option<(String, ArchiveCheck)>,
-    /// The timeline that this leader could not continue. It is cleared once a check has looked for
-    /// it.
-    pub(crate) former_timeline: Option<String>,
-    /// The id of the disk that holds the open archive.
-    disk: Option<String>,
-}
-
-/// The status of the archive, if there is one, and the way to its core. Clones share both.
-#[derive(Clone, Default)]
-pub(crate) struct SharedArchiveStatus(
-    Option<Arc<Mutex<ArchiveStatus>>>,
-    pub(super) Mailbox<UploadCore>,
-);
-
-impl SharedArchiveStatus {
-    pub(crate) fn new(settings: Option<ArchiveSettings>) -> Self {
-        let has_archive = settings.is_some();
-        Self(
-            has_archive.then(|| {
-                Arc::new(Mutex::new(ArchiveStatus { settings, ..ArchiveStatus::default() }))
-            }),
-            Mailbox::default(),
-        )
-    }
-
-    /// Sends a request to the archive's core. Returns `None` if there is no archive.
-    pub(crate) fn request(&self, request: UploadRequest) -> Option<PendingReply<UploadAnswer>> {
-        self.0.is_some().then(|| self.1.send(request))
-    }
-
-    /// Reads or changes the status. Returns the default if there is no archive.
-    pub(crate) fn with<T: Default>(&self, access: impl FnOnce(&mut ArchiveStatus) -> T) -> T {
-        self.0.as_ref().map_or_default(|status| access(&mut os::lock(status)))
-    }
-}
-
-impl ArchiveStatus {
-    /// The catalogue's backups of a timeline, if the catalogue is known.
-    pub(super) fn backups_of(&self, timeline: &str) -> Option<Vec<BaseBackup>> {
-        let backups = self.backups.as_ref()?.iter().filter(|(name, _)| **name == timeline);
-        Some(backups.map(|(_, base)| base.clone()).collect())
-    }
-
-    /// Whether the index lists this backup, and retention has not begun to delete it.
-    pub(super) fn lists(&self, base: &BaseBackup) -> bool {
-        let is_same = |backup: &BaseBackup| backup.name == base.name && backup.start == base.start;
-        self.index.iter().flat_map(|index| &index.bases).any(is_same)
-            && base.entry() > self.retired
-            && !self.redundant.contains(&base.name)
-    }
-
-    /// Records the disk of a newly opened archive, and the timeline that was on that disk before.
-    pub(super) fn record_opening(&mut self, former: Option<String>, disk: Option<String>) {
-        if former.is_some() || self.disk != disk {
-            (self.former_timeline, self.disk) = (former, disk);
-        }
-    }
-
-    /// The uncompressed size of the whole log so far, plus a fixed cost in bytes for each file.
-    pub(crate) fn log_cost(&self) -> Option<u64> {
-        self.index.as_ref()?.log_cost
-    }
-
-    pub(crate) fn timeline(&self) -> Option<String> {
-        self.index.as_ref().map(|index| index.timeline.clone())
-    }
-
-    /// Whether the archive is still being opened, so that its timeline will be known shortly. A
-    /// backup that is taken without a timeline cannot be continued by the log.
-    pub(crate) fn is_opening(&self) -> bool {
-        self.index.is_none() && self.error.is_none()
-    }
-
-    /// Whether the index at the target may be unreachable.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.index.is_none() || self.needs_index_check
-    }
-
-    /// Whether the stored index and log lead to the state after `entry`, or to a later one.
-    pub(crate) fn can_restore(&self, entry: u64) -> bool {
-        let Some(index) = &self.index else { return false };
-        let has_backup = index.bases.last().is_some_and(|base| self.is_sufficient(index, base));
-        has_backup && self.archived >= entry
-    }
-
-    /// Builds the leader's response to a follower's request.
-    pub(crate) fn report(&self, request: &ArchiveReportRequest) -> ArchiveReport {
-        let location = ArchiveLocation {
-            target: self.key.clone(),
-            timeline: self.timeline(),
-            disk: self.disk.clone(),
-            receipts: request.receipts.map(|end| self.receipts.share(end)),
-        };
-        ArchiveReport { archived: Some(self.archived), place: Some(location), drain: None }
-    }
-
-    /// Whether the node has no secret key for the encrypted log that it writes.
-    pub(crate) fn lacks_identity(&self) -> bool {
-        self.settings.as_ref().is_some_and(|settings| settings.keys.is_missing_identity())
-    }
-
-    /// Whether there is no usable backup after the last break, so that the newest entries cannot be
-    /// restored.
-    pub(crate) fn needs_backup(&self) -> bool {
-        let Some(index) = &self.index else { return false };
-        // A sync checks only the newest backup, so the log must start from that one.
-        if self.is_newest_without_log {
-            return true;
-        }
-        // A restore starts from the newest backup, so backups older than one in cold storage do not
-        // count.
-        let newest_first = self.backups.iter().flatten().rev();
-        !newest_first
-            .take_while(|(_, base)| !self.is_cold(index, base))
-            .any(|(timeline, base)| **timeline == index.timeline && self.is_sufficient(index, base))
-    }
-
-    /// Whether this backup is intact, and no break, loss or cold file requires a later one.
-    fn is_sufficient(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
-        let is_after =
-            |loss: &ArchiveLoss| base.entry() >= loss.found_entry && base.name != loss.file;
-        base.entry() >= earliest_usable_entry(index)
-            && self.losses().iter().all(is_after)
-            && !self.is_cold(index, base)
-    }
-
-    /// Whether a restore from this backup would need a file in cold storage.
-    fn is_cold(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
-        let log = self.cold_log.as_ref();
-        self.cold_backup.as_ref() == Some(&base.name)
-            || log
-                .is_some_and(|(timeline, last)| *timeline == index.timeline && base.entry() < *last)
-    }
-
-    /// The result of the last daily check, even if it is not saved in the index yet.
-    pub(crate) fn check(&self) -> Option<&ArchiveCheck> {
-        let index = self.index.as_ref()?;
-        let new = self.new_check.as_ref().filter(|(timeline, _)| *timeline == index.timeline);
-        new.map(|(_, check)| check).or(index.check.as_ref())
-    }
-
-    pub(super) fn unsaved_check(&self, saved: &ArchiveIndex) -> Option<ArchiveCheck> {
-        let (timeline, check) = self.new_check.as_ref()?;
-        (*timeline == saved.timeline && saved.check.as_ref() != Some(check)).then(|| check.clone())
-    }
-
-    pub(crate) fn record_check(&mut self, timeline: &str, check: ArchiveCheck) {
-        (self.new_check, self.former_timeline) = (Some((timeline.to_owned(), check)), None);
-        for loss in self.losses().iter().filter(|loss| loss.is_recent) {
-            log::error!("{LOST}: {}", self.describe(loss).unwrap_or_default());
-        }
-        if let Some(alarm) = self.earlier_alarm() {
-            log::error!("{alarm}");
-        }
-        self.has_missed_file = false;
-    }
-
-    /// The losses that the last daily check found in earlier timelines.
-    pub(crate) fn earlier_losses(&self) -> &[EarlierLoss] {
-        self.check().map_or(&[], |check| &check.earlier)
-    }
-
-    fn earlier_alarm(&self) -> Option<String> {
-        let recent = self.earlier_losses().iter().find(|earlier| earlier.loss.is_recent)?;
-        Some(format!("{LOST}: {}. {ALARM_ENDS}", recent.text))
-    }
-
-    pub(crate) fn losses(&self) -> &[ArchiveLoss] {
-        self.check().map_or(&[], |check| &check.losses)
-    }
-
-    pub(crate) fn has_lost(&self, backup: &str) -> bool {
-        self.check().is_some_and(|check| check.has_lost(backup))
-    }
-
-    fn describe(&self, loss: &ArchiveLoss) -> Option<String> {
-        Some(self.check()?.describe(loss, self.index.as_ref()?))
-    }
-
-    /// The alarm for recently lost files. It outlasts the new backup, which may take only seconds,
-    /// because monitoring must not miss that some points in time can no longer be restored.
-    fn loss_alarm(&self) -> Option<String> {
-        let (check, index) = (self.check()?, self.index.as_ref()?);
-        let recent = || check.losses.iter().filter(|loss| loss.is_recent);
-        let harmful = recent().find(|loss| !check.is_covered(loss, index));
-        let (loss, next) = if self.needs_backup() {
-            (harmful.or(recent().next())?, "A new full backup is due")
-        } else {
-            (harmful?, ALARM_ENDS)
-        };
-        let others = match recent().count() - 1 {
-            0 => String::new(),
-            more => format!(" (and {more} more: quorlite backups shows what is left)"),
-        };
-        Some(format!("{LOST}: {}{others}. {next}", check.describe(loss, index)))
-    }
-
-    /// Returns true if retention must keep this backup, because restores and the next verification
-    /// need the newest backup in the index. Otherwise records that the backup is being deleted.
-    pub(crate) fn refuses_removal(&mut self, name: &str) -> bool {
-        let Some(index) = &self.index else { return false };
-        if index.bases.last().is_some_and(|newest| newest.name == name) {
-            return true;
-        }
-        let mut backups =
-            self.backups.iter().flatten().filter(|(timeline, _)| **timeline == index.timeline);
-        let entry = backups.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
-        self.retired = self.retired.max(entry);
-        false
-    }
-
-    /// Like `refuses_removal`, for a backup whose points in time must remain restorable. Returns
-    /// true unless the log can reproduce it from an earlier backup.
-    pub(crate) fn refuses_redundant(&mut self, name: &str) -> bool {
-        let Some(index) = &self.index else { return true };
-        if !index.is_redundant(name, self.archived) {
-            return true;
-        }
-        self.redundant
-            .retain(|old| old != name && index.bases.iter().any(|base| base.name == *old));
-        self.redundant.push(name.to_owned());
-        false
-    }
-
-    /// Whether a scheduled backup must be taken even if the pages equal those of the newest backup.
-    /// Only a new backup lets old log expire, and only a new verification clears the alarm of a
-    /// failed one.
-    pub(crate) fn wants_backup(&self) -> bool {
-        let backed_up = self.backups.iter().flatten().last().map_or(0, |(_, base)| base.entry());
-        self.needs_backup()
-            || self.archived > backed_up + ENTRIES_WITHOUT_BACKUP_MAX
-            || self.has_newest_failed_verification()
-    }
-
-    pub(crate) fn has_newest_failed_verification(&self) -> bool {
-        let newest = self.backups.iter().flatten().last().map(|(_, base)| base.name.as_str());
-        matches!(self.last_verification(), Some((name, ReplayCheck::Failed(_))) if Some(name) == newest)
-    }
-
-    /// The newest verification that was attempted, with the name of its backup.
-    fn last_verification(&self) -> Option<(&str, &ReplayCheck)> {
-        let mut bases = self.index.as_ref()?.bases.iter().rev();
-        let tried = bases.find(|base| base.proof != ReplayCheck::Untried)?;
-        Some((&tried.name, &tried.proof))
-    }
-
-    /// Whether a verification is running or is about to start, and nothing keeps it from ending.
-    pub(crate) fn awaits_verification(&self) -> bool {
-        let pair = self.index.as_ref().and_then(|index| index.unverified(self.archived));
-        self.settings.as_ref().is_some_and(|settings| settings.verifies)
-            && !self.lacks_identity()
-            && self.error.is_none()
-            && self.verification_error.is_none()
-            && pair.is_some_and(|[older, _]| self.lists(older))
-    }
-
-    /// Whether a verification has failed because this backup is damaged.
-    pub(crate) fn has_failed_verification(&self, name: &str) -> bool {
-        self.index.iter().any(|index| ArchiveDamage::has_failed_verification(index, name))
-    }
-
-    /// The ranges of entries that cannot be restored: from a break up to the next backup.
-    fn gaps(&self) -> Vec<[u64; 2]> {
-        let Some(index) = &self.index else { return Vec::new() };
-        let gaps = index.breaks.iter().filter_map(|log_break| {
-            match index.bases.iter().map(BaseBackup::entry).find(|entry| *entry >= log_break.last) {
-                Some(backed_up) => {
-                    (backed_up > log_break.first).then(|| [log_break.first, backed_up - 1])
-                }
-                None => (!log_break.is_load).then_some([log_break.first, self.archived]),
-            }
-        });
-        gaps.collect()
-    }
-
-    pub(crate) fn lag(&self) -> Duration {
-        self.behind_since.map_or_default(os::since)
-    }
-
-    /// Describes which points in time were lost, and why the archive does not protect the newest
-    /// writes.
-    pub(crate) fn alarm(&self) -> Option<String> {
-        let all = [self.lost_moments(), self.write_alarm()];
-        all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
-    }
-
-    /// The alarm text for points in time that were recently lost, in this or an earlier timeline.
-    pub(crate) fn lost_moments(&self) -> Option<String> {
-        let all = [self.loss_alarm(), self.earlier_alarm()];
-        all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
-    }
-
-    /// Like [`Self::alarm`], without the lost points in time.
-    pub(crate) fn write_alarm(&self) -> Option<String> {
-        if let Some((_, ReplayCheck::Failed(reason))) = self.last_verification() {
-            return Some(format!("the archive has failed verification: {reason}"));
-        }
-        let hangs = (self.lag() > self.lag_max).then_some("the target is slow or hangs");
-        if let Some(reason) = self.error.as_deref().or(hangs) {
-            return Some(format!("the log has waited for {} s: {reason}", self.lag().as_secs()));
-        }
-        let index = self.index.as_ref()?;
-        let has_gap = index.breaks.last().is_some_and(|last| !last.is_load)
-            || index.bases.last().is_some_and(|base| self.is_cold(index, base));
-        let text = "the newest writes cannot be restored until the next backup is stored";
-        ((has_gap || self.has_backup_failed) && self.needs_backup()).then(|| text.to_owned())
-    }
-
-    pub(crate) fn to_json(&self) -> Value {
-        let verified =
-            self.last_verification().filter(|(_, result)| **result == ReplayCheck::Passed);
-        let newest = self.index.as_ref().and_then(|index| index.bases.last());
-        let current = self.losses().iter().map(|loss| (loss, self.describe(loss)));
-        let earlier =
-            self.earlier_losses().iter().map(|earlier| (&earlier.loss, Some(earlier.text.clone())));
-        let lost = current.chain(earlier).map(|(loss, text)| {
-            json!({ "file": loss.file, "first_entry": loss.first, "last_entry": loss.last, "text": text })
-        });
-        json!({
-            "timeline": self.timeline(),
-            "last_entry": self.archived,
-            "last_copy_entry": newest.map(BaseBackup::entry),
-            "lag_entries": self.applied.saturating_sub(self.archived),
-            "lag": duration::print(self.lag()),
-            "gaps": self.gaps(),
-            "checked": self.check().map(|check| rfc3339(check.unix_ms)),
-            "lost": lost.collect::<Value>(),
-            "proven": verified.map(|(name, _)| name),
-            "not_proven_because": self.lacks_identity().then_some(NO_IDENTITY).or(self.verification_error.as_deref()),
-            "alarm": self.alarm(),
-        })
-    }
-
-    /// Names, help texts and values for `/metrics`.
-    pub(crate) fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let (entries, gaps) = (self.applied.saturating_sub(self.archived), self.gaps().len());
-        let has_failed = matches!(self.last_verification(), Some((_, ReplayCheck::Failed(_))));
-        let seconds = self.lag().as_secs();
-        let losses = (self.losses().len() + self.earlier_losses().len()) as u64;
-        vec![
-            ("archive_lag_entries", "Applied entries that are not archived yet.", entries),
-            ("archive_lag_seconds", "How long the oldest of them has waited.", seconds),
-            ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
-            (
-                "archive_losses",
-                "Files or series of files that the daily check found missing.",
-                losses,
-            ),
-            (
-                "archive_proof_failed",
-                "1 if the archive failed its last verification.",
-                has_failed.into(),
-            ),
-        ]
-    }
-}
-
-/// The earliest entry that a backup must have for the log to lead from it to the newest entry.
-fn earliest_usable_entry(index: &ArchiveIndex) -> u64 {
-    index.breaks.last().map_or(0, |log_break| log_break.last).max(index.expired)
-}
+const NOT_READY: &str = "the leader has not opened it yet, or it has no backup yet. Try again soon";
 
 #[derive(Clone)]
 pub(crate) struct ArchiveSettings {
@@ -478,34 +48,193 @@ pub(crate) struct ArchiveSettings {
     pub(crate) number: usize,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The handle of a target's archive. For a target without one, reads return the default value, and
+/// events are ignored. Clones are cheap.
+#[derive(Clone, Default)]
+pub(crate) struct TargetArchive(pub(super) Option<Arc<ArchiveParts>>);
 
-    #[test]
-    fn a_hanging_target_or_a_failed_required_backup_raises_the_alarm() {
-        let mut status =
-            ArchiveStatus { index: Some(ArchiveIndex::default()), ..ArchiveStatus::default() };
-        assert_eq!(status.alarm(), None);
-        status.has_backup_failed = true;
-        assert!(status.alarm().unwrap().contains("until the next backup"));
-        status.behind_since = os::now().checked_sub(Duration::from_secs(1));
-        assert!(status.alarm().unwrap().contains("hangs"));
+pub(super) struct ArchiveParts {
+    pub(super) settings: ArchiveSettings,
+    /// The target's label, used in suggested commands.
+    pub(super) label: String,
+    /// A hash that identifies the target in messages between nodes, without revealing its settings.
+    pub(super) key: String,
+    pub(super) receipts: LogReceipts,
+    pub(super) requests: Mailbox<UploadRequest, UploadAnswer>,
+    pub(super) state: StateHandle,
+}
+
+impl ArchiveSettings {
+    pub(crate) fn initial_state(&self) -> ArchiveState {
+        ArchiveState::new(ArchiveRules {
+            verifies: self.verifies && !self.keys.is_missing_identity(),
+            lag_max: self.every.saturating_add(SEND_MAX),
+        })
+    }
+}
+
+impl TargetArchive {
+    /// `destination` is the description of the target.
+    pub(crate) fn new(
+        settings: Option<ArchiveSettings>,
+        label: &str,
+        destination: &str,
+        state: &StateHandle,
+    ) -> Self {
+        Self(settings.map(|settings| {
+            let mut sub = settings.address.sub.clone();
+            let address = json!([destination, sub.take("command"), sub.take("endpoint")]);
+            Arc::new(ArchiveParts {
+                settings,
+                label: label.to_owned(),
+                key: hex::encode(&Sha256::digest(address.to_string())),
+                receipts: LogReceipts::default(),
+                requests: Mailbox::new(state.driver()),
+                state: state.clone(),
+            })
+        }))
     }
 
-    #[test]
-    fn a_failed_verification_blames_only_the_backup_that_it_names() {
-        let mut index =
-            ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap();
-        let damage = ArchiveDamage::BadBackup {
-            name: "1_db".to_owned(),
-            reason: "it is cut short".to_owned(),
-        };
-        index.bases[0].proof = ReplayCheck::Failed(damage.to_string());
-        let status = ArchiveStatus { index: Some(index), ..ArchiveStatus::default() };
-        assert_eq!(
-            ["1_db", "2_db", "1_d"].map(|name| status.has_failed_verification(name)),
-            [true, false, false]
-        );
+    /// Sends a request to the archive's core. Returns `None` if there is no archive.
+    pub(crate) fn request(&self, request: UploadRequest) -> Option<PendingReply<UploadAnswer>> {
+        Some(self.0.as_ref()?.requests.send(request))
     }
+
+    pub(crate) fn read<T: Default>(&self, read: impl FnOnce(&ArchiveState) -> T) -> T {
+        self.0
+            .as_ref()
+            .map_or_default(|parts| parts.state.get().archive.as_ref().map_or_default(read))
+    }
+
+    pub(crate) fn report(&self, event: ArchiveEvent) {
+        self.report_and_read(event, |_| ());
+    }
+
+    /// Reads the state that results from an event, before any other event changes it.
+    fn report_and_read<T: Default>(
+        &self,
+        event: ArchiveEvent,
+        read: impl FnOnce(&ArchiveState) -> T,
+    ) -> T {
+        let state = self.0.as_ref().map(|parts| parts.state.report(event));
+        state.map_or_default(|state| state.archive.as_ref().map_or_default(read))
+    }
+
+    /// The monotonic time of the state.
+    pub(crate) fn now(&self) -> Duration {
+        self.0.as_ref().map_or_default(|parts| parts.state.now().monotonic)
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        self.0.as_ref().map_or("", |parts| &parts.key)
+    }
+
+    /// Whether the node has no secret key for the encrypted log that it writes.
+    pub(crate) fn lacks_identity(&self) -> bool {
+        self.0.as_ref().is_some_and(|parts| parts.settings.keys.is_missing_identity())
+    }
+
+    /// Returns true if retention must keep this backup. Otherwise the archive now knows that the
+    /// backup and its log are being deleted.
+    pub(crate) fn refuses_removal(&self, name: &str) -> bool {
+        self.report_and_read(ArchiveEvent::Expiring(name.to_owned()), |log| log.must_keep(name))
+    }
+
+    /// Like `refuses_removal`, for a backup whose points in time must remain restorable.
+    pub(crate) fn refuses_redundant(&self, name: &str) -> bool {
+        self.report_and_read(ArchiveEvent::Thinning(name.to_owned()), |log| !log.can_rebuild(name))
+    }
+
+    pub(crate) fn alarm(&self) -> Option<String> {
+        self.read(|log| archive_alarms::alarm(log, self.now()))
+    }
+
+    /// Builds the leader's response to a follower's request.
+    pub(crate) fn answer(&self, request: &ArchiveReportRequest) -> ArchiveReport {
+        let Some(parts) = &self.0 else { return ArchiveReport::default() };
+        self.read(|log| {
+            let location = ArchiveLocation {
+                target: parts.key.clone(),
+                timeline: log.timeline(),
+                disk: log.disk.clone(),
+                receipts: request.receipts.map(|end| parts.receipts.share(end)),
+            };
+            let archived = Some(log.progress.archived);
+            ArchiveReport { archived, place: Some(location), drain: None }
+        })
+    }
+
+    /// The section `log` of the target's status.
+    pub(crate) fn to_json(&self) -> Option<Value> {
+        self.read(|log| Some(to_json(log, self.lacks_identity(), self.now())))
+    }
+
+    /// Names, help texts and values for `/metrics`.
+    pub(crate) fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+        self.read(|log| gauges(log, self.now()))
+    }
+
+    /// The name of the timeline that this node writes, once it has a backup.
+    pub(crate) fn timeline(&self) -> Result<String, ArchiveError> {
+        let (timeline, error) = self.read(|log| {
+            let index = log.index.as_ref().filter(|index| !index.bases.is_empty());
+            (index.map(|index| index.timeline.clone()), log.error.clone())
+        });
+        timeline.ok_or_else(|| unreadable(error.as_deref().unwrap_or(NOT_READY)))
+    }
+
+    /// Reads a timeline from the configured target. `stop` ends all work on the result.
+    pub(crate) fn open(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
+        let settings = &self.0.as_ref().ok_or_else(|| unreadable("this node has none"))?.settings;
+        let store = ArchiveStore::new(&settings.address, settings.keys.clone(), stop)
+            .map_err(unreadable)?;
+        Ok(Archive::all(&store.folding(), Some(timeline), stop)?.remove(0))
+    }
+}
+
+fn unreadable(reason: impl std::fmt::Display) -> ArchiveError {
+    ArchiveError::Target(format!("cannot read the archive: {reason}"))
+}
+
+fn to_json(log: &ArchiveState, lacks_identity: bool, now: Duration) -> Value {
+    let verified = log.last_verification().filter(|(_, result)| **result == ReplayCheck::Passed);
+    let newest = log.index.as_ref().and_then(|index| index.bases.last());
+    let current = log.losses().iter().map(|loss| (loss, archive_alarms::describe(log, loss)));
+    let earlier =
+        log.earlier_losses().iter().map(|earlier| (&earlier.loss, Some(earlier.text.clone())));
+    let lost = current.chain(earlier).map(|(loss, text)| {
+        json!({ "file": loss.file, "first_entry": loss.first, "last_entry": loss.last, "text": text })
+    });
+    json!({
+        "timeline": log.timeline(),
+        "last_entry": log.progress.archived,
+        "last_copy_entry": newest.map(BaseBackup::entry),
+        "lag_entries": log.progress.applied.saturating_sub(log.progress.archived),
+        "lag": duration::print(log.lag(now)),
+        "gaps": log.gaps(),
+        "checked": log.check().map(|check| rfc3339(check.unix_ms)),
+        "lost": lost.collect::<Value>(),
+        "proven": verified.map(|(name, _)| name),
+        "not_proven_because": lacks_identity.then_some(NO_IDENTITY).or(log.verification_error.as_deref()),
+        "alarm": archive_alarms::alarm(log, now),
+    })
+}
+
+fn gauges(log: &ArchiveState, now: Duration) -> Vec<(&'static str, &'static str, u64)> {
+    let (entries, gaps) =
+        (log.progress.applied.saturating_sub(log.progress.archived), log.gaps().len());
+    let has_failed = matches!(log.last_verification(), Some((_, ReplayCheck::Failed(_))));
+    let seconds = log.lag(now).as_secs();
+    let losses = (log.losses().len() + log.earlier_losses().len()) as u64;
+    vec![
+        ("archive_lag_entries", "Applied entries that are not archived yet.", entries),
+        ("archive_lag_seconds", "How long the oldest of them has waited.", seconds),
+        ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
+        ("archive_losses", "Files or series of files that the daily check found missing.", losses),
+        (
+            "archive_proof_failed",
+            "1 if the archive failed its last verification.",
+            has_failed.into(),
+        ),
+    ]
 }

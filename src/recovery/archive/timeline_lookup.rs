@@ -17,39 +17,25 @@
 //! Otherwise the user can end the wait with an [`Acceptance`].
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde_json::json;
-use sha2::{Digest as _, Sha256};
-
-use super::status::{ArchiveSettings, SharedArchiveStatus};
+use super::status::{ArchiveParts, TargetArchive};
 use crate::common::os;
 use crate::common::util::advice::advice;
-use crate::common::util::hex;
-use crate::common::util::stop::Stop;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
 use crate::recovery::backends::{BackendKind, BackupDisk, record_leaders_disk};
-use crate::recovery::restore::Archive;
-use crate::recovery::restore::index::ArchiveIndex;
-use crate::recovery::restore::log_file::FileDefect;
-use crate::recovery::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES};
+use crate::recovery::core::state::archive::{Acceptance, ArchiveEvent};
+use crate::recovery::restore::format::index::ArchiveIndex;
+use crate::recovery::restore::format::log_file::FileDefect;
+use crate::recovery::restore::reading::store::{
+    ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES,
+};
 
 /// How long a leader waits for a missing timeline. This covers the restart of a file server. The
 /// wait is bounded because a new disk or an emptied bucket must get an archive even if no operator
 /// sees the alarm.
 const UNAVAILABLE_MAX: Duration = Duration::from_hours(1);
-
-const NOT_READY: &str = "the leader has not opened it yet, or it has no backup yet. Try again soon";
-
-/// The user's declaration that the target is available, although the cluster's index is missing.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Acceptance {
-    /// Implied by `backups add` of a directory. It does not abandon a timeline that the directory
-    /// still lists.
-    Implied,
-    /// Stated with `backups accept`.
-    Stated,
-}
 
 pub(super) struct TimelineLookup {
     /// A hash that identifies the target without revealing its settings.
@@ -65,7 +51,7 @@ pub(super) struct TimelineLookup {
     /// The target's label, used in suggested commands.
     label: String,
     acceptance: Option<Acceptance>,
-    status: SharedArchiveStatus,
+    status: TargetArchive,
     /// The directory is on the same disk as the data, although the cluster had a separate disk
     /// mounted there before.
     is_disk_missing: bool,
@@ -78,20 +64,17 @@ pub(super) struct TimelineLookup {
 }
 
 impl TimelineLookup {
-    /// `target` is the description of the target.
-    pub(super) fn new(settings: &ArchiveSettings, target: &str, data_dir: &Path) -> Self {
-        let mut sub = settings.address.sub.clone();
-        let address = json!([target, sub.take("command"), sub.take("endpoint")]);
-        let key = hex::encode(&Sha256::digest(address.to_string()));
+    pub(super) fn new(archive: &Arc<ArchiveParts>, data_dir: &Path) -> Self {
+        let (settings, key) = (&archive.settings, archive.key.clone());
         Self {
             facts: TargetFacts::new(data_dir, key.clone()),
             on_disk: None,
             data_dir: data_dir.to_owned(),
             dir: settings.address.directory(),
             key,
-            label: String::new(),
+            label: archive.label.clone(),
             acceptance: None,
-            status: SharedArchiveStatus::default(),
+            status: TargetArchive(Some(Arc::clone(archive))),
             is_disk_missing: false,
             has_own_list: false,
             abandoned: None,
@@ -109,10 +92,9 @@ impl TimelineLookup {
     }
 
     /// Prepares an attempt of the leader to open the archive.
-    pub(super) fn prepare(&mut self, disk: Option<&BackupDisk>, status: &SharedArchiveStatus) {
+    pub(super) fn prepare(&mut self, disk: Option<&BackupDisk>) {
         self.use_disk(disk.and_then(|disk| disk.id.as_deref()));
-        self.status = status.clone();
-        (self.label, self.acceptance) = status.with(|log| (log.label.clone(), log.acceptance));
+        self.acceptance = self.status.read(|log| log.acceptance);
         self.is_disk_missing = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
             && self.facts.get(TargetFact::OwnDisk).is_some();
     }
@@ -175,7 +157,7 @@ impl TimelineLookup {
                 self.facts.record(TargetFact::Swapped, "yes");
             }
             self.abandoned = Some(timeline);
-            self.status.with(|log| log.has_started_over = true);
+            self.status.report(ArchiveEvent::StartedOver);
             return Ok(None);
         }
         // Read the list again, because the target may have become unavailable since the first read.
@@ -199,28 +181,4 @@ impl TimelineLookup {
              hour. {remedy}"
         )))
     }
-}
-
-impl SharedArchiveStatus {
-    /// The name of the timeline that this node writes, once it has a backup.
-    pub(crate) fn timeline(&self) -> Result<String, ArchiveError> {
-        let (timeline, error) = self.with(|status| {
-            let index = status.index.as_ref().filter(|index| !index.bases.is_empty());
-            (index.map(|index| index.timeline.clone()), status.error.clone())
-        });
-        timeline.ok_or_else(|| unreadable(error.as_deref().unwrap_or(NOT_READY)))
-    }
-
-    /// Reads a timeline from the configured target. `stop` ends all work on the result.
-    pub(crate) fn open(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
-        let settings = self.with(|status| status.settings.clone());
-        let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
-        let store =
-            ArchiveStore::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
-        Ok(Archive::all(&store.folding(), Some(timeline), stop)?.remove(0))
-    }
-}
-
-fn unreadable(reason: impl std::fmt::Display) -> ArchiveError {
-    ArchiveError::Target(format!("cannot read the archive: {reason}"))
 }

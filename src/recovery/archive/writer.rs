@@ -1,7 +1,7 @@
 //! Writes the archive on the leader: uploads Raft log entries to a target, maintains the index (the
 //! file that lists a timeline's backups and log files), and deletes expired files.
 //!
-//! The archiver thread opens one `ArchiveWriter` for each period of leadership. Each writer has a
+//! The archiver opens one `ArchiveWriter` for each period of leadership. Each writer has a
 //! separate *run*, a numbered series of log files, so a deposed leader cannot overwrite its
 //! successor's files.
 //!
@@ -34,12 +34,14 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::CopyVerdict;
 use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::restore::Point;
-use crate::recovery::restore::index::{
+use crate::recovery::restore::format::index::{
     ArchiveIndex, BaseBackup, LogBreak, LogRun, ReplayCheck, SMALL_FILES_MAX, TakeoverRecord,
 };
-use crate::recovery::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load};
-use crate::recovery::restore::sightings::Approach;
-use crate::recovery::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
+use crate::recovery::restore::format::log_file::{
+    self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load,
+};
+use crate::recovery::restore::format::sightings::Approach;
+use crate::recovery::restore::reading::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::recovery::source::{ClusterMember, Source, WatchedFile};
 use crate::replication::storage::Entry;
 
@@ -225,7 +227,7 @@ impl ArchiveWriter {
         self.index.record_applied(self.node.applied());
         self.record_sighting();
         let newest = |index: &ArchiveIndex| index.bases.last().map(|base| base.name.clone());
-        self.store.put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
+        self.store.edit().put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
         self.saved = self.index.clone();
         Ok(())
     }
@@ -317,7 +319,7 @@ impl ArchiveWriter {
         summary: &LogFileSummary,
     ) -> Result<(), ArchiveWriteError> {
         let stored =
-            self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
+            self.store.edit().put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
         self.has_failed_upload |= stored.is_err();
         // The file may have been stored nevertheless, and an append-only target does not allow its
         // name to be used again.
@@ -380,7 +382,7 @@ impl ArchiveWriter {
             io::copy(&mut body, &mut io::sink())?;
         } else {
             let packed = zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL)?;
-            self.receipts.record_body(entry.id.index, self.store.put_body(&path, packed)?);
+            self.receipts.record_body(entry.id.index, self.store.edit().put_body(&path, packed)?);
         }
         let (bytes, actual) = body.finish()?;
         self.index.add_cost(1, bytes);

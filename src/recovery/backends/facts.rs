@@ -1,7 +1,7 @@
 //! Persists what this node has observed about each backup target, in a small JSON file in the data
 //! directory.
 //!
-//! The directory backend and the backup and archive threads use these facts to notice that
+//! The directory backend and the tasks of a target use these facts to notice that
 //! something has changed since an earlier run. Without them, an unmounted disk or a briefly
 //! unreadable catalogue (the list of backups at the target) would look like a new, empty target.
 
@@ -12,14 +12,14 @@ use std::sync::Mutex;
 use serde_json::{Map, Value, json};
 
 use super::backend::StorageBackend;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs;
-use crate::replication::storage::durable;
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "backup-places.json";
 
-/// Serialises updates, because the backup thread and the archive thread share the file.
+/// Serialises updates, because the tasks of a target share the file.
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// An observation about a target.

@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::bucket::LearnedService;
+use crate::common::disk::durable;
+use crate::common::disk::pacing::{APPENDED_CHUNK_BYTES, WriteBehind};
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
-use crate::replication::storage::durable;
-use crate::replication::storage::pacing::{APPENDED_CHUNK_BYTES, WriteBehind};
 
 /// A rate-limited stream is sent in at least this many steps per second. More steps would produce
 /// tiny packets.
@@ -166,7 +166,7 @@ fn step_bytes(rate: u64) -> u64 {
 /// because that would allow a burst.
 fn reserve_slot(next_step: &mut Option<Instant>, now: Instant, bytes: u64, rate: u64) -> Instant {
     let due = next_step.map_or(now, |next| next.max(now));
-    // Leave a margin of two steps, because the backup thread and the archive thread can each wake
+    // Leave a margin of two steps, because the uploads of a backup and of the log can each wake
     // late and move a step into the next second.
     let rate = rate.saturating_sub(2 * step_bytes(rate)).max(1);
     *next_step = Some(due + Duration::from_nanos((bytes * 1_000_000_000).div_ceil(rate)));

@@ -56,8 +56,8 @@ use self::versions::VersionedBackend;
 use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::util::stop::Stop;
 
-/// The settings of one backend. Each thread opens its own backend from them, so that threads do not
-/// share connections.
+/// The settings of one backend. Each task or request opens its own backend from them, so that they
+/// do not share connections.
 #[derive(Clone)]
 pub struct BackendConfig {
     /// The configuration's field `type`: "file", "exec", "s3" or "gcs".

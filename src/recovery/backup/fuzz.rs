@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use super::config::{self, BackupFrequency};
+use super::settings::config::{self, BackupFrequency};
 use crate::common::util::target_url::TargetUrl;
-use crate::recovery::restore::catalogue::Catalogue;
+use crate::recovery::restore::format::catalogue::Catalogue;
 
 pub(in crate::recovery) fn lookup(name: &str) -> Option<String> {
     (name == "HOME").then(|| "a\"b$HOME".to_owned())

@@ -1,9 +1,9 @@
 //! Calls the `heartbeat` URL of a backup target after each successful backup, so that an external
 //! monitoring service can raise an alarm when the calls stop.
 //!
-//! The calls run on their own thread, which the `backup` thread wakes.
+//! The calls are a task of their own, so that a slow service delays no backup.
 
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -11,8 +11,8 @@ use ureq::Agent;
 use ureq::http::Uri;
 
 use crate::common::fields::ConfigError;
-use crate::common::os::{Sleeper, Worker};
 use crate::common::{outbound, proxy, tls};
+use crate::recovery::driver::{Driver, Mailbox, Task, TaskHandle};
 
 /// The timeout of a call. Monitoring services respond quickly. A shutdown waits no longer than
 /// [`STOP_MAX`] for a call.
@@ -30,6 +30,21 @@ pub(super) struct MonitorHeartbeat {
     agent: Agent,
     /// The URL is a secret, because anyone who knows it can suppress the alarm.
     url: Uri,
+}
+
+/// Dropping this ends the calls.
+pub(super) struct HeartbeatHandle {
+    requests: Mailbox<(), ()>,
+    _task: TaskHandle,
+}
+
+struct HeartbeatTask {
+    heartbeat: MonitorHeartbeat,
+    requests: Mailbox<(), ()>,
+    is_good: Box<dyn FnMut() -> bool + Send>,
+    report: Box<dyn Fn(Option<String>) + Send>,
+    /// While a call is being repeated: its last error, and the number of its attempts.
+    failure: Option<(HeartbeatError, usize)>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -52,33 +67,23 @@ impl MonitorHeartbeat {
         Ok(Self { agent: agent.map_err(ConfigError::rule)?, url })
     }
 
-    /// Starts a thread that calls the URL whenever it is woken. After each call, `report` receives
-    /// the error message, or `None` on success.
+    /// Starts the task that makes the calls. It skips a call unless `is_good` returns true. After
+    /// each call, `report` receives the error message, or `None` on success.
     pub(super) fn start(
         self,
+        driver: &Driver,
+        is_good: impl FnMut() -> bool + Send + 'static,
         report: impl Fn(Option<String>) + Send + 'static,
-    ) -> io::Result<Worker> {
-        self.start_guarded(|| true, report)
-    }
-
-    /// Like [`Self::start`], but the thread skips a call unless `is_good` returns true.
-    pub(super) fn start_guarded(
-        self,
-        mut is_good: impl FnMut() -> bool + Send + 'static,
-        report: impl Fn(Option<String>) + Send + 'static,
-    ) -> io::Result<Worker> {
-        Worker::spawn("heartbeat", STOP_MAX, move |sleeper: &Sleeper| {
-            while sleeper.0.recv().is_ok() {
-                if !is_good() {
-                    continue;
-                }
-                let (mut called, mut pauses) = (self.call(), PAUSES.into_iter());
-                while called.is_err() && pauses.next().is_some_and(|pause| sleeper.sleep(pause)) {
-                    called = self.call();
-                }
-                report(called.err().map(|error| self.warn(&error)));
-            }
-        })
+    ) -> HeartbeatHandle {
+        let requests = Mailbox::new(driver);
+        let task = HeartbeatTask {
+            heartbeat: self,
+            requests: requests.clone(),
+            is_good: Box::new(is_good),
+            report: Box::new(report),
+            failure: None,
+        };
+        HeartbeatHandle { _task: requests.start_task(STOP_MAX, || task), requests }
     }
 
     /// Calls the URL on this thread, for a process that is about to end. A failure is logged.
@@ -105,6 +110,40 @@ impl MonitorHeartbeat {
         // The successful status counts even if the body cannot be read.
         response.into_body().into_reader().take(ANSWER_BYTES_MAX).read_to_end(&mut start).ok();
         refusal(&start).map_or(Ok(()), |reason| Err(HeartbeatError::Ignored(reason)))
+    }
+}
+
+impl HeartbeatHandle {
+    pub(super) fn call_soon(&self) {
+        drop(self.requests.send(()));
+    }
+}
+
+impl Task for HeartbeatTask {
+    fn turn(&mut self, _: &dyn Fn() -> bool) -> Duration {
+        let is_requested = std::iter::from_fn(|| self.requests.next()).count() > 0;
+        let attempts = self.failure.take().map_or(0, |(_, attempts)| attempts);
+        if attempts == 0 && !(is_requested && (self.is_good)()) {
+            return Duration::MAX;
+        }
+        match (self.heartbeat.call(), PAUSES.get(attempts)) {
+            (Err(error), Some(pause)) => {
+                self.failure = Some((error, attempts + 1));
+                return *pause;
+            }
+            (called, _) => (self.report)(called.err().map(|error| self.heartbeat.warn(&error))),
+        }
+        Duration::MAX
+    }
+
+    /// The last backup before a stop still gets its call.
+    fn finish(&mut self) {
+        if self.requests.is_backed_up() {
+            self.turn(&|| true);
+        }
+        if let Some((error, _)) = &self.failure {
+            self.heartbeat.warn(error);
+        }
     }
 }
 

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::common::disk::durable;
 use crate::common::util::hex;
 use crate::recovery::archive::Peers;
-use crate::recovery::restore::catalogue::Catalogue;
-use crate::replication::storage::durable;
+use crate::recovery::restore::format::catalogue::Catalogue;
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "auto-backups.json";

@@ -1,7 +1,7 @@
 //! The combined status of all backup targets of a node.
 //!
 //! `BackupHandle` is the handle through which the API reads this status for `/status`, `/metrics`
-//! and `/readyz`, and requests backups and reloads. Each target's own state is in `target_status`.
+//! and `/readyz`, and requests backups and reloads. Each target's own status is in `target_status`.
 //! A combined figure is that of the worst target.
 //!
 //! An *archive* is the Raft log stored at a target between backups, and a *timeline* is one
@@ -14,19 +14,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::answers::OnDemandAnswer;
+use super::metrics::{BackupMetrics, oldest};
+use super::requests::answers::OnDemandAnswer;
+use super::requests::on_demand::take_at;
+use super::settings::spec::TargetSpec;
 use super::shared::summary::TargetSummary;
-use super::spec::TargetSpec;
-use super::target_status::{Gauges, TargetStatus};
+use super::target_status::TargetStatus;
 use crate::common::encrypt::Identities;
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::files::verdict::DataVersion;
-use crate::recovery::archive::{
-    ArchiveReport, ArchiveReportRequest, ArchiveStatus, DrainState, SharedArchiveStatus,
-};
+use crate::recovery::archive::{ArchiveReport, ArchiveReportRequest, DrainState, TargetArchive};
 use crate::recovery::core::backup_jobs::BackupRequest;
+use crate::recovery::core::state::archive::{ArchiveState, SourcePhase};
 use crate::recovery::restore::{
     Archive, ArchiveError, BackupInventory, ClusterTargets, LiveState, inventory,
 };
@@ -51,7 +52,7 @@ struct SharedBackupState {
     version: u64,
 }
 
-/// Lets [`BackupHandle`] call the owner of the threads, which itself holds the `BackupHandle`.
+/// Lets [`BackupHandle`] call the owner of the tasks, which itself holds the `BackupHandle`.
 pub(in crate::recovery) trait Reload: Send + Sync {
     /// Applies any changes of the file and of the cluster's targets.
     fn reload(&self) -> Result<(), ReloadError>;
@@ -92,9 +93,6 @@ impl ReloadError {
     }
 }
 
-/// A gauge of `/metrics` for each target: its name, its help text, and the labels with the values.
-pub(crate) type TargetGauge = (&'static str, &'static str, Vec<(String, u64)>);
-
 /// How well this node can read an archive, ordered from best to worst.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Readability {
@@ -106,7 +104,7 @@ enum Readability {
 }
 
 impl Readability {
-    fn for_archive(archive: &ArchiveStatus) -> Self {
+    fn for_archive(archive: &TargetArchive) -> Self {
         match archive.alarm() {
             None if archive.lacks_identity() => Self::NoKey,
             None => Self::Healthy,
@@ -149,8 +147,10 @@ impl BackupHandle {
             if let Some(retention) = target.and_then(TargetStatus::retention) {
                 summary.set_keep(retention.known().and_then(|known| known.keep));
             }
-            summary.disk = target.and_then(|target| target.with(|state| state.disk.clone()));
-            summary.error = target.and_then(|target| target.with(|state| state.dir_error.clone()));
+            summary.disk =
+                target.and_then(|target| target.read(|state| state.access.disk.disk.clone()));
+            summary.error =
+                target.and_then(|target| target.read(|state| state.access.dir_error.clone()));
         }
         list
     }
@@ -240,15 +240,17 @@ impl BackupHandle {
         })
     }
 
-    /// Like [`Self::take_at`], for the current targets. Starts again if a reload replaces them.
+    /// Like [`take_at`], for the current targets. Starts again if a reload replaces them.
     pub(crate) fn take_now(&self, keep_waiting: &dyn Fn() -> bool) -> OnDemandAnswer {
         loop {
             let targets = self.targets();
             let is_current = || Arc::ptr_eq(&targets, &self.targets());
             let mut outcomes =
-                Self::take_at(&targets, &BackupRequest::BackUp, &|| keep_waiting() && is_current());
+                take_at(&targets, &BackupRequest::BackUp, &|| keep_waiting() && is_current());
             if is_current() {
-                outcomes.extend(self.summaries().iter().filter_map(super::on_demand::not_run));
+                outcomes.extend(
+                    self.summaries().iter().filter_map(super::requests::on_demand::not_run),
+                );
                 return OnDemandAnswer { targets: outcomes };
             }
         }
@@ -282,7 +284,7 @@ impl BackupHandle {
     /// read best come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
         let mut list = self.archives();
-        list.sort_by_cached_key(|target| target.archive(|log| Readability::for_archive(log)));
+        list.sort_by_cached_key(|target| Readability::for_archive(&target.archive));
         list.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 
@@ -290,19 +292,12 @@ impl BackupHandle {
     /// this is the one that the node can read best.
     pub(crate) fn own_timeline(&self) -> Result<String, ArchiveError> {
         let first = self.timelines().into_iter().next();
-        first.map_or_else(|| self.first_archive().timeline(), Ok)
+        first.map_or_else(|| first_archive(&self.archives()).timeline(), Ok)
     }
 
     /// Whether this leader is still opening an archive, and so does not know its timeline yet.
     pub(crate) fn is_opening(&self) -> bool {
-        self.archives().iter().any(|target| target.archive(|log| log.is_opening()))
-    }
-
-    /// The first archive. If there is none, returns a placeholder whose methods report that as an
-    /// error.
-    fn first_archive(&self) -> SharedArchiveStatus {
-        let first = self.archives().into_iter().next();
-        first.map_or_else(|| SharedArchiveStatus::new(None), |target| target.archive)
+        self.archives().iter().any(|target| target.archive(ArchiveState::is_opening))
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
@@ -310,7 +305,9 @@ impl BackupHandle {
         let has_timeline =
             |target: &TargetStatus| target.archive.timeline().is_ok_and(|name| name == timeline);
         let target = self.archives().into_iter().find(has_timeline);
-        target.map_or_else(|| self.first_archive(), |target| target.archive).open(timeline, stop)
+        target
+            .map_or_else(|| first_archive(&self.archives()), |target| target.archive)
+            .open(timeline, stop)
     }
 
     /// Returns the reason if an archive does not protect the newest writes, or a newest backup
@@ -339,69 +336,9 @@ impl BackupHandle {
         oldest(self.targets().iter().map(TargetStatus::verified_age))
     }
 
-    /// The label of the target that [`Self::verified_age`] refers to, if there are several targets.
-    pub(crate) fn stalest(&self) -> Option<String> {
-        let targets = self.targets();
-        if targets.len() < 2 {
-            return None;
-        }
-        let age = |target: &&TargetStatus| target.verified_age().unwrap_or(Duration::MAX);
-        targets.iter().max_by_key(age).map(TargetStatus::label)
-    }
-
-    /// The current values for `/metrics`.
-    pub fn gauges(&self) -> Gauges {
-        let gauges: Vec<Gauges> = self.targets().iter().map(TargetStatus::gauges).collect();
-        Gauges {
-            last_upload_bytes: gauges
-                .iter()
-                .map(|gauges| gauges.last_upload_bytes)
-                .max()
-                .unwrap_or(0),
-            age: oldest(gauges.iter().map(|gauges| gauges.age)),
-            verified_age: oldest(gauges.iter().map(|gauges| gauges.verified_age)),
-            failures: gauges.iter().map(|gauges| gauges.failures).max().unwrap_or(0),
-            kept: gauges.iter().map(|gauges| gauges.kept).min().unwrap_or(0),
-        }
-    }
-
-    /// The archive's names, help texts and values for `/metrics`.
-    pub fn archive_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let worst = |all: Vec<_>, next: Vec<_>| {
-            all.into_iter().zip(next).map(|(a, b)| Ord::max(a, b)).collect()
-        };
-        self.archives()
-            .iter()
-            .map(|target| target.archive(|log| log.gauges()))
-            .reduce(worst)
-            .unwrap_or_default()
-    }
-
-    /// The gauges that `/metrics` has for each target.
-    pub(crate) fn target_gauges(&self) -> [TargetGauge; 3] {
-        let each = |value: fn(&TargetStatus) -> Option<u64>| {
-            self.targets()
-                .iter()
-                .filter_map(|target| Some((target.label(), value(target)?)))
-                .collect()
-        };
-        [
-            (
-                "backup_target_verified_age_seconds",
-                "Time since the database last matched the newest verified backup at a target.",
-                each(|target| Some(target.verified_age()?.as_secs())),
-            ),
-            (
-                "backup_target_failures",
-                "Failures since the last successful backup to a target.",
-                each(|target| Some(target.gauges().failures.into())),
-            ),
-            (
-                "backup_target_alarm",
-                "1 if the archive at a target is behind or damaged, or its newest backup is gone.",
-                each(|target| Some(target.failure(Probe::BackupAge).is_some().into())),
-            ),
-        ]
+    /// The gauges of the current targets.
+    pub fn metrics(&self) -> BackupMetrics {
+        BackupMetrics(self.targets())
     }
 
     /// The `auto_backups` section of `/status`. It describes the first target that has a problem,
@@ -465,7 +402,7 @@ impl BackupHandle {
         );
         for found in &listed.targets {
             let target = targets.iter().find(|target| target.plan.label == found.label);
-            target.inspect(|target| target.record_listing(found));
+            target.inspect(|target| target.report_listing(found));
         }
         listed
     }
@@ -479,24 +416,24 @@ impl BackupHandle {
     /// the archive that is furthest behind, since all archives have those entries.
     pub(super) fn report_to_follower(&self, question: &ArchiveReportRequest) -> ArchiveReport {
         let target = question.target.as_deref();
-        let is_requested =
-            |status: &&TargetStatus| status.archive(|log| Some(log.key.as_str()) == target);
+        let is_requested = |status: &&TargetStatus| Some(status.archive.key()) == target;
         let archives = self.archives();
-        let slowest = || archives.iter().min_by_key(|target| target.archive(|log| log.archived));
+        let slowest =
+            || archives.iter().min_by_key(|target| target.archive(|log| log.progress.archived));
         let requested = archives.iter().find(is_requested).or_else(slowest);
-        let mut report =
-            requested.map_or_default(|target| target.archive(|log| log.report(question)));
+        let mut report = requested.map_or_default(|target| target.archive.answer(question));
         report.drain = Some(DrainState {
             // `can_restore(0)` checks only that the archive has a usable backup.
             needs_backup: archives.iter().any(|target| target.archive(|log| !log.can_restore(0))),
-            is_draining: archives.iter().any(|target| target.archive(|log| log.is_draining)),
+            is_draining: archives
+                .iter()
+                .any(|target| target.archive(|log| log.phase == SourcePhase::Draining)),
         });
         report
     }
 }
 
-/// The greatest age; `None` if one is unknown, or if there is none.
-fn oldest(mut ages: impl Iterator<Item = Option<Duration>>) -> Option<Duration> {
-    let first = ages.next()??;
-    ages.try_fold(first, |oldest, age| Some(oldest.max(age?)))
+/// If there is no archive, this returns a placeholder whose methods report that as an error.
+fn first_archive(archives: &[TargetStatus]) -> TargetArchive {
+    archives.first().map_or_default(|target| target.archive.clone())
 }

@@ -4,6 +4,7 @@
 //! This layer hides where the catalogue is kept, and copes with credentials that permit writing but
 //! not reading.
 
+use std::cell::{Cell, RefCell};
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,8 +49,7 @@ pub struct BackupTarget {
     /// The state of the network connection, used only by `backend`.
     pub(super) link: Link,
     home: CatalogueHome,
-    /// Whether there may be a catalogue that this node has no right to read.
-    pub(crate) hides_catalogue: bool,
+    hides_catalogue: Cell<bool>,
     /// Equal for two configurations of one location.
     pub(super) key: String,
 }
@@ -60,7 +60,7 @@ enum CatalogueHome {
     Directory,
     /// In the bucket, where the credentials may not allow reading it. The facts record whether this
     /// node has ever read it.
-    Bucket(TargetFacts),
+    Bucket(RefCell<TargetFacts>),
     /// A command's real destination is unknown, so the nodes keep the catalogue.
     Nodes(ReplicatedCatalogue),
 }
@@ -82,9 +82,9 @@ impl BackupTarget {
             // The machine that prunes the target must find the catalogue there.
             BackendKind::Command if address.is_append_only => CatalogueHome::Directory,
             BackendKind::Folder => CatalogueHome::Directory,
-            BackendKind::Bucket => {
-                CatalogueHome::Bucket(TargetFacts::for_backend(&context.folder, "", &*backend))
-            }
+            BackendKind::Bucket => CatalogueHome::Bucket(
+                TargetFacts::for_backend(&context.folder, "", &*backend).into(),
+            ),
             BackendKind::Command => CatalogueHome::Nodes(ReplicatedCatalogue::new(
                 LocalCatalogue::new(&context.folder),
                 backend.name(),
@@ -96,7 +96,7 @@ impl BackupTarget {
             context: context.clone(),
             link: address.link,
             home,
-            hides_catalogue: false,
+            hides_catalogue: Cell::new(false),
             key,
         })
     }
@@ -170,21 +170,21 @@ impl BackupTarget {
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
-    pub fn catalogue(&mut self) -> Result<Option<CompactBytes>, BackendError> {
+    pub fn catalogue(&self) -> Result<Option<CompactBytes>, BackendError> {
         let name = self.catalogue_name();
-        let facts = match &mut self.home {
+        let mut facts = match &self.home {
             CatalogueHome::Directory => {
                 return backends::optional(self.backend.read_compact(&name));
             }
             CatalogueHome::Nodes(catalogue) => {
                 return Ok(catalogue.newest()?.as_deref().map(Into::into));
             }
-            CatalogueHome::Bucket(facts) => facts,
+            CatalogueHome::Bucket(facts) => facts.borrow_mut(),
         };
         match self.backend.read_compact(&name) {
             Ok(bytes) => {
                 facts.record(TargetFact::ReadableCatalogue, "yes");
-                self.hides_catalogue = false;
+                self.hides_catalogue.set(false);
                 Ok(Some(bytes))
             }
             Err(BackendError::Missing(_)) => Ok(None),
@@ -193,7 +193,7 @@ impl BackupTarget {
             Err(BackendError::Denied(reason))
                 if facts.get(TargetFact::ReadableCatalogue).is_none() =>
             {
-                if !std::mem::replace(&mut self.hides_catalogue, true) {
+                if !self.hides_catalogue.replace(true) {
                     log::warn!("{reason}: older backups are not known, and none is removed");
                 }
                 Ok(None)
@@ -206,7 +206,12 @@ impl BackupTarget {
     /// read as a sign of write-only credentials.
     pub(super) fn has_never_read(&self) -> bool {
         let CatalogueHome::Bucket(facts) = &self.home else { return false };
-        facts.get(TargetFact::ReadableCatalogue).is_none()
+        facts.borrow().get(TargetFact::ReadableCatalogue).is_none()
+    }
+
+    /// Whether there may be a catalogue that this node has no right to read.
+    pub(super) fn hides_catalogue(&self) -> bool {
+        self.hides_catalogue.get()
     }
 
     /// Whether other clusters may keep their backups in the same catalogue.

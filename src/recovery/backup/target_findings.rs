@@ -1,17 +1,18 @@
-//! Derives the findings (the problems that `quorlite doctor` lists) of one backup target from its
-//! status.
+//! Computes the findings (the problems that `quorlite doctor` lists) of one backup target from its
+//! plan and its state. Nothing sets or clears a finding.
 //!
 //! All health probes of the backups, such as `/readyz` and the heartbeat, use
 //! [`TargetStatus::failure`].
 
-use super::local_checks::pinned_disk;
-use super::target_status::{TargetState, TargetStatus};
+use super::checks::{backup_check, lifecycle, local_checks, pin_check, restorable};
+use super::removal::recorded_retention;
+use super::target_status::TargetStatus;
 use crate::common::findings::{Finding, FindingKind, Probe};
+use crate::recovery::core::state::archive_alarms::{lost_moments, write_alarm};
+use crate::recovery::core::state::{TargetEvent, TargetState};
 
-/// The kinds that concern one host's access to the target. Only the leader knows about the other
-/// kinds.
-const LOCAL_KINDS: [FindingKind; 3] =
-    [FindingKind::OutOfReach, FindingKind::SameDisk, FindingKind::FolderNotSynced];
+const COLD: &str = "the newest backup is in cold storage, such as Glacier, so a restore fails until \
+    you have retrieved it, which can take hours";
 
 const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backups there. A span \
     in keep removes them in time if this cluster was restored from that one, so a recovery needs \
@@ -25,23 +26,24 @@ const OTHER_CLUSTER_ESSENCE: &str = "another cluster writes to this target, or h
 const BROKEN_INDEX: &str = "the backup is stored, but it has a broken index: run REINDEX";
 
 impl TargetStatus {
-    /// Sets the text and the fix of this target's finding of the given kind, or clears it with
-    /// `None`. The finding stays until the next call, even across a change of leader.
-    pub(super) fn set_finding(&self, kind: FindingKind, problem: Option<(String, String)>) {
-        self.replace_finding(kind, problem.map(|(text, fix)| Finding::new(kind, &text, &fix)));
-    }
-
-    /// Like [`Self::set_finding`], but takes a complete finding, which must be of the given kind.
-    pub(super) fn replace_finding(&self, kind: FindingKind, finding: Option<Finding>) {
-        self.with(|state| {
-            state.findings.retain(|finding| finding.kind != kind);
-            state.findings.extend(finding);
-        });
-    }
-
-    /// Returns the finding that [`Self::set_finding`] has set.
+    /// Returns the finding of this kind that applies while this node leads.
     pub(super) fn finding(&self, kind: FindingKind) -> Option<Finding> {
-        self.with(|state| state.findings.iter().find(|finding| finding.kind == kind).cloned())
+        self.findings().into_iter().find(|finding| finding.kind == kind)
+    }
+
+    /// Reports an event, and returns the findings of these kinds that did not exist before it.
+    pub(super) fn report_for_findings(
+        &self,
+        event: TargetEvent,
+        kinds: &[FindingKind],
+    ) -> Vec<Finding> {
+        let before = self.findings();
+        self.report(event);
+        let mut after = self.findings();
+        after.retain(|new| {
+            kinds.contains(&new.kind) && before.iter().all(|old| old.kind != new.kind)
+        });
+        after
     }
 
     /// Returns the reason if this target fails `probe`.
@@ -69,53 +71,72 @@ impl TargetStatus {
 
     /// The findings that apply while this node leads.
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let (lost, unsent) = self.archive(|log| (log.lost_moments(), log.write_alarm()));
-        let from_log = [(FindingKind::LostMoments, lost), (FindingKind::LogNotStored, unsent)];
-        self.with(|state| {
-            let texts = from_log.into_iter().chain(self.texts(state));
-            let derived = texts.filter_map(|(kind, text)| Some(target_finding(kind, &text?)));
-            let set = state.findings.iter().filter(|finding| !LOCAL_KINDS.contains(&finding.kind));
-            derived.chain(set.cloned()).collect()
-        })
-    }
-
-    fn texts(&self, state: &TargetState) -> [(FindingKind, Option<String>); 9] {
-        let lookup = state.lookup_failure.as_ref().map(ToString::to_string);
-        let failure = lookup.or_else(|| state.check_failure.clone());
-        let is_broken =
-            self.plan.verify && state.newest.as_ref().is_some_and(|backup| !backup.is_verified);
-        let unencrypted = (state.unencrypted > 0 && self.plan.keys.recipients.is_some()).then(|| {
-            format!(
-                "{} older backups and their log are not encrypted: remove them, or wait until keep \
-                 has removed them",
-                state.unencrypted
-            )
-        });
-        [
-            (FindingKind::BackupInDoubt, failure),
-            self.describe_cold(state),
-            (FindingKind::NotVerified, is_broken.then(|| BROKEN_INDEX.to_owned())),
-            (FindingKind::KeptForMinutes, self.plan.stated.minutes_warning()),
-            (FindingKind::Shrunk, state.shrunk.clone()),
+        let (state, plan, place) = (self.state.get(), &*self.plan, &*self.destination);
+        let texts = texts(self, &state).into_iter();
+        let with_usual_fix = texts.filter_map(|(kind, text)| Some(target_finding(kind, &text?)));
+        let (checks, keep) = (&state.checks, plan.keep_under(state.checks.retention));
+        let problems = [
             (
-                FindingKind::FormerCluster,
-                (state.others > state.diverged).then(|| OTHER_CLUSTER.to_owned()),
+                FindingKind::TargetWarning,
+                recorded_retention::problem(plan, checks.retention, place),
             ),
-            (FindingKind::NotEncrypted, unencrypted),
-            (FindingKind::HeartbeatFailed, state.heartbeat_error.clone()),
-            (FindingKind::SettingsNotStored, state.settings_error.clone()),
-        ]
+            (FindingKind::NotRestorable, restorable::problem(plan, state.divergence.as_deref())),
+            (FindingKind::DamagedBackup, backup_check::problem(&checks.damaged_files)),
+            (FindingKind::LostPin, pin_check::loss_problem(&checks.lost_pins, place)),
+            (
+                FindingKind::PinExpires,
+                pin_check::expiry_problem(checks.expiring_pin.as_ref(), place),
+            ),
+            (FindingKind::LifecycleRule, lifecycle::early_expiry(plan, keep, checks.rules, place)),
+            (FindingKind::KeptVersions, lifecycle::kept_versions(plan, keep, checks.rules, place)),
+        ];
+        let with_own_fix = problems.into_iter().filter_map(|(kind, problem)| {
+            problem.map(|(text, fix)| Finding::new(kind, &text, &fix))
+        });
+        let disk = local_checks::lost_disk_finding(&state.access);
+        with_usual_fix.chain(disk).chain(with_own_fix).collect()
     }
 
     /// The findings about this host's access to the target, which apply whichever node leads.
     pub(super) fn local_findings(&self) -> Vec<Finding> {
-        let mut findings: Vec<_> =
-            LOCAL_KINDS.into_iter().filter_map(|kind| self.finding(kind)).collect();
-        let dir = self.with(|state| state.real_dir.clone());
-        findings.extend(dir.and_then(|dir| pinned_disk(&dir)));
+        let findings = self.read(|state| local_checks::findings(&self.plan, &state.access));
         let prefix = format!("target {}: ", self.plan.label);
         findings.into_iter().map(|finding| finding.with_prefix(&prefix)).collect()
     }
+}
+
+/// The texts of the findings whose fix follows from their kind.
+fn texts(status: &TargetStatus, state: &TargetState) -> [(FindingKind, Option<String>); 11] {
+    let (plan, stored, log) = (&status.plan, &state.stored, state.archive.as_ref());
+    let lookup = state.checks.lookup_failure.as_ref().map(ToString::to_string);
+    let is_broken = plan.verify && stored.newest.as_ref().is_some_and(|backup| !backup.is_verified);
+    let unencrypted = (stored.summary.unencrypted > 0 && plan.keys.recipients.is_some()).then(|| {
+        format!(
+            "{} older backups and their log are not encrypted: remove them, or wait until keep has \
+             removed them",
+            stored.summary.unencrypted
+        )
+    });
+    // With a cold `storage_class`, a new backup would not help, so that is only a note.
+    let cold = if plan.address.stores_cold() {
+        FindingKind::ColdStorage
+    } else {
+        FindingKind::BackupInDoubt
+    };
+    let has_others = stored.summary.others > stored.summary.diverged;
+    [
+        (FindingKind::LostMoments, log.and_then(lost_moments)),
+        (FindingKind::LogNotStored, log.and_then(|log| write_alarm(log, status.archive.now()))),
+        (FindingKind::BackupInDoubt, lookup.or_else(|| state.checks.check_failure.clone())),
+        (cold, stored.is_newest_cold().then(|| COLD.to_owned())),
+        (FindingKind::NotVerified, is_broken.then(|| BROKEN_INDEX.to_owned())),
+        (FindingKind::KeptForMinutes, plan.stated.minutes_warning()),
+        (FindingKind::Shrunk, stored.shrunk.clone()),
+        (FindingKind::FormerCluster, has_others.then(|| OTHER_CLUSTER.to_owned())),
+        (FindingKind::NotEncrypted, unencrypted),
+        (FindingKind::HeartbeatFailed, state.heartbeat_error.clone()),
+        (FindingKind::SettingsNotStored, state.settings_error.clone()),
+    ]
 }
 
 /// Builds a finding from a text in a target's status, and adds the fix for its kind.

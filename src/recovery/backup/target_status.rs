@@ -1,31 +1,27 @@
-//! The status of the backups to one target, for `/status`, `/metrics` and `/readyz`.
+//! The handle of one target, and its status for `/status`, `/metrics` and `/readyz`.
 //!
-//! The target's `backup` thread writes it, and any thread may read it. Ages of backups that this
-//! process took or confirmed use the monotonic clock. Ages read from the catalogue (the target's
-//! list of backups) use the wall clock.
+//! The status is computed from the state that the driver has last published (see `core::state`), so
+//! any thread may read it while the target hangs.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use serde_json::{Value, json};
 
-use super::config::BackupPlan;
-use super::lookup::LookupFailure;
-use super::safeguards::RetentionInForce;
+use super::requests::stored_settings::SettingsRequests;
+use super::settings::config::BackupPlan;
 use super::transfer::TransferMeter;
+use crate::common::duration;
 use crate::common::findings::{Finding, FindingKind, Probe};
-use crate::common::{duration, os};
-use crate::engine::files::lineage::Lineage;
-use crate::recovery::archive::{ArchiveStatus, SharedArchiveStatus};
-use crate::recovery::backends::BackupDisk;
+use crate::recovery::archive::{ArchiveSettings, TargetArchive};
 use crate::recovery::core::backup_jobs::{BackupAnswer, BackupRequest};
-use crate::recovery::core::backups::BackupCore;
-use crate::recovery::driver::{Mailbox, PendingReply};
-use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, UNFOLDED, rfc3339};
-use crate::recovery::restore::{ListedTarget, PinName, TargetLocation};
+use crate::recovery::core::safeguards::RetentionInForce;
+use crate::recovery::core::state::archive::ArchiveState;
+use crate::recovery::core::state::stored::{StoredBackups, StoredEvent, key};
+use crate::recovery::core::state::{TargetEvent, TargetState};
+use crate::recovery::driver::{Driver, Mailbox, PendingReply, StateHandle};
+use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue, rfc3339};
+use crate::recovery::restore::{ListedTarget, TargetLocation};
 
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -33,10 +29,6 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 /// The features that are unavailable if the node has no secret key for an encrypted archive.
 const NO_IDENTITY: &str = "verification after each backup, and time travel in the console and \
     under /db/archive. Run quorlite verify on a machine that has the key";
-
-/// How many of the newest backups the overview lists. An open console fetches them every few
-/// seconds.
-const LISTED_MAX: usize = UNFOLDED;
 
 /// The kinds of findings (reported problems) that appear as `warning` in the status.
 const WARNINGS: &[FindingKind] = &[
@@ -52,15 +44,17 @@ const WARNINGS: &[FindingKind] = &[
     FindingKind::TargetWarning,
 ];
 
-/// A handle to one target's status. Clones are cheap and share their state.
+/// Reads the state of one target, reports its events, and sends it requests. Clones are cheap.
 #[derive(Clone)]
 pub(in crate::recovery) struct TargetStatus {
     pub(in crate::recovery) plan: Arc<BackupPlan>,
     pub(super) destination: Arc<str>,
-    pub(in crate::recovery) archive: SharedArchiveStatus,
-    pub(super) requests: Mailbox<BackupCore>,
+    pub(in crate::recovery) archive: TargetArchive,
+    pub(super) requests: Mailbox<BackupRequest, BackupAnswer>,
+    /// Set if a task stores the cluster's settings at the target.
+    pub(in crate::recovery) settings: Arc<OnceLock<SettingsRequests>>,
     pub(super) transfer: Arc<TransferMeter>,
-    state: Arc<Mutex<TargetState>>,
+    pub(in crate::recovery) state: StateHandle,
 }
 
 /// Hides the plan, which may hold secrets.
@@ -70,123 +64,12 @@ impl std::fmt::Debug for TargetStatus {
     }
 }
 
-/// The mutable part of a target's status.
-#[derive(Default)]
-pub(in crate::recovery) struct TargetState {
-    /// The findings that a thread has set explicitly. Others are derived from the fields below.
-    pub(super) findings: Vec<Finding>,
-    /// Keeps the node from serving while the archive has writes that the node has lost.
-    pub(super) rollback: Option<Arc<String>>,
-    pub(super) heartbeat_error: Option<String>,
-    /// Sends requests to the `backup-settings` thread, if the target stores the cluster's settings.
-    pub(in crate::recovery) request_settings: Option<Sender<(bool, Sender<()>)>>,
-    pub(in crate::recovery) settings_error: Option<String>,
-    /// Number of backups that are not encrypted.
-    pub(super) unencrypted: usize,
-    /// `None` until this node has read the catalogue as the leader.
-    pub(super) retention: Option<RetentionInForce>,
-    pub(super) newest: Option<BackupRecord>,
-    newest_age: Age,
-    /// How long the last backup took.
-    spent: Duration,
-    /// Counts only uploads by this process.
-    last_upload_bytes: u64,
-    /// Set only for a command target, whose catalogue is kept by the nodes.
-    catalogue: Option<Catalogue>,
-    /// The highest sequence number that the catalogue has assigned.
-    sequence: u64,
-    /// Number of this cluster's backups in the catalogue.
-    kept: usize,
-    /// The backups for the overview, newest first. Row counts and lineage are omitted to save
-    /// memory.
-    listed: Vec<BackupRecord>,
-    /// The names and times of the backups that their last lookup found missing or changed.
-    missed: BTreeSet<(String, i64)>,
-    /// The name and time of the newest backup, as of the lookup that found it in cold storage.
-    pub(super) cold: Option<(String, i64)>,
-    /// The cluster names that this cluster's takeovers (manual failovers) have replaced.
-    pub(super) replaced: Vec<String>,
-    /// Number of this cluster's backups from before a takeover.
-    earlier: usize,
-    /// Number of other clusters' backups at the same target.
-    pub(super) others: usize,
-    /// How many of the `others` are on a timeline from which this cluster has diverged.
-    pub(super) diverged: usize,
-    /// The reason why this follower could not write to the directory if it became the leader.
-    pub(super) dir_error: Option<String>,
-    /// The directory with symbolic links resolved, as of the start of the `backup` thread.
-    pub(super) real_dir: Option<PathBuf>,
-    pub(super) disk: Option<BackupDisk>,
-    /// Time since the database last matched the newest verified backup.
-    verified_age: Age,
-    /// Failures since the last successful run.
-    pub(super) failures: u32,
-    pub(super) last_error: Option<String>,
-    /// Since when the running upload has been waiting for a connection.
-    pub(super) outage: Option<Instant>,
-    /// Milliseconds since 1970; `None` while this node takes no backups.
-    pub(super) next_due: Option<i64>,
-    /// Milliseconds since 1970.
-    running_since: Option<i64>,
-    /// A warning if the database has shrunk by more than half since the previous backup.
-    pub(super) shrunk: Option<String>,
-    /// The result of the last lookup of the newest backup.
-    pub(super) lookup_failure: Option<LookupFailure>,
-    /// The pins that the catalogue lists.
-    pub(super) pins: BTreeSet<PinName>,
-    /// The pins that were deleted on purpose, until the catalogue has forgotten them. A job that is
-    /// already running must see them too, or it would report them as lost.
-    pub(super) unpinned: BTreeSet<PinName>,
-    /// Why the last daily check failed.
-    pub(super) check_failure: Option<String>,
-}
-
 fn texts_of(findings: &[Finding], kinds: &[FindingKind]) -> Option<String> {
     let texts = findings
         .iter()
         .filter(|finding| kinds.contains(&finding.kind))
         .map(|finding| finding.text.clone());
     texts.reduce(|all, next| format!("{all}; {next}"))
-}
-
-/// Identifies a backup. The name alone is not enough, because a newer backup may reuse it.
-pub(super) fn key(backup: &BackupRecord) -> (String, i64) {
-    (backup.name.clone(), backup.taken_at)
-}
-
-/// How old a backup is.
-#[derive(Clone, Copy, Debug, Default)]
-enum Age {
-    /// There is no backup.
-    #[default]
-    Unknown,
-    /// The age that the backup had at this instant of the monotonic clock.
-    Since(Instant, Duration),
-    /// The wall-clock time of the backup, in milliseconds since 1970.
-    At(i64),
-}
-
-impl Age {
-    fn from_now(age: Duration) -> Self {
-        Self::Since(os::now(), age)
-    }
-
-    fn from_record(entry: Option<&BackupRecord>) -> Self {
-        entry.map_or(Self::Unknown, |entry| Self::At(entry.taken_at))
-    }
-
-    /// The current age. Returns `None` also for a backup dated in the future, because a clock was
-    /// wrong.
-    fn now(self) -> Option<Duration> {
-        match self {
-            Self::Unknown => None,
-            Self::Since(then, age) => Some(age + os::since(then)),
-            Self::At(taken_at) => {
-                let now = os::unix_milliseconds();
-                u64::try_from(now.saturating_sub(taken_at)).ok().map(Duration::from_millis)
-            }
-        }
-    }
 }
 
 /// Backup gauges for `/metrics`.
@@ -205,17 +88,25 @@ pub struct Gauges {
 }
 
 impl TargetStatus {
-    pub(in crate::recovery) fn new(destination: String, plan: &BackupPlan) -> Self {
-        let (archive, plan) = (SharedArchiveStatus::new(plan.log.clone()), Arc::new(plan.clone()));
-        archive.with(|log| log.label.clone_from(&plan.label));
-        let destination = destination.into();
+    pub(in crate::recovery) fn new(
+        destination: String,
+        plan: &BackupPlan,
+        driver: &Driver,
+    ) -> Self {
+        let state = TargetState {
+            stored: StoredBackups::new(plan.address.stores_cold()),
+            archive: plan.log.as_ref().map(ArchiveSettings::initial_state),
+            ..TargetState::default()
+        };
+        let state = StateHandle::new(driver, state);
         Self {
-            plan,
-            destination,
-            archive,
-            requests: Mailbox::default(),
+            plan: Arc::new(plan.clone()),
+            archive: TargetArchive::new(plan.log.clone(), &plan.label, &destination, &state),
+            destination: destination.into(),
+            requests: Mailbox::new(driver),
+            settings: Arc::default(),
             transfer: Arc::default(),
-            state: Arc::default(),
+            state,
         }
     }
 
@@ -223,22 +114,27 @@ impl TargetStatus {
         self.plan.label.clone()
     }
 
-    pub(in crate::recovery) fn with<T>(&self, access: impl FnOnce(&mut TargetState) -> T) -> T {
-        access(&mut os::lock(&self.state))
+    pub(in crate::recovery) fn read<T>(&self, read: impl FnOnce(&TargetState) -> T) -> T {
+        read(&self.state.get())
     }
 
-    /// Reads or changes the status of the archive (the Raft log stored at the target). Returns the
-    /// default value if there is no archive.
+    /// Returns once the state has changed.
+    pub(in crate::recovery) fn report(&self, event: impl Into<TargetEvent>) {
+        self.state.report(event);
+    }
+
+    /// Reads the state of the archive (the Raft log stored at the target). Returns the default value
+    /// if there is no archive.
     pub(in crate::recovery) fn archive<T: Default>(
         &self,
-        access: impl FnOnce(&mut ArchiveStatus) -> T,
+        read: impl FnOnce(&ArchiveState) -> T,
     ) -> T {
-        self.archive.with(access)
+        self.archive.read(read)
     }
 
     /// The target's location for a reader, and its catalogue if only the nodes have that.
     pub(super) fn location(&self) -> (TargetLocation, Option<Catalogue>) {
-        (self.plan.location(), self.with(|state| state.catalogue.clone()))
+        (self.plan.location(), self.read(|state| state.stored.summary.catalogue.clone()))
     }
 
     /// Requests a check that the newest backup is still at the target, unless the core is busy.
@@ -249,192 +145,94 @@ impl TargetStatus {
 
     /// Whether the last backup has failed.
     pub(super) fn is_failing(&self) -> bool {
-        self.with(|state| state.failures > 0)
+        self.read(|state| state.attempts.failures() > 0)
+    }
+
+    pub(super) fn long_outage(&self) -> Option<String> {
+        self.read(|state| state.attempts.long_outage(self.state.now().monotonic))
     }
 
     pub(in crate::recovery) fn retention(&self) -> Option<RetentionInForce> {
-        self.with(|state| state.retention)
+        self.read(|state| state.checks.retention)
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.with(|state| state.running_since.is_some())
+        self.read(|state| state.attempts.running_since.is_some())
     }
 
     /// The name of the newest backup, if the target no longer has it.
     pub(super) fn lost(&self) -> Option<String> {
-        let LookupFailure::Lost(name) = self.with(|state| state.lookup_failure.clone())? else {
-            return None;
-        };
-        Some(name)
+        self.read(|state| state.lost().map(str::to_owned))
     }
 
     pub(in crate::recovery) fn newest(&self) -> Option<BackupRecord> {
-        self.with(|state| state.newest.clone())
+        self.read(|state| state.stored.newest.as_deref().cloned())
     }
 
-    pub(super) fn record_lookup(&self, backup: &BackupRecord, is_stored: bool) {
-        self.with(|state| {
-            if is_stored {
-                state.missed.remove(&key(backup))
-            } else {
-                state.missed.insert(key(backup))
-            }
-        });
+    pub(super) fn has_missed(&self, backup: &BackupRecord) -> bool {
+        self.read(|state| state.stored.has_missed(backup))
     }
 
-    /// Notes the backups that a listing shows as damaged, so that the status does not contradict
+    pub(super) fn report_lookup(&self, backup: &BackupRecord, is_stored: bool) {
+        if self.has_missed(backup) == is_stored {
+            self.report(StoredEvent::LookedUp { backup: key(backup), is_stored });
+        }
+    }
+
+    /// Reports the backups that a listing shows as damaged, so that the status does not contradict
     /// that listing until the next day.
-    pub(super) fn record_listing(&self, listing: &ListedTarget) {
+    pub(super) fn report_listing(&self, listing: &ListedTarget) {
+        let summary = self.read(|state| Arc::clone(&state.stored.summary));
         let backups = listing.timelines.iter().flat_map(|timeline| &timeline.backups);
         for damaged in backups.filter(|backup| backup.is_damaged()) {
-            let is_new = self.with(|state| {
-                let known = state.listed.iter().find(|backup| {
-                    backup.name == damaged.name
-                        && damaged.taken_at == Some(rfc3339(backup.taken_at))
-                });
-                known.is_some_and(|backup| !backup.is_broken && state.missed.insert(key(backup)))
+            let known = summary.listed.iter().find(|backup| {
+                backup.name == damaged.name && damaged.taken_at == Some(rfc3339(backup.taken_at))
             });
-            if is_new {
+            if let Some(backup) = known.filter(|known| !known.is_broken && !self.has_missed(known))
+            {
+                self.report_lookup(backup, false);
                 drop(self.requests.send(BackupRequest::Check));
             }
         }
     }
 
-    pub(super) fn has_missed(&self, backup: &BackupRecord) -> bool {
-        self.with(|state| state.missed.contains(&key(backup)))
+    /// Reports a freshly read catalogue. `replaced` are the clusters that this one has taken over.
+    pub(super) fn report_catalogue(&self, catalogue: &Catalogue, replaced: Vec<String>) {
+        self.report(StoredEvent::catalogue_read(catalogue));
+        let is_kept_by_nodes = self.plan.address.kind == "exec";
+        self.report(
+            self.read(|state| state.stored.summarise(catalogue, replaced, is_kept_by_nodes)),
+        );
     }
 
-    pub(super) fn has_missed_any(&self) -> bool {
-        self.with(|state| !state.missed.is_empty())
-    }
-
-    /// Updates the status from a freshly read catalogue.
-    pub(super) fn record_catalogue(&self, catalogue: &Catalogue) {
-        self.with(|state| {
-            let identity = |entry: &BackupRecord| (entry.sequence, entry.taken_at);
-            if state.newest.as_ref().map(identity) != catalogue.newest().map(identity) {
-                state.newest_age = Age::from_record(catalogue.newest());
-                state.verified_age = Age::from_record(catalogue.newest_verified());
-            }
-            state.newest = catalogue.newest().cloned();
-        });
-        self.record_kept(catalogue);
-    }
-
-    /// Updates the counts and lists that derive from the catalogue, and passes its backups to the
-    /// archive.
-    pub(super) fn record_kept(&self, catalogue: &Catalogue) {
-        let all = catalogue.outlines();
-        let bases = all.iter().filter_map(|backup| backup.base.clone());
-        self.archive(|log| {
-            log.backups = Some(bases.collect());
-            log.is_newest_without_log =
-                catalogue.newest().is_some_and(|newest| newest.log.is_none());
-            log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
-        });
-        self.with(|state| {
-            state.catalogue = (self.plan.address.kind == "exec").then(|| catalogue.clone());
-            state.sequence = catalogue.sequence;
-            state.pins.clone_from(&catalogue.pins);
-            state.kept = all.len();
-            let replaced = &state.replaced;
-            let (earlier, others): (Vec<_>, Vec<_>) =
-                catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
-            (state.earlier, state.others) = (earlier.len(), others.len());
-            let version = catalogue.newest().map_or_default(BackupRecord::data_version);
-            let left = others
-                .iter()
-                .filter(|backup| backup.is_left && backup.cluster() == version.cluster);
-            state.diverged = left.count();
-            let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
-            let brief = |backup: BackupRecord| BackupRecord {
-                tables: [].into(),
-                lineage: Lineage::default(),
-                claims: Lineage::default(),
-                log: None,
-                ..backup
-            };
-            state.listed = listed.cloned().map(brief).collect();
-            state.missed.retain(|(name, time)| {
-                all.iter().any(|backup| backup.taken_at == *time && backup.name == *name)
-            });
-            state.unencrypted = all.iter().filter(|backup| backup.keys.is_none()).count()
-                + catalogue.others.iter().filter(|backup| backup.encrypted_to.is_empty()).count();
-            for (backup, cluster, is_left) in catalogue.folded_others() {
-                let is_earlier = state.replaced.iter().any(|replaced| replaced == cluster);
-                state.earlier += usize::from(is_earlier);
-                state.others += usize::from(!is_earlier);
-                state.diverged += usize::from(!is_earlier && is_left && cluster == version.cluster);
-                state.unencrypted += usize::from(backup.keys.is_none());
-            }
-        });
-    }
-
-    /// Records a new backup.
-    pub(super) fn record_backup(&self, entry: &BackupRecord, spent: Duration) {
-        self.with(|state| {
-            if entry.is_verified {
-                // The age counts from when the snapshot was pinned.
-                state.verified_age = Age::from_now(spent);
-            }
-            state.newest_age = Age::from_now(spent);
-            state.newest = Some(entry.clone());
-            state.spent = spent;
-            state.last_upload_bytes = entry.stored_bytes;
-        });
-    }
-
-    /// Records that the database has not changed since the newest backup.
-    pub(super) fn record_unchanged(&self, catalogue: &Catalogue) {
+    /// Reports that the database has not changed since the newest backup.
+    pub(super) fn report_unchanged(&self, catalogue: &Catalogue) {
         if catalogue.newest().is_some_and(|newest| newest.is_verified) {
-            self.with(|state| state.verified_age = Age::from_now(Duration::ZERO));
+            self.report(StoredEvent::Confirmed);
         }
-    }
-
-    pub(super) fn record_success(&self) {
-        self.archive(|log| log.has_backup_failed = false);
-        self.with(|state| {
-            state.failures = 0;
-            state.last_error = None;
-            state.lookup_failure = None;
-        });
-    }
-
-    pub(super) fn record_failure(&self, error: &impl ToString) {
-        self.archive(|log| log.has_backup_failed = true);
-        self.with(|state| {
-            state.failures = state.failures.saturating_add(1);
-            state.last_error = Some(error.to_string());
-        });
-    }
-
-    /// Sets the start time of the running backup, if any.
-    pub(super) fn set_running(&self, since: Option<i64>) {
-        self.with(|state| state.running_since = since);
-        self.archive(|log| log.is_backing_up = since.is_some());
     }
 
     /// The time since the database last matched the newest verified backup, or its checked archive.
     pub(super) fn verified_age(&self) -> Option<Duration> {
-        [self.with(|state| state.verified_age.now()), self.log_age()].into_iter().flatten().min()
+        let age = self.read(|state| state.stored.verified_age.at(self.state.now()));
+        [age, self.log_age()].into_iter().flatten().min()
     }
 
     /// The current values for `/metrics`.
     pub(super) fn gauges(&self) -> Gauges {
-        let verified_age = self.verified_age();
-        self.with(|state| Gauges {
-            last_upload_bytes: state.last_upload_bytes,
-            age: state.newest_age.now(),
-            verified_age,
-            failures: state.failures,
-            kept: state.kept,
+        self.read(|TargetState { stored, attempts, .. }| Gauges {
+            last_upload_bytes: stored.last_upload.1,
+            age: stored.newest_age.at(self.state.now()),
+            verified_age: self.verified_age(),
+            failures: attempts.failures(),
+            kept: stored.summary.kept,
         })
     }
 
     /// The status together with the list of backups, for `/overview`.
     pub(super) fn overview(&self) -> Value {
         let mut overview = self.status();
-        let (backups, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));
+        let summary = self.read(|state| Arc::clone(&state.stored.summary));
         let describe = |backup: &BackupRecord| {
             let has_failed_verification =
                 self.archive(|log| log.has_failed_verification(&backup.name));
@@ -443,46 +241,45 @@ impl TargetStatus {
                 "name": backup.name,
                 "taken_at": rfc3339(backup.taken_at),
                 "index": backup.index,
-                "stored_bytes": backup.stored_bytes,
+                "stored_bytes": backup.file.stored_bytes,
                 "verified": backup.is_verified && !is_broken,
                 "encrypted": !backup.encrypted_to.is_empty(),
                 "broken": is_broken,
-                "before_takeover": backup.is_before(&replaced),
+                "before_takeover": backup.is_before(&summary.replaced),
             })
         };
-        overview["copies"] = backups.iter().map(describe).collect();
+        overview["copies"] = summary.listed.iter().map(describe).collect();
         overview["findings"] = json!(self.findings());
         overview["verifies"] = json!(self.plan.verify);
-        overview["before_takeover"] = json!(self.with(|state| state.earlier));
+        overview["before_takeover"] = json!(summary.earlier);
         overview
     }
 
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
     pub(super) fn status(&self) -> Value {
-        let (log, alarm) =
-            (self.archive(|log| Some(log.to_json())), self.failure(Probe::BackupAge));
+        let (log, alarm) = (self.archive.to_json(), self.failure(Probe::BackupAge));
         let warning =
             texts_of(&self.findings(), &[WARNINGS, &[FindingKind::FormerCluster]].concat());
         let verified_age = self.verified_age();
-        let lacks_identity = self.archive(|log| log.lacks_identity());
+        let lacks_identity = self.archive.lacks_identity();
         let (plan, recipients) = (&self.plan, self.plan.keys.short_names());
-        self.with(|state| {
-            let newest = state.newest.as_ref();
+        self.read(|TargetState { stored, attempts, checks, .. }| {
+            let newest = stored.newest.as_ref();
             let mut status = json!({
                 "upload_destination": *self.destination,
                 "upload_interval": plan.describe_frequency(),
                 "last_upload_time": newest.map_or(NEVER.to_owned(), |backup| rfc3339(backup.taken_at)),
-                "last_upload_duration": duration::print(state.spent),
+                "last_upload_duration": duration::print(stored.last_upload.0),
                 "last_index": newest.map_or(0, |newest| newest.index).to_string(),
-                "sequence": state.sequence,
-                "kept": state.kept,
-                "retention": state.retention.map(RetentionInForce::describe),
-                "failures": state.failures,
-                "last_error": state.last_error,
-                "running_since": state.running_since.map(rfc3339),
-                "next_due": state.next_due.map(rfc3339),
+                "sequence": stored.summary.sequence,
+                "kept": stored.summary.kept,
+                "retention": checks.retention.map(RetentionInForce::describe),
+                "failures": attempts.failures(),
+                "last_error": attempts.last_error(),
+                "running_since": attempts.running_since.map(rfc3339),
+                "next_due": attempts.next_due.map(rfc3339),
                 "verified_age": verified_age.map(duration::print),
-                "others": state.others,
+                "others": stored.summary.others,
                 "warning": warning,
                 "label": plan.label,
                 "alarm": alarm,
@@ -498,9 +295,9 @@ impl TargetStatus {
             if let Some(newest) = newest {
                 status["last_name"] = json!(newest.name);
                 status["last_verified"] = json!(newest.is_verified);
-                status["last_bytes"] = json!(newest.bytes);
-                status["last_stored_bytes"] = json!(newest.stored_bytes);
-                status["last_sha256"] = json!(newest.sha256);
+                status["last_bytes"] = json!(newest.file.bytes);
+                status["last_stored_bytes"] = json!(newest.file.stored_bytes);
+                status["last_sha256"] = json!(newest.file.sha256);
             }
             if let Some(log) = log {
                 status["log"] = log;
@@ -513,13 +310,15 @@ impl TargetStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::os;
 
     #[test]
     fn verified_age_follows_the_catalogue_and_later_runs() {
         let text = r#"{"type": "file", "interval": "1h", "sub": {"dir": "/x", "name": "b"}}"#;
         let targets =
-            crate::recovery::backup::config::parse(text, &|_| None, "/data".as_ref()).unwrap();
-        let status = TargetStatus::new(String::new(), &targets[0].0);
+            crate::recovery::backup::settings::config::parse(text, &|_| None, "/data".as_ref())
+                .unwrap();
+        let status = TargetStatus::new(String::new(), &targets[0].0, &Driver::start().unwrap());
         assert_eq!(status.verified_age(), None);
         assert_eq!(status.status()["last_upload_time"], NEVER);
         let now = i64::try_from(os::wall_clock().as_millis()).unwrap();
@@ -532,14 +331,15 @@ mod tests {
             ..BackupRecord::default()
         };
         catalogue.finish(entry.clone());
-        status.record_catalogue(&catalogue);
+        status.report_catalogue(&catalogue, Vec::new());
         assert!(status.verified_age().unwrap() >= hour);
-        status.record_backup(&BackupRecord { is_verified: false, ..entry.clone() }, Duration::ZERO);
+        let unverified = Box::new(BackupRecord { is_verified: false, ..entry.clone() });
+        status.report(StoredEvent::Added(unverified, Duration::ZERO));
         assert!(status.verified_age().unwrap() >= hour, "one that was not verified does not count");
-        status.record_unchanged(&catalogue);
+        status.report_unchanged(&catalogue);
         assert!(status.verified_age().unwrap() < hour);
         catalogue.finish(BackupRecord { taken_at: now + 9_000_000, tag: "x".to_owned(), ..entry });
-        status.record_catalogue(&catalogue);
+        status.report_catalogue(&catalogue, Vec::new());
         assert_eq!(status.verified_age(), None, "a clock was wrong, and nobody knows by how much");
     }
 }

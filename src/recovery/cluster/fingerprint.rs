@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::common::text::FileDigest;
-use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::settings::spec::TargetSpec;
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ConfigFingerprint {

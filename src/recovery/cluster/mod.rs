@@ -5,7 +5,7 @@
 //! | `source` | presents the node as the source of its backups |
 //! | `startup` | the targets before the node runs |
 //! | `fingerprint`, `reload` | detecting and applying changes of the configuration |
-//! | `threads` | starts and stops the threads of all targets |
+//! | `tasks` | starts and stops the tasks of all targets |
 //! | `carry` | storing the cluster's settings at a target, and applying them after a restore |
 //! | `auto_restore` | loading a backup into a new cluster |
 //! | `page_repair` | replacing corrupt pages from the backups and the archive |
@@ -21,11 +21,11 @@ mod reload;
 mod source;
 mod startup;
 mod tail;
-mod threads;
+mod tasks;
 
 pub use auto_restore::{Installing, Restore};
 pub(crate) use carry::authority::InheritedAuthorities;
 pub(crate) use page_repair::{offer_file, offer_targets};
 pub(crate) use reload::ReloadingBackups;
 pub(crate) use startup::StartingBackups;
-pub(crate) use threads::BackupThreads;
+pub(crate) use tasks::BackupTasks;

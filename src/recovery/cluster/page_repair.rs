@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
@@ -18,7 +19,6 @@ use crate::recovery::backup::BackupHandle;
 use crate::recovery::restore::{
     ArchiveError, ArchiveSet, BackupCandidates, Downloads, Moment, TargetLocation, TimelineOptions,
 };
-use crate::replication::storage::durable;
 
 /// The directory for temporary files, within the data directory.
 const TEMP_DIR: &str = "healing";

@@ -2,8 +2,8 @@
 //! runs.
 //!
 //! The `backup-file` thread polls the file, and also notices changes of the cluster state (the
-//! replicated map that holds the cluster's targets). New settings replace the threads of all
-//! targets, as a restart would, but the node keeps serving. The new threads continue from what is
+//! replicated map that holds the cluster's targets). New settings replace the tasks of all
+//! targets, as a restart would, but the node keeps serving. The new tasks continue from what is
 //! stored at the targets. If the changed file has an error, its previous contents stay in effect.
 
 use std::cell::Cell;
@@ -18,20 +18,22 @@ use super::fingerprint::ConfigFingerprint;
 use super::page_repair::{BackupRepairThread, start_page_repair};
 use super::source::APPLY_WAIT_MAX;
 use super::startup::{BackupFile, StartingBackups};
-use super::threads::{BackupThreads, Configured};
+use super::tasks::{BackupTasks, Configured};
 use crate::common::auth::Users;
 use crate::common::memory::SetAside;
 use crate::common::os::{self, Sleeper, Worker};
 use crate::node::Handle;
-use crate::recovery::backup::answers::BackupsReport;
-use crate::recovery::backup::file_guard::FileGuard;
-use crate::recovery::backup::needs::BackupNeeds;
+use crate::recovery::backup::Peers;
+use crate::recovery::backup::checks::rollback;
+use crate::recovery::backup::requests::answers::BackupsReport;
+use crate::recovery::backup::settings::config;
+use crate::recovery::backup::settings::file_guard::FileGuard;
+use crate::recovery::backup::settings::needs::BackupNeeds;
+use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::shared::combination::CombinedTargets;
 use crate::recovery::backup::shared::inherited::InheritedTargets;
 use crate::recovery::backup::shared::summary::{TargetSource, TargetSummary, shortfalls};
-use crate::recovery::backup::spec::TargetSpec;
 use crate::recovery::backup::status::{BackupHandle, Reload, ReloadError};
-use crate::recovery::backup::{Peers, config, rollback};
 
 /// How long a start waits for the log entries that add the targets of its markers.
 const REPLAY_WAIT_MAX: Duration = Duration::from_mins(10);
@@ -62,33 +64,33 @@ struct Reloader {
     state: Mutex<ReloaderState>,
 }
 
-/// The settings in effect, and the threads that run them.
+/// The settings in effect, and the tasks that run them.
 struct ReloaderState {
     file: BackupFile,
     guard: FileGuard,
     /// All targets in the cluster state, as last applied.
     cluster: Vec<TargetSpec>,
-    /// The targets in `cluster` that affect the threads of this node.
+    /// The targets in `cluster` that affect the tasks of this node.
     added: Vec<TargetSpec>,
-    threads: ThreadState,
+    tasks: TaskState,
     /// Started together with the first target.
     page_repair: Option<BackupRepairThread>,
     /// The memory that the targets need beyond `budgeted`.
     memory: Option<SetAside>,
 }
 
-enum ThreadState {
+enum TaskState {
     /// The node has not begun to join its cluster.
     Waiting(Configured),
-    Running(BackupThreads),
-    /// The new threads could not start.
+    Running(BackupTasks),
+    /// The new tasks could not start.
     Broken,
     Stopping,
 }
 
 impl ReloadingBackups {
     /// Publishes the targets in the status, and tells the newly started node whether an archive
-    /// needs its Raft log. The targets' threads are not started yet.
+    /// needs its Raft log. The targets' tasks are not started yet.
     pub(crate) fn new(
         starting: &StartingBackups,
         node: Handle,
@@ -109,7 +111,7 @@ impl ReloadingBackups {
                 guard,
                 cluster: Vec::new(),
                 added: Vec::new(),
-                threads: ThreadState::Waiting(Configured::new(Vec::new())),
+                tasks: TaskState::Waiting(Configured::new(Vec::new())?),
                 page_repair: None,
                 memory: None,
             }),
@@ -125,11 +127,11 @@ impl ReloadingBackups {
         Ok(Self { worker: Arc::new(worker), reloader })
     }
 
-    /// Starts the threads of the targets. Must be called only once.
+    /// Starts the tasks of the targets. Must be called only once.
     pub(crate) fn start(&self) -> io::Result<()> {
         let mut state = os::lock(&self.reloader.state);
-        let before = std::mem::replace(&mut state.threads, ThreadState::Broken);
-        let ThreadState::Waiting(configured) = before else { unreachable!("they have started") };
+        let before = std::mem::replace(&mut state.tasks, TaskState::Broken);
+        let TaskState::Waiting(configured) = before else { unreachable!("they have started") };
         self.reloader.run(&mut state, configured)
     }
 
@@ -138,7 +140,7 @@ impl ReloadingBackups {
         self.worker.wake();
     }
 
-    /// Returns a task that the caller runs periodically to wake the thread when the cluster state
+    /// Returns a function that the caller runs periodically to wake the thread when the cluster state
     /// changes. Returns `None` if there is a file, because the thread then polls by itself.
     pub(crate) fn poll_task(&self) -> Option<Box<dyn Fn() + Send>> {
         if self.reloader.first.is_some() {
@@ -154,12 +156,11 @@ impl ReloadingBackups {
         }))
     }
 
-    /// Stops reloading, and returns the targets' threads if they are running.
-    pub(crate) fn end(self) -> Option<BackupThreads> {
-        match std::mem::replace(&mut os::lock(&self.reloader.state).threads, ThreadState::Stopping)
-        {
-            ThreadState::Running(threads) => Some(threads),
-            ThreadState::Waiting(_) | ThreadState::Broken | ThreadState::Stopping => None,
+    /// Stops reloading, and returns the targets' tasks if they are running.
+    pub(crate) fn end(self) -> Option<BackupTasks> {
+        match std::mem::replace(&mut os::lock(&self.reloader.state).tasks, TaskState::Stopping) {
+            TaskState::Running(tasks) => Some(tasks),
+            TaskState::Waiting(_) | TaskState::Broken | TaskState::Stopping => None,
         }
     }
 }
@@ -190,7 +191,7 @@ impl Reloader {
     /// Records the outcome in the status.
     fn apply_changes(&self, current: Option<&ConfigFingerprint>) -> Result<(), ReloadError> {
         let mut state = os::lock(&self.state);
-        if matches!(state.threads, ThreadState::Stopping) {
+        if matches!(state.tasks, TaskState::Stopping) {
             return Err(ReloadError::Stopping);
         }
         let changed = current.filter(|current| state.file.fingerprint.as_ref() != Some(current));
@@ -242,7 +243,7 @@ impl Reloader {
             state.guard.admit(&mut file.plans);
         }
         let cluster = self.cluster_targets(new.as_ref().unwrap_or(&state.file));
-        let must_restart = new.is_some() || matches!(state.threads, ThreadState::Broken);
+        let must_restart = new.is_some() || matches!(state.tasks, TaskState::Broken);
         if !must_restart && cluster == state.cluster {
             return Ok(());
         }
@@ -252,7 +253,8 @@ impl Reloader {
             state.guard.remember(&plans);
             let needs = BackupNeeds::for_plans(&plans);
             let targets = config::open_all(plans, self.node.folder());
-            self.replace(state, Configured::new(targets.map_err(ReloadError::invalid)?))?;
+            let new = Configured::new(targets.map_err(ReloadError::invalid)?);
+            self.replace(state, new.map_err(ReloadError::NoThread)?)?;
             state.memory = None;
             state.memory = Some(needs.set_aside(self.budgeted));
         }
@@ -268,26 +270,25 @@ impl Reloader {
         Ok(())
     }
 
-    /// Ends the threads of all targets, and starts those of `new` unless the node is still waiting
+    /// Ends the tasks of all targets, and starts those of `new` unless the node is still waiting
     /// to join.
     fn replace(&self, state: &mut ReloaderState, new: Configured) -> Result<(), ReloadError> {
-        let is_waiting = matches!(state.threads, ThreadState::Waiting(_));
-        if let ThreadState::Running(threads) =
-            std::mem::replace(&mut state.threads, ThreadState::Broken)
+        let is_waiting = matches!(state.tasks, TaskState::Waiting(_));
+        if let TaskState::Running(tasks) = std::mem::replace(&mut state.tasks, TaskState::Broken)
             && new.backups.recipients() != self.backups.recipients()
         {
             // Pending log entries must not be sent unencrypted, or encrypted to a key that has been
             // removed.
-            threads.cancel();
+            tasks.cancel();
         }
         new.backups
             .targets()
             .iter()
-            .for_each(|target| target.resume_rollback(&self.node, self.node.folder()));
+            .for_each(|target| rollback::resume(target, &self.node, self.node.folder()));
         self.node.change_archives(new.archive_count());
         self.backups.replace(&new.backups);
         if is_waiting {
-            state.threads = ThreadState::Waiting(new);
+            state.tasks = TaskState::Waiting(new);
             return Ok(());
         }
         self.run(state, new).map_err(ReloadError::NoThread)
@@ -298,8 +299,8 @@ impl Reloader {
             state.page_repair = Some(start_page_repair(self.node.clone(), self.backups.clone())?);
         }
         let new = Configured { users: Arc::clone(&self.users), ..new };
-        let threads = new.start(&self.node, &self.peers)?;
-        state.threads = ThreadState::Running(threads);
+        let tasks = new.start(&self.node, &self.peers)?;
+        state.tasks = TaskState::Running(tasks);
         Ok(())
     }
 }

@@ -9,11 +9,11 @@ use super::tail::ConfiguredArchives;
 use crate::common::settings::ClusterState;
 use crate::engine::files::mark::Mark;
 use crate::recovery::backup::BackupHandle;
-use crate::recovery::backup::config::{self, BackupPlan, ConfigFileError};
-use crate::recovery::backup::needs::BackupNeeds;
-use crate::recovery::backup::rollback::marker_path;
+use crate::recovery::backup::checks::rollback::marker_path;
+use crate::recovery::backup::settings::config::{self, BackupPlan, ConfigFileError};
+use crate::recovery::backup::settings::needs::BackupNeeds;
+use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::shared::combination::CombinedTargets;
-use crate::recovery::backup::spec::TargetSpec;
 
 /// The `-auto-backup` file as it was read. The default value represents a host without one.
 #[derive(Clone, Default)]

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::common::disk::durable;
 use crate::common::os::{self, fs};
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
@@ -18,14 +19,15 @@ use crate::engine::entries::{body_of, may_write};
 use crate::engine::files::lineage::Lineage;
 use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink};
 use crate::recovery::restore::TargetLocation;
-use crate::recovery::restore::log_file::is_load;
-use crate::recovery::restore::reader::{Archive, add_later_backups};
-use crate::recovery::restore::store::{ArchiveDamage, ArchiveError};
+use crate::recovery::restore::building::rebuild;
+use crate::recovery::restore::format::log_file::is_load;
+use crate::recovery::restore::reading::reader::{Archive, add_later_backups};
+use crate::recovery::restore::reading::store::{ArchiveDamage, ArchiveError};
 use crate::replication::raft::{EntryId, Index};
-use crate::replication::storage::{Entry, durable};
+use crate::replication::storage::Entry;
 
 /// The targets, each with the configuration file by which the client can refer to it, and the
-/// path of its rollback marker (see `backup::rollback`).
+/// path of its rollback marker (see `backup::checks::rollback`).
 type NamedArchives = Vec<(TargetLocation, PathBuf, PathBuf)>;
 
 /// Wraps a function that returns a node's archive targets for a given cluster state.
@@ -141,7 +143,8 @@ impl ArchiveTail {
                 }
                 let body = match body_of(last) {
                     Some(_) => Some(
-                        self.archive.fetch_body(last, temp_dir)?.map_err(ArchiveDamage::fatal)?,
+                        rebuild::fetch_body(&self.archive, last, temp_dir)?
+                            .map_err(ArchiveDamage::fatal)?,
                     ),
                     None => None,
                 };

@@ -23,7 +23,7 @@ pub(crate) struct BackupRules {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct BackupFacts {
+pub(crate) struct ScheduleFacts {
     /// Whether the source may write to the target.
     pub(crate) is_leading: bool,
     /// Whether the archive is being opened. A backup taken now could not be continued by its log.
@@ -63,7 +63,7 @@ pub(crate) struct BackupReasons {
     pub(crate) for_archive: bool,
     /// The newest backup is lost, in cold storage, or encrypted to other keys.
     pub(crate) as_replacement: bool,
-    /// The log has grown long, or the newest backup old; see `backup::chain`.
+    /// The log has grown long, or the newest backup old; see `backup::jobs::chain`.
     pub(crate) for_chain: bool,
     /// The time until a changed database makes `for_chain` true, if that is known.
     pub(crate) chain_wait: Option<Duration>,

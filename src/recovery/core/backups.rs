@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::backup_jobs::{
-    BackupAnswer, BackupFacts, BackupJob, BackupJobEnd, BackupOutcome, BackupRequest, BackupRules,
-    BackupWork, LoadedCatalogue, PinOrder, RestoreCheck,
+    BackupAnswer, BackupJob, BackupJobEnd, BackupOutcome, BackupRequest, BackupRules, BackupWork,
+    LoadedCatalogue, PinOrder, RestoreCheck, ScheduleFacts,
 };
 use super::probes::ProbeLimiter;
 use super::sign_of_life::SignOfLife;
@@ -174,7 +174,7 @@ impl Leadership {
 }
 
 impl Core for BackupCore {
-    type Facts = BackupFacts;
+    type Facts = ScheduleFacts;
     type Request = BackupRequest;
     type Answer = BackupAnswer;
     type Job = BackupJob;
@@ -183,7 +183,7 @@ impl Core for BackupCore {
     fn step(
         &mut self,
         event: Event<Self>,
-        facts: &BackupFacts,
+        facts: &ScheduleFacts,
         now: ClockTimes,
     ) -> Vec<Action<Self>> {
         let mut actions = Vec::new();
@@ -272,7 +272,7 @@ impl BackupCore {
     }
 
     /// Adds the duties for the oldest request that can be served. Returns false if there is none.
-    fn serve_next(&mut self, facts: &BackupFacts) -> bool {
+    fn serve_next(&mut self, facts: &ScheduleFacts) -> bool {
         use BackupRequest::{BackUp, Claim, ContestClaims, Pin, Settle};
         let is_leading = matches!(self.role, Role::Leader(_));
         let is_ready = is_leading && !facts.is_archive_opening;
@@ -313,7 +313,7 @@ impl BackupCore {
         true
     }
 
-    fn pause(&self, facts: &BackupFacts, now: ClockTimes) -> Duration {
+    fn pause(&self, facts: &ScheduleFacts, now: ClockTimes) -> Duration {
         match self.role {
             Role::Follower => ROUND_EVERY,
             Role::Leader(_) if facts.is_archive_opening => OPENING_ROUND_EVERY,
@@ -322,7 +322,12 @@ impl BackupCore {
     }
 
     /// Returns the job for a duty, if it needs one now.
-    fn decide(&mut self, duty: &Duty, facts: &BackupFacts, now: ClockTimes) -> Option<BackupWork> {
+    fn decide(
+        &mut self,
+        duty: &Duty,
+        facts: &ScheduleFacts,
+        now: ClockTimes,
+    ) -> Option<BackupWork> {
         let is_directory = self.rules.kind == BackendKind::Folder;
         match duty {
             Duty::NoticeLeadership => self.notice_leadership(facts),
@@ -364,7 +369,7 @@ impl BackupCore {
     fn decide_as_leader(
         &mut self,
         duty: &Duty,
-        facts: &BackupFacts,
+        facts: &ScheduleFacts,
         now: ClockTimes,
     ) -> Option<BackupWork> {
         let (Role::Leader(leader), stored) = (&mut self.role, &facts.stored) else { return None };
@@ -427,7 +432,7 @@ impl BackupCore {
         }
     }
 
-    fn notice_leadership(&mut self, facts: &BackupFacts) -> Option<BackupWork> {
+    fn notice_leadership(&mut self, facts: &ScheduleFacts) -> Option<BackupWork> {
         match (&self.role, facts.is_leading) {
             (Role::Follower, true) => {
                 // A leader's own backups show whether the directory works.
@@ -445,7 +450,7 @@ impl BackupCore {
 
     /// After a jump of the wall clock, corrects the time of this leader's last backup, or else
     /// reschedules.
-    fn notice_clock_jump(&mut self, facts: &BackupFacts, now: ClockTimes) -> Option<BackupWork> {
+    fn notice_clock_jump(&mut self, facts: &ScheduleFacts, now: ClockTimes) -> Option<BackupWork> {
         let has_jumped =
             std::mem::replace(&mut self.zero, zero(now)).abs_diff(self.zero) > DRIFT_MAX;
         let (Role::Leader(leader), true) = (&self.role, has_jumped) else { return None };
@@ -472,7 +477,7 @@ impl BackupCore {
 
     /// An unscheduled backup does not affect the timetable, because frequent loads would otherwise
     /// keep postponing the scheduled one.
-    fn due_backup(&mut self, facts: &BackupFacts, now: ClockTimes) -> Option<BackupWork> {
+    fn due_backup(&mut self, facts: &ScheduleFacts, now: ClockTimes) -> Option<BackupWork> {
         let (needs, has_turn) = (&facts.needs, self.timetable.is_due(now));
         let is_needed = needs.for_archive
             || needs.as_replacement && !facts.is_failing
@@ -496,7 +501,7 @@ impl BackupCore {
     fn check_restore(
         &mut self,
         duty: &Duty,
-        facts: &BackupFacts,
+        facts: &ScheduleFacts,
         now: Duration,
     ) -> Option<BackupWork> {
         let Role::Leader(leader) = &mut self.role else { return None };

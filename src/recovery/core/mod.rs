@@ -11,17 +11,23 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `state` | all that is known about a target, from which its status and findings follow |
 //! | `backups` | when to take, check and expire full backups; the retry of a failed one |
 //! | `backup_jobs` | the facts, requests, jobs and outcomes of that core |
 //! | `uploads` | when to upload and verify the log; the retry of a failed upload |
 //! | `timetable` | the intervals and cron schedules of full backups |
+//! | `policy` | which backups are kept, and which may be deleted |
+//! | `safeguards` | which changes of the retention are safe |
 //! | `probes` | how often health probes may cause requests to a target |
 //! | `sign_of_life` | when an idle source shows the target that it still runs |
 
 pub(crate) mod backup_jobs;
 pub(crate) mod backups;
+pub(crate) mod policy;
 mod probes;
+pub(crate) mod safeguards;
 mod sign_of_life;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timetable;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::backup_jobs::{
-    BackupFacts, BackupJobEnd, BackupOutcome, BackupRequest, BackupRules, BackupWork,
-    LoadedCatalogue,
+    BackupJobEnd, BackupOutcome, BackupRequest, BackupRules, BackupWork, LoadedCatalogue,
+    ScheduleFacts,
 };
 use super::backups::BackupCore;
 use super::timetable::{BackupFrequency, ClockTimes};
@@ -83,7 +83,7 @@ fn hourly_backups() -> Bench<BackupCore> {
     };
     Bench {
         core: BackupCore::new(rules, start()),
-        facts: BackupFacts { is_leading: true, ..BackupFacts::default() },
+        facts: ScheduleFacts { is_leading: true, ..ScheduleFacts::default() },
         now: start(),
         is_down: false,
         jobs: Vec::new(),

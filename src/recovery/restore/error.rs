@@ -4,9 +4,9 @@
 use std::io;
 use std::path::Path;
 
-use super::catalogue::CatalogueError;
-use super::download::{UnusableBackup, UnusableCause};
-use super::store::ArchiveError;
+use super::building::download::{UnusableBackup, UnusableCause};
+use super::format::catalogue::CatalogueError;
+use super::reading::store::ArchiveError;
 use crate::common::encrypt::KeyError;
 use crate::recovery::backends::BackendError;
 

@@ -8,18 +8,18 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::archive_set::{ArchiveSet, WarningSink};
-use super::choices::TimelineOptions;
-use super::coverage::change_of;
-use super::downloads::Downloads;
+use super::building::purpose::RestorePurpose;
+use super::building::rebuild::{Step, build_state, fetch_body};
+use super::choosing::archive_set::{ArchiveSet, WarningSink};
+use super::choosing::choices::TimelineOptions;
+use super::choosing::moment::Moment;
 use super::error::FetchError;
-use super::index::{BaseBackup, is_run_of};
-use super::location::TargetLocation;
-use super::moment::Moment;
-use super::purpose::RestorePurpose;
-use super::reader::{Archive, LogCursor};
-use super::rebuild::Step;
-use super::store::{ArchiveDamage, ArchiveError, ArchiveStore};
+use super::format::index::{BaseBackup, is_run_of};
+use super::reading::coverage::change_of;
+use super::reading::downloads::Downloads;
+use super::reading::location::TargetLocation;
+use super::reading::reader::{Archive, LogCursor};
+use super::reading::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
@@ -174,7 +174,7 @@ impl FollowedLog {
                 warn(format!("{reason}; an older one is tried"));
             }
         };
-        let built = self.archive.build_state(end.entry, temp_dir, on_step)?;
+        let built = build_state(&self.archive, end.entry, temp_dir, on_step)?;
         (self.version, self.end) = (self.archive.end(0).data_version, Some(end.entry));
         let cluster = MirrorPosition::checksum_of(self.archive.cluster().unwrap_or_default());
         Ok((built.path, MirrorPosition { cluster, index: end.entry, chain: built.chain }))
@@ -215,7 +215,7 @@ impl FollowedLog {
                 let mut failure = None;
                 let steps =
                     MirrorSteps::from_entries(&entries[start..], &mut reached, 0, |entry, _| {
-                        let path = temp_dir().and_then(|dir| archive.fetch_body(entry, &dir));
+                        let path = temp_dir().and_then(|dir| fetch_body(archive, entry, &dir));
                         let file =
                             path.and_then(|found| Ok(found.ok().map(File::open).transpose()?));
                         file.map_err(|error| failure = Some(error)).ok()?

@@ -3,9 +3,9 @@
 //! The log files are read backwards. A missing or damaged file is reported as a gap, and the
 //! listing continues with the older files.
 
-use super::log_file::FileDefect;
-use super::reader::Archive;
-use super::store::{ArchiveDamage, ArchiveError};
+use super::format::log_file::FileDefect;
+use super::reading::reader::Archive;
+use super::reading::store::{ArchiveDamage, ArchiveError};
 use crate::engine::history::{self, LoggedStatement};
 
 impl Archive {
@@ -34,7 +34,7 @@ impl Archive {
                 result => result?,
             };
             if matches!(entries, Err(ArchiveDamage::File(_, FileDefect::Missing)))
-                && self.has_shrunk()?
+                && has_shrunk(self)?
             {
                 return Ok(());
             }
@@ -65,13 +65,13 @@ impl Archive {
         }
         Ok(())
     }
+}
 
-    /// Whether retention has deleted the oldest files since the index was read.
-    fn has_shrunk(&self) -> Result<bool, ArchiveError> {
-        let Some(oldest) = self.index.file(0) else { return Ok(false) };
-        let now = self.store.stored_index(self.timeline())?;
-        let has_expired = now.is_ok_and(|now| now.expired > self.index.expired);
-        Ok((has_expired || self.store.has_versions())
-            && !self.store.has(&self.store.path(&oldest))?)
-    }
+/// Whether retention has deleted the oldest files since the index was read.
+fn has_shrunk(archive: &Archive) -> Result<bool, ArchiveError> {
+    let Some(oldest) = archive.index.file(0) else { return Ok(false) };
+    let now = archive.store.stored_index(archive.timeline())?;
+    let has_expired = now.is_ok_and(|now| now.expired > archive.index.expired);
+    Ok((has_expired || archive.store.has_versions())
+        && !archive.store.has(&archive.store.path(&oldest))?)
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
-use super::moment::Point;
+use super::choosing::moment::Point;
 use crate::common::util::clock_record::ClockRecord;
 use crate::engine::history::LoggedStatement;
 

@@ -10,17 +10,17 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::catalogue::{Catalogue, rfc3339};
-use super::contents::{TargetContents, open_timelines};
-use super::coverage::POSSIBLE_WRITE;
-use super::descent::{self, StoredState, TimelineStates};
-use super::divergence::LiveState;
-use super::listing::BackupListing;
-use super::location::TargetLocation;
-use super::moment::Point;
+use super::choosing::descent::{self, StoredState, TimelineStates};
+use super::choosing::divergence::LiveState;
+use super::choosing::moment::Point;
+use super::format::catalogue::{Catalogue, rfc3339};
 use super::pins::{self, ListedPin};
-use super::reader::Archive;
-use super::store::{ArchiveDamage, ArchiveError};
+use super::reading::contents::{TargetContents, open_timelines};
+use super::reading::coverage::POSSIBLE_WRITE;
+use super::reading::listing::BackupListing;
+use super::reading::location::TargetLocation;
+use super::reading::reader::Archive;
+use super::reading::store::{ArchiveDamage, ArchiveError};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
@@ -197,7 +197,7 @@ pub(crate) fn inventory(
         }
         let pins = pins::list(&*listing.backend);
         if error.is_none() && described.is_empty() && pins.is_empty() {
-            let refusal = super::presence::check_access(listing).err();
+            let refusal = super::reading::presence::check_access(listing).err();
             error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |error| error.to_string()));
         }
         let (label, place) =
@@ -263,7 +263,7 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
     let (backup, known) = (&state.backup, |number: u64| (number > 0).then_some(number));
     let size = if state.is_missing { None } else { listing.size(&backup.name) };
     let is_changed =
-        size.zip(known(backup.stored_bytes)).is_some_and(|(actual, stored)| actual != stored);
+        size.zip(known(backup.file.stored_bytes)).is_some_and(|(actual, stored)| actual != stored);
     let is_blamed = archives.iter().any(|Archive { index, .. }| {
         ArchiveDamage::has_failed_verification(index, &backup.name)
             || index.check.as_ref().is_some_and(|check| check.has_lost(&backup.name))
@@ -283,8 +283,8 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
         name: backup.name.clone(),
         taken_at: (backup.taken_at > 0).then(|| rfc3339(backup.taken_at)),
         entry,
-        bytes: known(backup.bytes),
-        stored_bytes: size.or(known(backup.stored_bytes)),
+        bytes: known(backup.file.bytes),
+        stored_bytes: size.or(known(backup.file.stored_bytes)),
         rows: backup.rows(),
         is_encrypted: !backup.encrypted_to.is_empty(),
         health: health.to_owned(),

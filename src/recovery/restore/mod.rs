@@ -9,7 +9,7 @@
 //! NAME.catalogue.json        the catalogue: the list of the backups
 //! NAME.log/timelines         the timelines at this target, one per line
 //! NAME.log/TIMELINE.index    the index: a timeline's backups, runs and breaks
-//! NAME.log/CLUSTER.settings  the users and settings, if the target is encrypted
+//! NAME.log/CLUSTER.settings  the settings, and the users if the target is encrypted
 //! NAME.log/alive             when the source last showed that it runs
 //! NAME.log/RUN-00000000      a small log file: the entries of one upload interval
 //! NAME.log/RUN-m-00000000    a merged log file, which replaces up to 64 small ones
@@ -30,145 +30,73 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `backup_list` | reading and writing a long list of backups piece by piece |
-//! | `catalogue`, `index`, `log_file` | the file formats |
-//! | `location`, `store` | the targets of a configuration; access to an archive's files |
-//! | `file_fingerprint`, `loss` | how the daily check recognises a file; the losses it found |
-//! | `settings_file` | the cluster's settings at a target |
-//! | `label`, `zstd_label` | the metadata that is embedded in a gzip or zstd backup |
-//! | `listing` | the backups at a target, including those missing from its catalogue |
-//! | `stored_files` | which files of an archive exist at the target |
-//! | `timelines`, `lost_index` | which timelines exist; rebuilding a lost index |
-//! | `catalogue_sum` | the catalogue's checksum |
-//! | `coverage` | the end of an archive, and the spans of time that it can restore |
-//! | `sightings` | when a protected file was seen unchanged, and when it was not watched |
-//! | `contents` | the backups and the ends of the archives at all targets |
-//! | `descent` | which of these states descends from which; no I/O |
-//! | `choices` | asking the user to choose among diverged timelines |
-//! | `named` | which timeline a name means, once other timelines have followed it |
-//! | `strangers` | how another cluster at a target is related to a live one |
-//! | `divergence` | whether a plain restore would yield the leader's state |
-//! | `closed` | the old logs that need not be read |
-//! | `ancestry` | what a restored database descends from |
-//! | `succession` | which timelines a restore or a takeover has replaced |
-//! | `fetch`, `download` | fetching the newest intact backup; unpacking one |
-//! | `checksum` | finding a backup's checksum in a sidecar or a local catalogue |
-//! | `sidecar` | `FILE.json`, the record of a backup that the client has written |
-//! | `source_settings` | the settings that such a record holds |
-//! | `downloads` | the cache of one command's downloads |
-//! | `moment`, `zones` | parsing points in time; time zones |
-//! | `pin_name` | the name of a pinned backup |
+//! | `format/` | the formats of the stored files, for their writers and their readers |
+//! | `reading/` | finds out what a target holds, and reads its files |
+//! | `choosing/` | decides which state a restore uses, among all timelines and targets |
+//! | `building/` | turns the chosen state into a checked database file |
 //! | `pins` | named backups that retention never deletes |
-//! | `archive_set`, `planner` | reading the archives; choosing one for a point in time |
-//! | `takeover` | opening the timeline from before a takeover |
-//! | `reader`, `rebuild` | finding entries; building the database as of an entry |
-//! | `replaying` | applying entries to a downloaded backup |
-//! | `protected_file` | the header, owner and mode of a protected file's state |
-//! | `purpose` | which check a restored state must pass |
 //! | `history`, `verify` | the commands of these names |
 //! | `history_answers` | the responses of the routes that list writes |
 //! | `inventory` | the list that `quorlite backups` prints |
 //! | `selection` | fetching one item of that list |
-//! | `fleet` | finding all databases below a prefix, from listings alone |
 //! | `following` | polling a target for its newest entries, for a mirror |
-//! | `presence` | what a target holds, and whether it was read |
+//! | `editor` | storing and removing the files of an archive, for its writers |
 //! | `error` | the errors of choosing and fetching a state |
 
-mod ancestry;
-mod archive_set;
-mod backup_list;
-pub(crate) mod catalogue;
-mod catalogue_sum;
-mod checksum;
-mod choices;
-mod closed;
-mod contents;
-mod coverage;
-pub(crate) mod descent;
-mod divergence;
-mod download;
-mod downloads;
+pub(crate) mod building;
+pub(crate) mod choosing;
+mod editor;
 mod error;
-mod fetch;
-pub(crate) mod file_fingerprint;
-mod fleet;
 mod following;
+pub(crate) mod format;
 mod history;
 mod history_answers;
-pub(crate) mod index;
 mod inventory;
-pub(crate) mod label;
-pub(crate) mod listing;
-mod location;
-pub(crate) mod log_file;
-pub(crate) mod loss;
-mod lost_index;
-mod moment;
-mod named;
-mod pin_name;
 mod pins;
-mod planner;
-mod presence;
-mod protected_file;
-mod purpose;
-pub(super) mod reader;
-mod rebuild;
-mod replaying;
+pub(crate) mod reading;
 mod selection;
-mod settings_file;
-pub(crate) mod sidecar;
-pub(crate) mod sightings;
-mod source_settings;
-pub(crate) mod store;
-mod stored_files;
-mod strangers;
-mod succession;
-mod takeover;
-mod timelines;
 mod verify;
-mod zones;
-pub(crate) mod zstd_label;
 
-pub(crate) use ancestry::ancestry;
-pub use archive_set::ArchiveSet;
-pub(crate) use checksum::RecordedChecksum;
-pub use choices::TimelineOptions;
-pub(crate) use closed::closed_logs;
-pub(crate) use contents::may_be_ahead_of;
-pub(crate) use descent::next_alive_at;
-pub(crate) use divergence::{
+pub(crate) use building::checksum::RecordedChecksum;
+pub use building::fetch::BackupCandidates;
+pub(crate) use building::fetch::FetchedBackup;
+pub(crate) use building::protected_file::{CHANGE_COMMENT, RestoredFile};
+pub(crate) use building::purpose::RestorePurpose;
+pub use building::rebuild::Step;
+pub(crate) use choosing::ancestry::ancestry;
+pub use choosing::archive_set::ArchiveSet;
+pub use choosing::choices::TimelineOptions;
+pub(crate) use choosing::descent::next_alive_at;
+pub(crate) use choosing::divergence::{
     ForeignActivity, LiveState, TimelineDivergence, find_divergence, find_divergence_at_start,
 };
-pub(crate) use downloads::Downloads;
+pub(crate) use choosing::moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError};
+pub use choosing::moment::{Moment, Point, local_time, parse_time};
+pub(crate) use choosing::planner::source::{SourceChoice, SourceFacts, choose_source};
+pub(crate) use choosing::strangers::{OtherWriter, forked_timeline_at, other_writer};
+pub(crate) use choosing::succession::{Succession, TargetTimelines};
+pub(crate) use choosing::zones::local as local_zone;
 pub(crate) use error::FetchError;
-pub use fetch::BackupCandidates;
-pub(crate) use fetch::FetchedBackup;
-pub(crate) use fleet::{FoundDatabase, find_databases};
 pub(crate) use following::{FollowedTarget, LogOutcome};
+pub(crate) use format::pin_name::PinName;
+pub(crate) use format::settings_file::{
+    FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSecrets, StoredSettings,
+};
+pub(crate) use format::source_settings::SourceSettings;
 pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,
 };
-pub use listing::BackupListing;
-pub(crate) use location::TARGETS_MAX;
-pub use location::TargetLocation;
-pub(crate) use moment::{MOMENT_HEADER, OLDEST_HEADER, TimeError};
-pub use moment::{Moment, Point, local_time, parse_time};
-pub(crate) use pin_name::PinName;
 pub(crate) use pins::{PinFiles, PinRecord, fetch_pin, pins_at, verify_pins};
-pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
-pub(crate) use presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
-pub(crate) use protected_file::{CHANGE_COMMENT, RestoredFile};
-pub(crate) use purpose::RestorePurpose;
-pub use reader::Archive;
-pub use rebuild::Step;
+pub(crate) use reading::closed::closed_logs;
+pub(crate) use reading::contents::may_be_ahead_of;
+pub(crate) use reading::downloads::Downloads;
+pub(crate) use reading::fleet::{FoundDatabase, find_databases};
+pub use reading::listing::BackupListing;
+pub(crate) use reading::location::TARGETS_MAX;
+pub use reading::location::TargetLocation;
+pub(crate) use reading::presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
+pub use reading::reader::Archive;
+pub(crate) use reading::store::{ArchiveError, ArchiveStore};
 pub(crate) use selection::{ClusterTargets, Selection};
-pub(crate) use settings_file::{
-    FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSecrets, StoredSettings,
-};
-pub(crate) use source_settings::SourceSettings;
-pub(crate) use store::{ArchiveError, ArchiveStore};
-pub(crate) use strangers::{OtherWriter, forked_timeline_at, other_writer};
-pub(crate) use succession::{Succession, TargetTimelines};
 pub(crate) use verify::{VerifiedBackup, ends_with_backup, verify, verify_together};
-pub(crate) use zones::local as local_zone;

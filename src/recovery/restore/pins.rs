@@ -2,7 +2,7 @@
 //! file defines their names, and lists, fetches and verifies them.
 //!
 //! A pin consists of two files, which neither the catalogue of backups nor an archive's index
-//! lists. The catalogue has only its name, so that `backup::pin_check` notices a loss:
+//! lists. The catalogue has only its name, so that `backup::checks::pin_check` notices a loss:
 //!
 //! ```text
 //! pin-before-upgrade.quorlite.db.gz        the backup, in the same format as scheduled ones
@@ -18,23 +18,23 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::ancestry;
-use super::catalogue::{BackupRecord, rfc3339};
-use super::checksum::RecordedChecksum;
-use super::descent::StoredState;
-use super::download::download_checked;
-use super::fetch::FetchedBackup;
-use super::listing::BackupListing;
-use super::location::TargetLocation;
-use super::pin_name::PinName;
-use super::protected_file::RestoredFile;
-use super::purpose::RestorePurpose;
-use super::source_settings::SourceSettings;
-use super::store::ArchiveError;
+use super::building::checksum::RecordedChecksum;
+use super::building::download::download_checked;
+use super::building::fetch::FetchedBackup;
+use super::building::protected_file::RestoredFile;
+use super::building::purpose::RestorePurpose;
+use super::choosing::ancestry;
+use super::choosing::descent::StoredState;
+use super::format::catalogue::{BackupRecord, rfc3339};
+use super::format::pin_name::PinName;
+use super::format::source_settings::SourceSettings;
+use super::reading::listing::BackupListing;
+use super::reading::location::TargetLocation;
+use super::reading::store::ArchiveError;
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::{BackendError, BackendKind, PIN_PREFIX, StorageBackend, optional};
-use crate::replication::storage::durable;
 
 /// The content of a pin's JSON file.
 #[derive(Serialize, Deserialize)]
@@ -92,7 +92,7 @@ impl PinName {
     /// be restored.
     pub(crate) fn files_at(&self, backend: &dyn StorageBackend) -> Result<PinFiles, BackendError> {
         let file = optional(backend.stat(&self.backup_file(backend)))?;
-        let recorded = self.read_record(backend)?.map(|record| record.backup.stored_bytes);
+        let recorded = self.read_record(backend)?.map(|record| record.backup.file.stored_bytes);
         Ok(match (file.map(|file| file.bytes), recorded) {
             (None, None) => PinFiles::Absent,
             (None, Some(_)) => PinFiles::Damaged,
@@ -161,7 +161,7 @@ fn try_list(backend: &dyn StorageBackend) -> Result<Vec<ListedPin>, BackendError
         let stored_bytes = listed.and_then(|listed| listed.bytes);
         let health = match &backup {
             _ if listed.is_none() => "missing",
-            Some(backup) if stored_bytes.is_some_and(|bytes| bytes != backup.stored_bytes) => {
+            Some(backup) if stored_bytes.is_some_and(|bytes| bytes != backup.file.stored_bytes) => {
                 "broken"
             }
             Some(backup) if backup.is_verified => "verified",
@@ -172,7 +172,7 @@ fn try_list(backend: &dyn StorageBackend) -> Result<Vec<ListedPin>, BackendError
             name: pin.0,
             file,
             taken_at: taken_at.or(listed.and_then(|listed| listed.stored_at)).map(rfc3339),
-            stored_bytes: stored_bytes.or(backup.as_ref().map(|backup| backup.stored_bytes)),
+            stored_bytes: stored_bytes.or(backup.as_ref().map(|backup| backup.file.stored_bytes)),
             rows: backup.as_ref().and_then(BackupRecord::rows),
             health: health.to_owned(),
         })
@@ -265,7 +265,7 @@ fn fetch_from(
         (pin.backup_file(backend), backend.locate(&pin.record_file(backend)));
     let location = backend.locate(&file);
     let backup = record.map(|record| record.backup);
-    let sha256 = backup.as_ref().and_then(|backup| backup.stored_sha256.clone());
+    let sha256 = backup.as_ref().and_then(|backup| backup.file.stored_sha256.clone());
     if sha256.is_none() {
         log::warn!("{record_location} is missing or damaged, so {file} has no recorded checksum");
     }

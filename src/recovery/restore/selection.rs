@@ -6,23 +6,23 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::ancestry::{ancestry, for_state};
-use super::archive_set::ArchiveSet;
-use super::catalogue::Catalogue;
-use super::choices::TimelineOptions;
-use super::contents::TargetContents;
-use super::descent::{StoredState, TimelineStates};
-use super::fetch::BackupCandidates;
-use super::listing::BackupListing;
-use super::location::TargetLocation;
-use super::moment::{Moment, Point};
-use super::pin_name::PinName;
+use super::building::fetch::BackupCandidates;
+use super::building::purpose::RestorePurpose;
+use super::building::rebuild::{Step, build_state};
+use super::choosing::ancestry::{ancestry, for_state};
+use super::choosing::archive_set::ArchiveSet;
+use super::choosing::choices::TimelineOptions;
+use super::choosing::descent::{StoredState, TimelineStates};
+use super::choosing::moment::{Moment, Point};
+use super::format::catalogue::Catalogue;
+use super::format::pin_name::PinName;
+use super::format::settings_file::StoredSettings;
+use super::format::source_settings::SourceSettings;
 use super::pins::fetch_pin;
-use super::purpose::RestorePurpose;
-use super::rebuild::Step;
-use super::settings_file::StoredSettings;
-use super::source_settings::SourceSettings;
-use super::store::ArchiveError;
+use super::reading::contents::TargetContents;
+use super::reading::listing::BackupListing;
+use super::reading::location::TargetLocation;
+use super::reading::store::ArchiveError;
 use crate::common::util::stop::Stop;
 use crate::engine::check::upload::Room;
 use crate::engine::files::lineage::Lineage;
@@ -176,7 +176,7 @@ impl ClusterTargets {
         let is_foreign = self.is_foreign(archive.cluster());
         let ancestry =
             ancestry(&self.locations(), archive.timeline(), point.entry, is_foreign, &self.stop);
-        let built = archive.build_state(point.entry, &space.folder, &mut |step| {
+        let built = build_state(&archive, point.entry, &space.folder, &mut |step| {
             if let Step::Skipped(reason) = step {
                 log::warn!("{reason}; an older one is tried");
             }

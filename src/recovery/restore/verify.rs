@@ -6,17 +6,17 @@
 
 use std::path::Path;
 
-use super::archive_set::ArchiveSet;
-use super::choices::TimelineOptions;
+use super::building::fetch::BackupCandidates;
+use super::building::purpose::RestorePurpose;
+use super::choosing::archive_set::ArchiveSet;
+use super::choosing::choices::TimelineOptions;
+use super::choosing::moment::{Moment, Point};
 use super::error::FetchError;
-use super::fetch::BackupCandidates;
-use super::listing::BackupListing;
-use super::location::TargetLocation;
-use super::moment::{Moment, Point};
-use super::purpose::RestorePurpose;
-use super::reader::Archive;
-use super::settings_file::StoredSettings;
-use super::store::ArchiveError;
+use super::format::settings_file::StoredSettings;
+use super::reading::listing::BackupListing;
+use super::reading::location::TargetLocation;
+use super::reading::reader::Archive;
+use super::reading::store::ArchiveError;
 use crate::common::util::stop::Stop;
 
 /// What has passed the checks.
@@ -45,7 +45,8 @@ pub(crate) fn verify(
         let (verified, cluster) = match plan(locations, has_log, command, &stop)? {
             NewestState::Log(archive) => {
                 let archive = archive.with_purpose(RestorePurpose::File);
-                let (backup, end, verified_from) = archive.verify(temp_dir)?;
+                let (backup, end, verified_from) =
+                    super::building::rebuild::verify(&archive, temp_dir)?;
                 let (time, end) = (Some(end.time), Some(end));
                 let cluster = archive.cluster().unwrap_or_default().to_owned();
                 (VerifiedBackup { backup, time, end, verified_from }, cluster)

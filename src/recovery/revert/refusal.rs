@@ -6,7 +6,7 @@ use super::last_write::PARTS_MAX;
 use super::sql::{RevertError, RevertTarget};
 use crate::common::util::advice::{Advice, advice};
 use crate::engine::undo_log::UndoError;
-use crate::recovery::restore::store::ArchiveError;
+use crate::recovery::restore::reading::store::ArchiveError;
 
 /// Returns the suggested command that restores a table to its state before an entry.
 fn restore_table(before: u64) -> Advice {

@@ -23,8 +23,8 @@ use crate::engine::undo_log::{UndoKind, UndoReader};
 use crate::engine::virtual_file::{self, TempCopy, VirtualDatabase};
 use crate::node::Handle;
 use crate::recovery::restore::Archive;
-use crate::recovery::restore::log_file::is_load;
-use crate::recovery::restore::store::ArchiveError;
+use crate::recovery::restore::format::log_file::is_load;
+use crate::recovery::restore::reading::store::ArchiveError;
 use crate::replication::command::{Command, Work};
 use crate::replication::storage::checked_file::CheckedFile;
 

@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 
 use sha2::{Digest as _, Sha256};
 
-use super::durable;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File, OpenOptions};
 use crate::common::stats::{self, Stat};

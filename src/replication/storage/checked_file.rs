@@ -13,8 +13,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, Weak};
 
-use super::durable;
-use super::pacing::WriteBehind;
+use crate::common::disk::durable;
+use crate::common::disk::pacing::WriteBehind;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 

@@ -2,7 +2,7 @@
 //!
 //! VirtualBox shared folders and some network file systems fail a directory sync with `EINVAL`. A
 //! backup there is better than none, so the renames and removals in this module ignore that error,
-//! unlike those in [`super::durable`]. The caller warns the user.
+//! unlike those in [`crate::common::disk::durable`]. The caller warns the user.
 //!
 //! The module also sets the permissions of backup files, and detects directories that are in memory
 //! or that support only sequential writes.
@@ -14,7 +14,7 @@ use std::path::Path;
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use super::durable::{self, at};
+use crate::common::disk::durable::{self, at};
 use crate::common::os::fs::{self, File};
 
 /// The warning for a backup directory that cannot be synced.

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use super::durable;
 use super::record::{self, Flaw, Header, Kind};
 use super::segment;
 use super::watermark::{SegmentOffset, StoredWatermark};
 use super::window::SegmentWindow;
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::replication::raft::EntryId;
 

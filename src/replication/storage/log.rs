@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::batch::{BatchError, RecordBatch};
-use super::durable;
 use super::index::Entry;
 use super::options::Options;
 use super::reader::{ReadError, Reader};
@@ -24,6 +23,7 @@ use super::record::{ALIGNMENT, Kind, RecordContext};
 use super::recovery::{self, OpenError, Recovered, ReplayedLog};
 use super::segment::{self, NewSegment, Segment, ZEROS};
 use super::watermark::{self, SegmentOffset, Watermark, WatermarkFile};
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::os::{self, BackgroundQueue, BackgroundTask};
 use crate::common::stats::{self, Stat};

@@ -1,11 +1,11 @@
 //! The Raft log, and the other files that must survive a crash.
 //!
-//! Only this module syncs files. It makes data durable before the node acknowledges it, and detects
-//! later loss or corruption.
+//! Only this module and `common::disk` sync files. It makes data durable before the node acknowledges
+//! it, and detects later loss or corruption.
 //!
 //! ```text
 //! data directory                                                          module
-//!   lock                     one process at a time                        lock
+//!   lock                     one process at a time                        disk::lock
 //!   raft/                    the log                                      log
 //!     0000000007-00000000000000031250.log    sealed: full, synced, read only
 //!     0000000008-00000000000000062500.log    the active segment
@@ -98,11 +98,8 @@
 pub mod bodies;
 pub(crate) mod checked_file;
 pub mod copies;
-pub mod durable;
 pub mod inspect;
-pub mod lock;
 pub mod outbox;
-pub(crate) mod pacing;
 pub mod reserve;
 pub(crate) mod salvage;
 pub(crate) mod watermark;

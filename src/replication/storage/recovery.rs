@@ -13,12 +13,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::durable;
 use super::index::{Entry, LogIndex};
 use super::record::{Flaw, Header, Kind};
 use super::segment::{self, NewSegment, Segment, VERSION};
 use super::watermark::{SegmentOffset, StoredWatermark};
 use super::window::{RecordResult, SegmentWindow};
+use crate::common::disk::durable;
 use crate::common::os::fs::{File, OpenOptions};
 use crate::replication::raft::{EntryId, EntryKind, HardState, Index};
 

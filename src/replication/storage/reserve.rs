@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-use super::durable;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File, OpenOptions};
 use crate::common::stats::{self, Stat};
 

@@ -20,8 +20,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use super::durable;
 use super::record::{self, HEADER_BYTES, Header, Kind, RecordContext};
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File, OpenOptions};
 use crate::common::stats::{self, Stat};
 use crate::replication::raft::{EntryId, HardState};

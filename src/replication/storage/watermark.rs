@@ -28,9 +28,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::durable;
 use super::record::{u32_at, u64_at};
 use super::segment::SECTOR_BYTES;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::common::os::{self, BackgroundQueue, BackgroundTask};
 use crate::common::stats::{self, Stat};

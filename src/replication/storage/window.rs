@@ -13,9 +13,9 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use super::durable;
 use super::record::{self, Flaw, HEADER_BYTES, Header, Kind};
 use super::segment::{HEAD_BODY_BYTES, HEAD_BYTES, HEAD_TEXT, SECTOR_BYTES, SegmentHead, ZEROS};
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 
 /// The smallest unit that Linux reads, so one bad sector makes this many bytes unreadable.

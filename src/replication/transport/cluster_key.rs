@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex};
 use subtle::ConstantTimeEq as _;
 
 use super::limits::NAME_BYTES_MAX;
+use crate::common::disk::durable;
 use crate::common::os;
-use crate::replication::storage::durable;
 
 /// The header that carries the key.
 pub(crate) const KEY_HEADER: &str = "x-quorlite-key";

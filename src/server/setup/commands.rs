@@ -31,10 +31,10 @@ use super::{
     NODE_NAME, OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupDir, SetupError, USERS,
 };
 use crate::common::config::{self, Config, Parsed, remembered};
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File};
 use crate::common::util::advice::advice;
-use crate::replication::storage::durable;
 use crate::server::components::Components;
 use crate::server::data_disk::refuse_missing_disk;
 

@@ -24,12 +24,12 @@ use super::{
 };
 use crate::api::Api;
 use crate::common::config::Config;
+use crate::common::disk::durable;
 use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::os;
 use crate::common::util::hex;
 use crate::node::{Handle, Member};
 use crate::recovery::cluster::InheritedAuthorities;
-use crate::replication::storage::durable;
 use crate::server::peers::{read_question, text};
 use crate::server::pending::{PendingReasons, PendingSettings};
 use crate::server::services::PollTask;

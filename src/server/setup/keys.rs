@@ -19,10 +19,10 @@ use super::{
     SHARED, SetupDir, SetupError, USERS,
 };
 pub(super) use crate::common::config::remembered::RETIRED;
+use crate::common::disk::durable;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::util::hex;
 use crate::common::{os, tls};
-use crate::replication::storage::durable;
-use crate::replication::storage::lock::DirectoryLock;
 
 /// The files that the next start installs, as a JSON object.
 const NEXT_KEYS: &str = "keys.next";

@@ -48,12 +48,12 @@ use std::path::{Path, PathBuf};
 
 use crate::common::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP, normalised};
 use crate::common::config::{Address, Config, Failure};
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::util::advice::{Advice, absolute, advice};
 use crate::common::util::hex;
 use crate::common::{os, tls};
 use crate::node;
-use crate::replication::storage::durable;
 
 pub(super) use commands::{rekey, set_up};
 pub(super) use handler::SetupHandler;

@@ -27,8 +27,8 @@ use super::requests::OwnerLogin;
 use super::token::TokenSecret;
 use super::{AUTHORITY, AUTHORITY_KEY, PASSWORD, SECRET, SetupDir, SetupError};
 use crate::common::auth::NewSecret;
+use crate::common::disk::durable;
 use crate::node::Member;
-use crate::replication::storage::durable;
 
 /// The file that, during an unfinished rekey, holds a login for every set of keys that a member may
 /// have.

@@ -18,9 +18,9 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use serde::{Deserialize, Serialize};
 
 use super::SetupDir;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, File, Metadata};
-use crate::replication::storage::durable;
 
 const NAME: &str = "spare";
 

@@ -14,13 +14,14 @@ use crate::common::os::simulated::{self, Machine};
 use crate::engine::files::lineage::Lineage;
 use crate::node::{Accept, Allowance, Handle, Node, WriteOptions, test_settings};
 use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, NoPeers};
-use crate::recovery::backup::config;
-use crate::recovery::backup::jobs::BackupPerformer;
-use crate::recovery::backup::run::BackupRunner;
+use crate::recovery::backup::jobs::job::TargetLink;
+use crate::recovery::backup::jobs::performer::BackupPerformer;
+use crate::recovery::backup::settings::config;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::core::backup_jobs::BackupRequest;
+use crate::recovery::core::state::archive::ArchiveState;
 use crate::recovery::core::uploads::UploadRequest;
-use crate::recovery::driver::Driver;
+use crate::recovery::driver::{CoreRunner, Driver};
 use crate::recovery::source::Source;
 use crate::replication::command::{Batch, Statement};
 
@@ -52,7 +53,7 @@ pub(super) struct Cluster {
     node: Option<Node>,
     handle: Handle,
     archiver: Option<ArchiverHandle>,
-    scheduler: Driver<BackupPerformer>,
+    scheduler: CoreRunner<BackupPerformer>,
     status: TargetStatus,
     /// How often the archive's alarm has been seen. `None` while an alarm would fail the test.
     pub(super) alarms: Cell<Option<u64>>,
@@ -78,14 +79,14 @@ impl Cluster {
         let (plan, target) =
             config::parse(&plan.to_string(), &|_| None, dir.path()).unwrap().remove(0);
         target.backend.probe().unwrap();
-        let status = TargetStatus::new(target.describe(), &plan);
+        let status = TargetStatus::new(target.describe(), &plan, &Driver::start().unwrap());
         let progress = ArchiveProgress::new(1);
         let (peers, (_, probed)) = (Arc::new(NoPeers), crate::common::os::Gate::closed());
         let log: Arc<dyn Source> = Arc::new(handle.clone());
         let archiver =
             archive::start(&status.archive, dir.path(), &log, peers, &progress, probed).unwrap();
-        let runner = BackupRunner::new(plan, target, log, status.clone());
-        let scheduler = clock.run(|| BackupPerformer::driver(runner, None));
+        let link = TargetLink { target, host: log, status: status.clone() };
+        let scheduler = clock.run(|| BackupPerformer::runner(link, None));
         let mut cluster = Self {
             node: Some(node),
             handle,
@@ -132,7 +133,7 @@ impl Cluster {
         self.handle.wait_applied(WAIT_MAX).unwrap();
         let Some(reply) = self.status.archive.request(UploadRequest::Flush) else { return };
         wait("the log is sent", || reply.wait(&|| false).is_some());
-        let alarm = self.status.archive(|log| log.alarm());
+        let alarm = self.status.archive.alarm();
         match self.alarms.get() {
             Some(seen) => self.alarms.set(Some(seen + u64::from(alarm.is_some()))),
             None => assert_eq!(alarm, None, "the archive has no fault"),
@@ -140,11 +141,11 @@ impl Cluster {
     }
 
     pub(super) fn timeline(&self) -> Option<String> {
-        self.status.archive(|log| log.timeline())
+        self.status.archive(ArchiveState::timeline)
     }
 
     pub(super) fn archived(&self) -> u64 {
-        self.status.archive(|log| log.archived)
+        self.status.archive(|log| log.progress.archived)
     }
 
     pub(super) fn backups(&self) -> usize {

@@ -36,7 +36,8 @@ use crate::chance::Random;
 use crate::common::fields::Fields;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
-use crate::recovery::backup::{PruneOptions, prune};
+use crate::recovery::backup::PruneOptions;
+use crate::recovery::backup::prune;
 use crate::recovery::restore::{
     self, ArchiveSet, BackupCandidates, FetchError, Moment, TargetLocation, TimelineOptions,
 };

@@ -17,8 +17,9 @@ use serde_json::json;
 
 use super::Year;
 use crate::common::fields::Fields;
+use crate::recovery::backup::PruneOptions;
+use crate::recovery::backup::prune;
 use crate::recovery::backup::simulation::{DAY, HOUR};
-use crate::recovery::backup::{PruneOptions, prune};
 use crate::recovery::restore::{ArchiveError, Moment};
 
 const SPAN_DAYS: u64 = 30;

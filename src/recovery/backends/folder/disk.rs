@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, OpenOptions};
 use crate::recovery::backends::BackendConfig;
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// The file in the backup directory that holds the disk's id.
 const FILE: &str = ".quorlite-disk";

@@ -31,6 +31,7 @@ use super::backend::{
     FileRole, FileVersion, MayReplace, PutRequest, StorageBackend, VERSIONS, optional,
 };
 use super::{ListedFile, hashing};
+use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File, OpenOptions};
@@ -40,7 +41,6 @@ use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::Link;
 use crate::replication::storage::copies;
-use crate::replication::storage::durable::{self, TemporaryPath};
 
 /// Name prefix of temporary files.
 const TEMP_PREFIX: &str = ".upload-";

@@ -23,11 +23,12 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use super::disk::BackupDisk;
+use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder};
 use crate::recovery::backends::BackendError;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// Permissions of the directory, if the node creates it.
 const DIR_MODE: u32 = 0o755;

@@ -14,9 +14,10 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::recovery::backends::{BackendError, FileVersion};
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// Bounds the wait for the lock. Otherwise anyone who may read the directory could stop all
 /// backups.

@@ -11,6 +11,7 @@ use super::error::ProtectError;
 use super::source::ProtectedFile;
 use crate::common::findings::{FindingKind, Probe};
 use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::core::state::archive::{ArchiveEvent, ArchiveState};
 use crate::recovery::restore::{ArchiveStore, ForeignActivity};
 
 #[derive(Clone)]
@@ -33,26 +34,27 @@ impl Confirmation {
 
     /// Reads the target. Fails if a restore would not give the file, or the target fails `probe`.
     pub(super) fn confirm(&mut self, probe: Probe) -> Result<(), ProtectError> {
-        let timeline = self.status.archive(|log| log.timeline()).unwrap_or_default();
+        let timeline = self.status.archive(ArchiveState::timeline).unwrap_or_default();
         let activity = ForeignActivity::read(&self.store, &timeline)?;
         if activity.is_none() || activity != self.harmless {
             let diverged = self.status.find_diverged(&*self.source, &self.source.stop)?;
-            self.status.record_diverged(&*self.source, diverged.as_ref());
+            self.status.report_diverged(&*self.source, diverged.as_ref());
             self.harmless = activity.filter(|_| diverged.is_none());
         }
         self.known_problem(probe).map_or(Ok(()), |problem| Err(ProtectError::target(problem)))
     }
 
-    /// The problem that the threads of the target have found, without a request to it.
+    /// The problem that the tasks of the target have found, without a request to it.
     pub(super) fn known_problem(&self, probe: Probe) -> Option<String> {
-        if self.status.archive(|log| std::mem::take(&mut log.has_started_over)) {
+        if self.status.archive(|log| log.has_started_over) {
+            self.status.archive.report(ArchiveEvent::StartOverShown);
             log::warn!("the earlier backups are not at the target, so a new archive has begun");
         }
         // The finding's own fix is meant for a cluster.
         let diverged = self.status.finding(FindingKind::NotRestorable).map(|finding| {
             format!("{}. Stop the other writer, and start again to choose", finding.text)
         });
-        let failed = || self.status.with(|state| state.last_error.clone());
+        let failed = || self.status.read(|state| state.attempts.last_error());
         diverged.or_else(|| self.status.failure(probe)).or_else(failed)
     }
 }

@@ -13,6 +13,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::journal::{Journal, PassedCheck, SavedState, SumsWriter};
+use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::hex;
@@ -25,11 +26,10 @@ use crate::engine::follow::record::FileRecord;
 use crate::engine::follow::sums::{PageSum, PageSums};
 use crate::engine::follow::tables::TableRoots;
 use crate::recovery::restore::CHANGE_COMMENT;
-use crate::recovery::restore::log_file::ZSTD_LEVEL;
+use crate::recovery::restore::format::log_file::ZSTD_LEVEL;
 use crate::replication::command::sender::{FILE_RECORD_PREFIX, insert_record};
 use crate::replication::command::{Command, PagesEntry, RecordedRequest, Stamp, Work};
 use crate::replication::raft::EntryId;
-use crate::replication::storage::durable::{self, TemporaryPath};
 
 /// Larger changes go into a detached body, because the archiver holds an entry in memory.
 const INLINE_BYTES_MAX: u64 = 3 << 19;

@@ -21,15 +21,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::verdict::Rejection;
+use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::os::fs::{self, File};
 use crate::engine::files::mark::AppliedState;
 use crate::engine::follow::record::FileRecord;
 use crate::engine::follow::sums::{PageSum, PageSums, SUM_BYTES};
 use crate::engine::follow::view::FileIdentity;
-use crate::recovery::restore::log_file::{ZSTD_LEVEL, is_load};
+use crate::recovery::restore::format::log_file::{ZSTD_LEVEL, is_load};
 use crate::replication::raft::EntryKind;
 use crate::replication::storage::Entry;
-use crate::replication::storage::durable::{self, TemporaryPath};
 
 const SUMS: &str = "sums";
 const JOURNAL: &str = "journal";

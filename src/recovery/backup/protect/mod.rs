@@ -1,8 +1,8 @@
 //! Continuous backups of a SQLite file that another program writes, for `quorlite protect`.
 //!
-//! The file is a `Source` like a node. `engine::follow` finds its changed pages, this module
-//! turns them into log entries, and the ordinary `backup` and `archive` threads store the full
-//! backups and the log. Nothing that reads a target can therefore tell it from a cluster's.
+//! The file is a `Source` like a node. `engine::follow` finds its changed pages, this module turns
+//! them into log entries, and the ordinary tasks of a target store the full backups and the log.
+//! Nothing that reads a target can therefore tell it from a cluster's.
 //!
 //! No copy of the database is kept. The *state directory* holds a checksum of each page and the
 //! latest entries, and each target has its own.
@@ -11,10 +11,10 @@
 //! |---|---|
 //! | `options` | the user's options; the file's sidecar and state directory |
 //! | `start` | whether the file may continue the backups at the target |
-//! | `running` | the threads, the schedule of rounds, alarms and the heartbeat |
+//! | `running` | the tasks, the schedule of rounds, alarms and the heartbeat |
 //! | `confirmation` | whether a restore would give the file, before a heartbeat or an exit |
 //! | `vigil` | when the file was seen, and when it was out of sight |
-//! | `source` | presents the file to those threads |
+//! | `source` | presents the file to those tasks |
 //! | `recorder` | captures the changes, as a difference or as a whole copy |
 //! | `judge`, `verdict` | keep a corrupt, earlier or emptied file out of the backups |
 //! | `past_states` | the fingerprints by which an earlier file is recognised |
@@ -49,17 +49,17 @@ pub(crate) use self::options::ProtectOptions;
 use self::reserve::SpaceReserve;
 use self::running::RunningProtection;
 use self::source::ProtectedFile;
-use super::config::{self, BackupPlan};
-use super::file_guard::FileGuard;
 use super::heartbeat::MonitorHeartbeat;
-use super::spec::TargetSpec;
+use super::settings::config::{self, BackupPlan};
+use super::settings::file_guard::FileGuard;
+use super::settings::spec::TargetSpec;
 use super::target::BackupTarget;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::fields::{ConfigError, forbid};
 use crate::common::os::{self, fs};
 use crate::common::util::stop::Stop;
 use crate::engine::follow::error::FollowError;
 use crate::recovery::restore::ArchiveStore;
-use crate::replication::storage::lock::DirectoryLock;
 
 /// The longest pause between two attempts to start.
 const RETRY_MAX: Duration = Duration::from_secs(10);

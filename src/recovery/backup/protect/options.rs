@@ -5,15 +5,15 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use super::error::ProtectError;
+use crate::common::disk::durable;
 use crate::common::os::{self, fs};
 use crate::common::util::advice::{Advice, absolute, advice};
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::follow::error::FollowError;
 use crate::recovery::backends::hashing::digest;
-use crate::recovery::backup::spec::TargetSpec;
-use crate::recovery::restore::sidecar::{self, Sidecar};
-use crate::replication::storage::durable;
+use crate::recovery::backup::settings::spec::TargetSpec;
+use crate::recovery::restore::format::sidecar::{self, Sidecar};
 
 /// The state directory holds changed pages, so it is as sensitive as the database.
 const STATE_MODE: u32 = 0o700;

@@ -8,8 +8,8 @@ use std::io::{self, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
-use crate::replication::storage::durable;
 
 const FINGERPRINT_BYTES: u64 = 8;
 

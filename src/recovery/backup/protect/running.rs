@@ -1,5 +1,5 @@
-//! Runs the protection of a file: the `backup` and `archive` threads of its target, and the loop
-//! that records the file's changes.
+//! Runs the protection of a file: the tasks of its target, and the loop that records the file's
+//! changes.
 //!
 //! A *round* records the changes as one log entry. The next round begins only once the target has
 //! that entry, so an outage needs no disk space, and ends with one entry for all its changes.
@@ -14,17 +14,19 @@ use super::source::ProtectedFile;
 use super::{Protection, Reporter};
 use crate::common::duration;
 use crate::common::findings::Probe;
-use crate::common::os::{self, Gate, Worker};
+use crate::common::os::{self};
 use crate::common::util::stop::Stop;
-use crate::recovery::archive::{self, Acceptance, ArchiveProgress, NoPeers};
-use crate::recovery::backup::heartbeat::MonitorHeartbeat;
-use crate::recovery::backup::on_demand::{OnDemandError, send_log};
-use crate::recovery::backup::run::BackupRunner;
-use crate::recovery::backup::sync::sync_and_check;
+use crate::recovery::archive::{ArchiveProgress, NoPeers};
+use crate::recovery::backup::heartbeat::{HeartbeatHandle, MonitorHeartbeat};
+use crate::recovery::backup::jobs::job::TargetLink;
+use crate::recovery::backup::requests::on_demand::{OnDemandError, send_log};
+use crate::recovery::backup::requests::sync::sync_and_check;
 use crate::recovery::backup::target_status::TargetStatus;
-use crate::recovery::backup::thread::{TargetThreads, Thread};
+use crate::recovery::backup::tasks::{RunningTargets, TargetTasks};
 use crate::recovery::core::backup_jobs::BackupRequest;
+use crate::recovery::core::state::archive::{Acceptance, ArchiveEvent, ArchiveState};
 use crate::recovery::core::uploads::UploadRequest;
+use crate::recovery::driver::Driver;
 use crate::recovery::source::Source;
 
 /// The pause between two polls of the WAL. By default, SQLite overwrites it after 1,000 frames, so
@@ -54,12 +56,12 @@ const LATE_MIN: Duration = Duration::from_secs(10);
 /// How long a stopping process waits for the last check of its files, unless a backup is running.
 const LAST_CHECK_MAX: Duration = Duration::from_mins(1);
 
-/// A protection whose threads are running.
+/// A protection whose tasks are running.
 pub(super) struct RunningProtection {
     source: Arc<ProtectedFile>,
     status: TargetStatus,
     confirmation: Confirmation,
-    threads: Thread,
+    tasks: RunningTargets,
     every: Duration,
     heartbeat: Option<MonitorHeartbeat>,
 }
@@ -85,20 +87,17 @@ impl RunningProtection {
     pub(super) fn start(protection: Protection) -> Result<Self, ProtectError> {
         let store = protection.store()?;
         let Protection { mut plan, target, source, every, .. } = protection;
-        let (heartbeat, status) =
-            (plan.heartbeat.take(), TargetStatus::new(target.describe(), &plan));
+        let heartbeat = plan.heartbeat.take();
+        let status = TargetStatus::new(target.describe(), &plan, &Driver::start()?);
         // Nobody could accept an emptied target by hand, and the start has checked its disk. Only a
         // command may look empty while it is unavailable.
         let acceptance = (plan.address.kind != "exec").then_some(Acceptance::Stated);
-        status.archive(|log| log.acceptance = acceptance);
-        let (log, (probing, probed)) = (Arc::clone(&source) as Arc<dyn Source>, Gate::closed());
-        let (dir, progress) = (&target.context.folder, ArchiveProgress::new(1));
-        let archiving =
-            archive::start(&status.archive, dir, &log, Arc::new(NoPeers), &progress, probed)?;
-        let runner = BackupRunner::new(plan, target, log, status.clone());
-        let threads = Thread(vec![TargetThreads::start(runner, archiving, probing)?]);
+        status.archive.report(ArchiveEvent::Accepted(acceptance));
+        let link = TargetLink { target, host: source.clone(), status: status.clone() };
+        let (tasks, _) = TargetTasks::start(link, Arc::new(NoPeers), &ArchiveProgress::new(1))?;
+        let tasks = RunningTargets(vec![tasks]);
         let confirmation = Confirmation::new(Arc::clone(&source), status.clone(), store);
-        Ok(Self { source, status, confirmation, threads, every, heartbeat })
+        Ok(Self { source, status, confirmation, tasks, every, heartbeat })
     }
 
     /// Waits until the target can restore the recorded state, and has any full backup that is due.
@@ -118,7 +117,7 @@ impl RunningProtection {
             send_log(status, keep_waiting).map_err(ProtectError::target)?;
         }
         // The next run would only begin this verification of a new backup again.
-        while status.archive(|log| log.awaits_verification()) {
+        while status.archive(ArchiveState::awaits_verification) {
             sleep(POLL_EVERY);
         }
         os::lock(&self.source.recorder).judge.check_accepted()?;
@@ -133,7 +132,7 @@ impl RunningProtection {
 
     /// Records the file's changes until `finish` is set, and then uploads the last ones.
     pub(super) fn run(&mut self, finish: &Stop) -> Result<(), ProtectError> {
-        let heartbeat = self.start_heartbeat()?;
+        let heartbeat = self.start_heartbeat();
         let now = os::now();
         let mut schedule = RoundSchedule {
             round: now + self.round_period(),
@@ -156,7 +155,7 @@ impl RunningProtection {
                 }
             }
             if self.report(&mut reporter) && os::now() >= schedule.heartbeat {
-                heartbeat.iter().for_each(Worker::wake);
+                heartbeat.iter().for_each(HeartbeatHandle::call_soon);
                 schedule.heartbeat = os::now() + self.every * HEARTBEAT_INTERVALS;
             }
             sleep(pause.min(self.round_period()));
@@ -168,7 +167,7 @@ impl RunningProtection {
     /// Uploads the last changes. Succeeds only if a restore then gives the file.
     fn finish_running(&mut self) -> Result<(), ProtectError> {
         let recorded = self.source.record();
-        self.threads.drain(&mut || false);
+        self.tasks.drain(&mut || false);
         recorded?;
         let (status, began) = (&self.status, os::now());
         if !status.archive(|log| log.can_restore(self.source.applied())) {
@@ -192,8 +191,8 @@ impl RunningProtection {
         self.send_sign_of_life()
     }
 
-    /// Starts the thread that calls the heartbeat URL, each time after it has asked the target.
-    fn start_heartbeat(&mut self) -> std::io::Result<Option<Worker>> {
+    /// Starts the task that calls the heartbeat URL, each time after it has asked the target.
+    fn start_heartbeat(&mut self) -> Option<HeartbeatHandle> {
         let (mut confirmation, mut had_failed) = (self.confirmation.clone(), false);
         let is_good = move || {
             let failure = confirmation.confirm(Probe::Heartbeat).err();
@@ -203,7 +202,7 @@ impl RunningProtection {
             had_failed = failure.is_some();
             !had_failed
         };
-        self.heartbeat.take().map(|heartbeat| heartbeat.start_guarded(is_good, drop)).transpose()
+        Some(self.heartbeat.take()?.start(self.status.state.driver(), is_good, drop))
     }
 
     /// Sets the time after which the next round counts as missed, for example because the target
@@ -273,7 +272,7 @@ impl RunningProtection {
 
     /// Starts the daily integrity check on another thread, if it is due.
     fn start_check(&self, schedule: &mut RoundSchedule) -> std::io::Result<Option<JoinHandle<()>>> {
-        let is_idle = !self.status.is_running() && !self.status.archive(|log| log.needs_backup());
+        let is_idle = !self.status.is_running() && !self.status.archive(ArchiveState::needs_backup);
         if os::now() < schedule.check || !is_idle || !self.source.is_check_due() {
             return Ok(None);
         }

@@ -19,7 +19,7 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
 use crate::recovery::backends::BoxedReader;
-use crate::recovery::restore::sightings::{Approach, Sighting};
+use crate::recovery::restore::format::sightings::{Approach, Sighting};
 use crate::recovery::source::{
     BackupSource, CheckedCopy, CopyError, NotLeading, Source, SourceKind, WatchedFile,
 };

@@ -24,7 +24,7 @@ use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::archive::{self};
 use crate::recovery::backends::check_disk;
-use crate::recovery::restore::sidecar::Sidecar;
+use crate::recovery::restore::format::sidecar::Sidecar;
 use crate::recovery::restore::{self, ArchiveError, LiveState, TimelineDivergence};
 use crate::recovery::source::Source as _;
 use crate::replication::command::Stamp;

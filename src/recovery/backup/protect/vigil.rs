@@ -1,13 +1,13 @@
 //! Remembers when this process has seen the file, and when it has lost sight of it.
 //!
-//! The archiver stores these facts in the index; see `restore::sightings`. They need no place in the
+//! The archiver stores these facts in the index; see `restore::format::sightings`. They need no place in the
 //! state directory, because the next process treats all entries that the target lacks as unwatched.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::common::os;
-use crate::recovery::restore::sightings::{Approach, Sighting};
+use crate::recovery::restore::format::sightings::{Approach, Sighting};
 
 #[derive(Default)]
 pub(super) struct Vigil {

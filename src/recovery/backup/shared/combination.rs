@@ -2,7 +2,7 @@
 //! stored in the cluster state.
 //!
 //! All targets of the file run as written. Each target of the cluster is added unless the file has
-//! a target with the same destination, so that no two backup threads share a destination.
+//! a target with the same destination, so that no two targets share a destination.
 //!
 //! If a target of the file has the same label as a target of the cluster, the cluster's target is
 //! shown as `cluster:LABEL` on this node.
@@ -12,9 +12,9 @@ use std::path::Path;
 use super::destination::TargetDestination;
 use super::record::{LABEL_PREFIX, TargetError};
 use super::summary::{TargetSource, TargetSummary};
-use crate::recovery::backup::config::BackupPlan;
-use crate::recovery::backup::needs::BackupNeeds;
-use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::settings::config::BackupPlan;
+use crate::recovery::backup::settings::needs::BackupNeeds;
+use crate::recovery::backup::settings::spec::TargetSpec;
 
 pub(in crate::recovery) struct CombinedTargets {
     /// The settings of the targets to run. The file's targets come first.

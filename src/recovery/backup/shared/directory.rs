@@ -13,10 +13,10 @@ use super::record::TargetError;
 use crate::common::fields::{ConfigError, forbid};
 use crate::common::util::streams;
 use crate::recovery::backends::{BackendConfig, BackendError, BackendKind, METADATA, optional};
-use crate::recovery::backup::config::BackupPlan;
+use crate::recovery::backup::settings::config::BackupPlan;
 use crate::recovery::backup::target::{BackupTarget, Found};
-use crate::recovery::restore::catalogue::Catalogue;
-use crate::recovery::restore::label;
+use crate::recovery::restore::format::catalogue::Catalogue;
+use crate::recovery::restore::format::label;
 
 /// The permitted file name extensions. Anyone who writes to the database controls some bytes of its
 /// backup. Under another name, such as `.profile`, a program on the host could execute them as

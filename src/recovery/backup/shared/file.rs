@@ -23,7 +23,8 @@ use crate::common::fields::ConfigError;
 use crate::common::util::target_url::{is_url, url_in};
 use crate::common::{text, tls};
 use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment, source};
-use crate::recovery::backup::{TargetSpec, config};
+use crate::recovery::backup::TargetSpec;
+use crate::recovery::backup::settings::config;
 
 /// The size limit of an inlined file, enough for a key or a few certificates. Eight targets must
 /// leave most of the cluster state's capacity free.

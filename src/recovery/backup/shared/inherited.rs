@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::common::settings::{ClusterState, Record};
-use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::settings::spec::TargetSpec;
 
 const RECORD_NAME: &str = "targets";
 

@@ -20,9 +20,9 @@ use crate::common::fields::ConfigError;
 use crate::common::settings::{ClusterState, Record};
 use crate::common::tls;
 use crate::recovery::backends::S3_REGION_DEFAULT;
-use crate::recovery::backup::config::{self, BackupPlan};
-use crate::recovery::backup::safeguards::{Lapse, Safeguards};
-use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::settings::config::{self, BackupPlan};
+use crate::recovery::backup::settings::spec::TargetSpec;
+use crate::recovery::core::safeguards::{Lapse, Safeguards};
 use crate::recovery::restore::TARGETS_MAX;
 
 /// The prefix of a cluster target's label on a host whose `-auto-backup` file uses the same label.
@@ -203,7 +203,7 @@ impl TargetSpec {
     ) -> Result<Vec<String>, TargetError> {
         let (plan, place) = (self.plan(data_dir)?, self.place());
         let old =
-            in_effect.iter().find(|summary| summary.id == self.id()).map(Safeguards::from_summary);
+            in_effect.iter().find(|summary| summary.id == self.id()).map(TargetSummary::safeguards);
         old.iter().try_for_each(|old| self.check_keeps(old))?;
         // The leader's file may override the stored target, which the other members run.
         let stored = Self::all_in(state).into_iter().find(|stored| stored.id() == self.id());

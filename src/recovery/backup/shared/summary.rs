@@ -10,9 +10,10 @@ use serde_json::json;
 use super::destination::{TargetDestination, reader_url, short_hash};
 use crate::common::{duration, os};
 use crate::recovery::backends::BackupDisk;
-use crate::recovery::backup::config::{BackupFrequency, BackupPlan};
-use crate::recovery::backup::policy::RetentionPolicy;
-use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::settings::config::{BackupFrequency, BackupPlan};
+use crate::recovery::backup::settings::spec::TargetSpec;
+use crate::recovery::core::policy::RetentionPolicy;
+use crate::recovery::core::safeguards::Safeguards;
 use crate::recovery::core::timetable::AGE_MAX;
 
 /// Where a node's target is configured: in the cluster state, or in its `-auto-backup` file.
@@ -68,6 +69,13 @@ pub(crate) struct TargetSummary {
 }
 
 impl TargetSummary {
+    /// The retention and `append_only`.
+    pub(super) fn safeguards(&self) -> Safeguards {
+        let mut safeguards = Safeguards::keeping(self.keep);
+        safeguards.append_only = Some(self.append_only);
+        safeguards
+    }
+
     pub(in crate::recovery) fn from_plan(plan: &BackupPlan) -> Self {
         let destination = TargetDestination::from_address(&plan.address);
         let (every, recipients) = (plan.describe_frequency(), plan.keys.short_names());
@@ -171,7 +179,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::recovery::backup::config;
+    use crate::recovery::backup::settings::config;
 
     fn node(more: &str) -> [TargetSummary; 1] {
         let sub = r#""type": "file", "timestamp": true, "sub": {"dir": "/backups", "name": "b"}"#;

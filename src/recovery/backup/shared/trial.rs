@@ -27,7 +27,7 @@ use crate::recovery::backends::{
     BackendError, DiskError, FileRole, MayReplace, PutRequest, StorageBackend, check_disk,
     check_mounted,
 };
-use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::status::{BackupHandle, ReloadError};
 use crate::recovery::backup::target::Context;
 use crate::replication::storage::copies;

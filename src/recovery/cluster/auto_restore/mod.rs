@@ -33,20 +33,21 @@ use std::path::{Path, PathBuf};
 
 use self::config::RestoreGoal;
 use self::settings::SettingsSource;
+use crate::common::disk::durable;
+use crate::common::disk::lock::DirectoryLock;
 use crate::common::os::fs;
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
-use crate::recovery::backup::config::{ConfigFileError, read_file};
-use crate::recovery::backup::first_start::MissingDirectory;
-use crate::recovery::backup::first_start::is_first_start;
+use crate::recovery::backup::settings::config::{ConfigFileError, read_file};
+use crate::recovery::backup::settings::first_start::MissingDirectory;
+use crate::recovery::backup::settings::first_start::is_first_start;
 use crate::recovery::backup::shared::access;
 use crate::recovery::restore::{
     self, ArchiveError, ArchiveSet, BackupCandidates, BackupListing, FetchError, FetchedBackup,
     Moment, SourceSettings, Step, TargetLocation, TimeError, TimelineOptions, UnreadTarget,
 };
-use crate::replication::storage::lock::DirectoryLock;
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 pub use install::Installing;
 

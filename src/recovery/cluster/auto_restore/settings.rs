@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{AutoRestoreError, Restore};
 use crate::common::auth::{UserError, Users};
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
@@ -17,7 +18,7 @@ use crate::node::{Handle, ProposeError, StateError};
 use crate::recovery::restore::{
     NO_SETTINGS, SourceSettings, StoredSecrets, StoredSettings, TargetLocation,
 };
-use crate::replication::storage::{copies, durable};
+use crate::replication::storage::copies;
 
 /// The file with the settings that are waiting to be applied. It is written before the backup gets
 /// its final name.

@@ -7,7 +7,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `writer` | the thread that keeps the settings file at a target up to date |
+//! | `writer` | the task that keeps the settings file at a target up to date |
 //! | `apply` | applying the settings of a lost cluster to a new one |
 //! | `authority` | the certificate authorities that a cluster inherits from lost ones |
 //! | `other_writer` | detecting that the old cluster still uses a target |

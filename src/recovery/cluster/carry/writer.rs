@@ -1,28 +1,30 @@
-//! The `backup-settings` thread, which stores the cluster's users and settings at a backup target
-//! so that a restore can bring them back.
+//! The task that stores the cluster's users and settings at a backup target so that a restore can
+//! bring them back.
 //!
-//! It is separate from the `backup` thread because that one may be busy for hours. The leader
-//! writes the settings file after each change, and again after each full backup, so that a rule
-//! which removes old files never removes the settings before the newest backup.
+//! It is separate from the task for full backups, because that one may be busy for hours. The
+//! leader writes the settings file after each change, and again after each full backup, so that a
+//! rule which removes old files never removes the settings before the newest backup.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, select, unbounded};
 use serde_json::{Value, json};
 
 use super::authority;
 use crate::common::auth::{ClusterUser, Users};
-use crate::common::os::{self, Gate, Sleeper, Worker};
+use crate::common::os::{self, Gate};
 use crate::common::settings::{Setting, SettingValues};
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
 use crate::recovery::backends::{BackendError, BackendKind, BackendPurpose, StorageBackend};
-use crate::recovery::backup::safeguards::Safeguards;
-use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::backup::requests::stored_settings::{NOT_STORED_YET, SettingsRequests};
+use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::core::safeguards::Safeguards;
+use crate::recovery::core::state::TargetEvent;
+use crate::recovery::driver::{Mailbox, Task, TaskHandle};
 use crate::recovery::restore::{
     ArchiveError, ArchiveStore, SETTINGS_FORMAT, SourceSettings, StoredSettings,
 };
@@ -46,14 +48,16 @@ enum SettingsWriteError {
     Target(#[from] ArchiveError),
 }
 
-/// Dropping this ends the thread.
-pub(in crate::recovery::cluster) struct SettingsThread {
+/// Dropping this ends the task.
+pub(in crate::recovery::cluster) struct SettingsTask {
     status: TargetStatus,
     stop: Stop,
-    _worker: Worker,
+    _task: TaskHandle,
 }
 
 struct SettingsWriter {
+    requests: SettingsRequests,
+    pause: Duration,
     node: Handle,
     users: Arc<Users>,
     status: TargetStatus,
@@ -65,7 +69,7 @@ struct SettingsWriter {
     /// The checksum of the stored settings file, to detect its loss or replacement.
     checksum: Option<u32>,
     /// The time of the archive's last daily check. After each such check, and on request, this
-    /// thread checks that the settings file is still there.
+    /// task checks that the settings file is still there.
     checked_at: Option<i64>,
     /// The version of the users file, and its users with hashed passwords.
     file_users: Option<(Duration, BTreeMap<String, Value>)>,
@@ -84,8 +88,8 @@ struct SettingsStamp {
     retention: Option<Safeguards>,
 }
 
-impl SettingsThread {
-    /// Starts the thread. Returns `None` for a target that does not store settings.
+impl SettingsTask {
+    /// Starts the task. Returns `None` for a target that does not store settings.
     pub(in crate::recovery::cluster) fn start(
         status: &TargetStatus,
         node: &Handle,
@@ -98,11 +102,14 @@ impl SettingsThread {
         if plan.address.kind == "exec" && plan.log.is_none() {
             return Ok(None);
         }
-        let (stop, (request, requests)) = (Stop::default(), unbounded());
+        let stop = Stop::default();
+        let requests = status.settings.get_or_init(|| Mailbox::new(status.state.driver()));
         let address = plan.writing_address();
         let disk = address.open(BackendPurpose::Backup(node.folder().to_owned()), &stop);
         let store = ArchiveStore::new(&address, plan.keys.clone(), &stop);
-        let mut writer = SettingsWriter {
+        let writer = SettingsWriter {
+            requests: requests.clone(),
+            pause: POLL_EVERY,
             node: node.clone(),
             users,
             status: status.clone(),
@@ -113,63 +120,53 @@ impl SettingsThread {
             checked_at: None,
             file_users: None,
         };
-        status.with(|state| state.request_settings = Some(request));
-        let work = move |sleeper: &Sleeper| {
+        let task = requests.start_task(Duration::MAX, move || {
             probed.wait();
-            writer.run(&requests, sleeper);
-        };
-        let worker = Worker::spawn("backup-settings", Duration::MAX, work)?;
-        Ok(Some(Self { status: status.clone(), stop, _worker: worker }))
+            writer
+        });
+        Ok(Some(Self { status: status.clone(), stop, _task: task }))
     }
 
     /// On shutdown, waits up to `DRAIN_MAX` for the last change to be stored.
     pub(in crate::recovery::cluster) fn drain(&self) {
         let began = Instant::now();
-        // The thread logs a failure.
+        // The task logs a failure.
         self.status.await_settings(false, &|| began.elapsed() < DRAIN_MAX);
     }
 }
 
-impl Drop for SettingsThread {
+impl Drop for SettingsTask {
     fn drop(&mut self) {
         self.stop.set();
     }
 }
 
-impl SettingsWriter {
-    fn run(&mut self, requests: &Receiver<(bool, Sender<()>)>, sleeper: &Sleeper) {
-        let mut pause = POLL_EVERY;
-        loop {
-            let request = select! {
-                recv(requests) -> request => request.ok(),
-                recv(sleeper.0) -> _ => return,
-                default(pause) => None,
-            };
-            if !self.node.may_write() {
-                (self.stored, pause) = (None, POLL_EVERY);
-                self.status.with(|state| state.settings_error = None);
-                continue;
-            }
-            let (reads_back, reply) = request.unzip();
-            let error = self.store_if_due(reads_back == Some(true)).err().map(|cause| {
-                format!(
-                    "the target does not have the newest users and settings of the cluster: \
-                    {cause}"
-                )
-            });
-            if let Some(message) = error.as_ref()
-                && pause == POLL_EVERY
-            {
-                log::warn!("{message}");
-            }
-            pause = if error.is_some() { RETRY_AFTER_MAX.min(pause * 2) } else { POLL_EVERY };
-            self.status.with(|state| state.settings_error = error);
-            if let Some(reply) = reply {
-                reply.send(()).ok();
-            }
+impl Task for SettingsWriter {
+    fn turn(&mut self, _: &dyn Fn() -> bool) -> Duration {
+        let (reads_back, reply) = self.requests.next().unzip();
+        let is_leading = self.node.may_write();
+        self.stored.take_if(|_| !is_leading);
+        let stored = if is_leading { self.store_if_due(reads_back == Some(true)) } else { Ok(()) };
+        let error = stored.err().map(|cause| {
+            format!(
+                "the target does not have the newest users and settings of the cluster: {cause}"
+            )
+        });
+        if let Some(message) = error.as_ref().filter(|_| self.pause == POLL_EVERY) {
+            log::warn!("{message}");
         }
+        self.pause = if error.is_some() { RETRY_AFTER_MAX.min(self.pause * 2) } else { POLL_EVERY };
+        if self.status.read(|state| state.settings_error != error) {
+            self.status.report(TargetEvent::SettingsStored(error.clone()));
+        }
+        if let Some(reply) = reply {
+            reply.send(if is_leading { error } else { Some(NOT_STORED_YET.to_owned()) }).ok();
+        }
+        if self.requests.is_backed_up() { Duration::ZERO } else { self.pause }
     }
+}
 
+impl SettingsWriter {
     fn store_if_due(&mut self, reads_back: bool) -> Result<(), SettingsWriteError> {
         // Wait for the first backup, which shows that this cluster may use the target.
         let Some(newest) = self.status.newest() else { return Ok(()) };
@@ -189,7 +186,7 @@ impl SettingsWriter {
             // A write that reports an error may still have reached the target.
             self.stored = None;
             if let Err(error) = self.check_directory(&newest.name) {
-                // The `backup` thread reports this, and the next poll tries again.
+                // The full backups report this, and the next poll tries again.
                 return if reads_back { Err(ArchiveError::from(error).into()) } else { Ok(()) };
             }
             let settings = self.collect(&stamp);

@@ -18,9 +18,9 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
+use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::replication::raft::Index;
-use crate::replication::storage::durable;
 
 /// Version of all three kinds of file.
 const VERSION: u64 = 1;

@@ -27,7 +27,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::files::{EventGroup, OutboxFiles, OutboxSegment};
-use super::durable;
+use crate::common::disk::durable;
 use crate::common::memory;
 use crate::common::os::fs;
 use crate::common::os::{self, lock};

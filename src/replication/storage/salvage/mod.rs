@@ -14,7 +14,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::durable::{self, remove_dir_tree};
 use super::index::{Entry, bytes_in_memory};
 use super::log::Log;
 use super::options::Options;
@@ -23,6 +22,7 @@ use super::recovery::OpenError;
 use super::segment::{self, HEAD_BYTES, VERSION};
 use super::watermark::{self, SegmentOffset, StoredWatermark};
 use super::window::SegmentWindow;
+use crate::common::disk::durable::{self, remove_dir_tree};
 use crate::common::memory;
 use crate::common::os::fs::{self, File};
 use crate::replication::raft::{EntryId, EntryKind, HardState, Index, Term};

@@ -1,0 +1,262 @@
+//! Checks, for a leader, whether a plain restore from its target would yield the leader's own
+//! state.
+//!
+//! That is not so if the target also holds another timeline (a series of states of one cluster)
+//! that outranks the leader's or has diverged from it, for example after a second cluster has
+//! written there. The operator should learn this before a restore is needed.
+//!
+//! The check reads the target as a restore does, and uses the same ranking from `descent`. A leader
+//! may not have the key to decrypt the logs. Any entry of another log then counts as a write,
+//! unless a *claim* (a record that one timeline replaces another up to some entry) covers it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::choices::describe_end;
+use super::descent::{self, StoredState, TimelineStates};
+use crate::common::os;
+use crate::common::util::stop::Stop;
+use crate::engine::files::lineage::{Ancestor, Lineage};
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
+use crate::recovery::backends::{self, CATALOGUE};
+use crate::recovery::restore::format::catalogue::Catalogue;
+use crate::recovery::restore::format::index::is_run_of;
+use crate::recovery::restore::reading::closed::{LogEnds, closed_logs};
+use crate::recovery::restore::reading::contents::TargetContents;
+use crate::recovery::restore::reading::listing::BackupListing;
+use crate::recovery::restore::reading::location::TargetLocation;
+use crate::recovery::restore::reading::reader::Archive;
+use crate::recovery::restore::reading::store::{ArchiveError, ArchiveStore};
+use crate::replication::raft::EntryId;
+
+/// What a leader knows about its own cluster.
+pub(crate) struct LiveState {
+    pub(crate) version: DataVersion,
+    /// The name of the archive that the leader writes at the target.
+    pub(crate) timeline: Option<String>,
+    /// The clusters that this one has replaced by takeovers (manual failovers).
+    pub(crate) replaces: Vec<String>,
+}
+
+/// Describes the timeline that keeps a plain restore from yielding the live state.
+#[derive(Clone)]
+pub(crate) struct TimelineDivergence {
+    /// Whether the restore would ask the user to choose. Otherwise it would use the other timeline.
+    pub(crate) would_ask: bool,
+    /// The name of the other timeline. If there are several, it is the one that was stored last.
+    pub(crate) name: String,
+    pub(crate) has_log: bool,
+    /// Whether the other timeline is the cluster's own, from before its data was rolled back.
+    pub(crate) is_rolled_back: bool,
+    /// The term of the other timeline's last write, if the live cluster is certain not to have it.
+    pub(crate) lost_term: Option<u64>,
+    /// A description of the other timeline's last write and size.
+    pub(crate) end: String,
+    /// A backup with these `claims` and this `alive_at` would rank as the newest.
+    pub(crate) claims: Lineage,
+    pub(crate) alive_at: Option<u64>,
+}
+
+/// A summary of what other writers have stored at a target, which costs a few small requests. While
+/// it stays equal, so does the result of [`find_divergence`].
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct ForeignActivity {
+    catalogue_version: String,
+    timelines: Vec<String>,
+    /// The last file of each run of the other timelines.
+    log_ends: BTreeMap<String, u32>,
+}
+
+impl ForeignActivity {
+    /// Returns `None` if the target cannot report it. `own` is the caller's timeline.
+    pub(crate) fn read(store: &ArchiveStore, own: &str) -> Result<Option<Self>, ArchiveError> {
+        let catalogue = format!("{}{CATALOGUE}", store.backend().name());
+        let file = backends::optional(store.backend().stat(&catalogue)).ok().flatten();
+        let Some(catalogue_version) = file.and_then(|file| file.version) else { return Ok(None) };
+        let timelines = store.timelines()?;
+        let ends = if timelines == [own] { Some(BTreeMap::new()) } else { store.run_ends()? };
+        Ok(ends.map(|mut log_ends| {
+            log_ends.retain(|run, _| !is_run_of(run, own));
+            Self { catalogue_version, timelines, log_ends }
+        }))
+    }
+}
+
+impl LiveState {
+    fn is_own(&self, state: &StoredState) -> bool {
+        self.version.continues(&state.data_version, state.backup.is_left)
+    }
+
+    /// Whether the live cluster has all writes of `state`.
+    pub(in crate::recovery::restore) fn holds(&self, state: &StoredState) -> bool {
+        let version = &state.data_version;
+        self.is_own(state)
+            || version.changed.index == 0
+            || self.version.verdict_on(version) == CopyVerdict::Ancestor
+            || self.replaces.contains(&version.cluster)
+                && self.version.includes(version.term_range(), true)
+    }
+}
+
+/// Returns `None` if a plain restore would yield the live state. `known` is the catalogue, if it is
+/// stored on the nodes. `live` is called after the target has been read, so that the target cannot
+/// hold a later write of this cluster.
+pub(crate) fn find_divergence(
+    target: (TargetLocation, Option<Catalogue>),
+    live: &dyn Fn() -> LiveState,
+    stop: &Stop,
+) -> Result<Option<TimelineDivergence>, ArchiveError> {
+    compare(target, live, Archive::all, stop)
+}
+
+/// Like [`find_divergence`], for a writer that may have stored nothing yet. A target without an
+/// archive is then no error.
+pub(crate) fn find_divergence_at_start(
+    location: TargetLocation,
+    live: &dyn Fn() -> LiveState,
+    stop: &Stop,
+) -> Result<Option<TimelineDivergence>, ArchiveError> {
+    compare((location, None), live, Archive::existing, stop)
+}
+
+/// Opens the timelines at a target.
+type OpenArchives = fn(&ArchiveStore, Option<&str>, &Stop) -> Result<Vec<Archive>, ArchiveError>;
+
+fn compare(
+    (location, known): (TargetLocation, Option<Catalogue>),
+    live: &dyn Fn() -> LiveState,
+    open: OpenArchives,
+    stop: &Stop,
+) -> Result<Option<TimelineDivergence>, ArchiveError> {
+    let mut location = location.folding();
+    let catalogue = known.clone().or_else(|| location.store(stop).ok()?.catalogue());
+    let mut closed = closed_logs(&location, &catalogue.unwrap_or_default(), stop);
+    closed.remove(&live().timeline.unwrap_or_default());
+    location.skipped.clone_from(&closed);
+    let (contents, state) = read(&location, known.clone(), &closed, live, open, stop)?;
+    if (closed.is_empty() || contents.is_decided()) && evaluate(&contents, &state).is_none() {
+        return Ok(None);
+    }
+    // Read again without skipping any log. This also corrects for a backup that was stored during
+    // the first read.
+    location.skipped.clear();
+    let listed = LogEnds::list(&location, stop);
+    let (mut contents, state) = read(&location, known, &closed, live, open, stop)?;
+    let Some(mut divergence) = evaluate(&contents, &state) else { return Ok(None) };
+    // The claims cover the entries that could not be read too.
+    contents.states.iter_mut().for_each(|end| end.may_be_later = false);
+    divergence.claims.add_notes(contents.closing_notes(&divergence.claims.ancestors, &[listed]));
+    Ok(Some(divergence))
+}
+
+/// Reads the states at the target, and then the live state, which replaces the end of the leader's
+/// own log. In another log that cannot be decrypted, the last request counts as a write, unless
+/// that log is `closed` or a restore or takeover has received it.
+fn read(
+    location: &TargetLocation,
+    known: Option<Catalogue>,
+    closed: &BTreeSet<String>,
+    live: &dyn Fn() -> LiveState,
+    open: OpenArchives,
+    stop: &Stop,
+) -> Result<(TargetContents, LiveState), ArchiveError> {
+    let listing =
+        BackupListing { node_catalogue: known, ..BackupListing::for_location(location, stop)? };
+    let archives =
+        if location.has_no_log { Vec::new() } else { open(&location.store(stop)?, None, stop)? };
+    let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
+    if let Some((_, error)) = contents.failures.pop() {
+        return Err(ArchiveError::Target(error.to_string()));
+    }
+    let (live, mut states) = (live(), contents.states.clone());
+    for end in states.iter_mut().filter(|state| state.is_log) {
+        if live.timeline.as_ref() == Some(&end.backup.name) {
+            (end.data_version, end.may_be_later) = (live.version.clone(), false);
+        } else if end.may_be_later && !closed.contains(&end.backup.name) {
+            let index = contents.archive_of(end).map_or(Ok(0), last_request)?;
+            if index > end.data_version.changed.index && !is_inherited(&contents, end, index) {
+                let DataVersion { cluster, changed, lineage, .. } = &end.data_version;
+                end.data_version = DataVersion::at(cluster, EntryId { index, ..*changed }, lineage);
+            }
+        }
+    }
+    Ok((TargetContents { states, ..contents }, live))
+}
+
+/// The last entry of the last log file that contains a request. Other entries change no data.
+fn last_request(archive: &Archive) -> Result<u64, ArchiveError> {
+    for position in (0..archive.index.file_count()).rev() {
+        let summary = match archive.store.summary(&archive.index, position) {
+            // The index and the backups are then all that is known of this timeline.
+            Err(_) if archive.store.is_cold(&archive.index, position) => break,
+            summary => summary?,
+        };
+        if let Ok(file) = summary
+            && file.time.is_some()
+        {
+            return Ok(file.last);
+        }
+    }
+    Ok(0)
+}
+
+/// Whether a restore or a takeover has received the log that ends with `end`, up to `entry`.
+fn is_inherited(contents: &TargetContents, end: &StoredState, entry: u64) -> bool {
+    let version = &end.data_version;
+    let mut range = version.term_range();
+    range.last = entry;
+    let mut takeovers =
+        contents.archives.iter().flatten().filter_map(|archive| archive.index.takeover.as_ref());
+    takeovers.any(|takeover| {
+        takeover.parent.as_ref() == Some(&end.backup.name) && takeover.last.1 >= entry
+    }) || contents.states.iter().any(|state| state.data_version.has_loaded(&version.cluster, range))
+}
+
+/// The state that a restore of this timeline would yield.
+fn restored<'s>(timeline: &TimelineStates<'s>) -> &'s StoredState {
+    timeline.0.iter().copied().find(|state| !state.is_missing).unwrap_or(timeline.head())
+}
+
+/// Ranks the timelines as a restore would. Returns `None` if that restore would yield the live
+/// state.
+fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDivergence> {
+    let top = descent::top_ranked(&contents.states);
+    let (own, others): (Vec<_>, Vec<_>) = TimelineStates::all(&contents.states)
+        .into_iter()
+        .partition(|timeline| live.is_own(restored(timeline)));
+    if let [only] = &top[..] && live.holds(restored(only))
+        // An older state of another cluster is equivalent only if this cluster has written nothing.
+        && own.iter().all(|timeline| live.is_own(restored(only)) || timeline.is_idle_restore_of(only) || timeline.head().data_version.changed.index == 0)
+    {
+        return None;
+    }
+    let other = top.iter().find(|timeline| !live.is_own(restored(timeline))).or(top.last())?;
+    let mut abandoned = Vec::new();
+    for timeline in [other].into_iter().chain(&top).chain(&others) {
+        let version = &timeline.head().data_version;
+        if timeline.head() == other.head() || !live.is_own(restored(timeline)) {
+            abandoned.push(Ancestor::TermRange(version.cluster.clone(), version.term_range()));
+            abandoned.push(Ancestor::Alive(version.cluster.clone(), timeline.alive_at()));
+        }
+    }
+    let mut claims = Lineage::default();
+    claims.add_ancestors(abandoned);
+    let others = TimelineStates(others.into_iter().flat_map(|timeline| timeline.0).collect());
+    let now = os::unix_milliseconds().unsigned_abs();
+    Some(TimelineDivergence {
+        would_ask: top.len() > 1,
+        name: other.name(),
+        has_log: other.logs().next().is_some(),
+        is_rolled_back: other.head().data_version.cluster == live.version.cluster,
+        lost_term: (other.0.iter())
+            .filter(|state| !(live.holds(state) || state.is_log && state.may_be_later))
+            .map(|state| state.data_version.changed.term)
+            .max(),
+        end: describe_end(other, &Vec::from_iter(contents.archives.iter().flatten())),
+        claims,
+        alive_at: own
+            .iter()
+            .map(|timeline| timeline.next_alive_at(&others, now).unwrap_or(timeline.alive_at()))
+            .max()
+            .filter(|at| *at > 0),
+    })
+}

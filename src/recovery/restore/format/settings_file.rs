@@ -1,0 +1,448 @@
+//! The file in which a target stores a cluster's settings, so that a restore can bring back what is
+//! not part of the database.
+//!
+//! Each cluster has a separate file, so a new cluster cannot overwrite the settings of a lost one.
+//! `StoredSettings::find` chooses the right file for a restore.
+//!
+//! The file begins with a line of JSON that holds no secret, and a line with its CRC-32C. Every
+//! reader can therefore tell whether the data needs a login. At an encrypted target, the complete
+//! settings follow as an age file. Before release 0.8.0, that age file was all there was.
+//!
+//! Note that age does not authenticate the sender: anyone who can write to the target and knows the
+//! public key can create such a file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::index::is_name;
+use super::source_settings::SourceSettings;
+use crate::common::auth::AnonymousAccess;
+use crate::common::encrypt::{self, DecryptionError};
+use crate::common::settings::{NamedValues, STATE_BYTES_MAX, Setting};
+use crate::common::util::advice::{Advice, advice};
+use crate::common::util::stop::Stop;
+use crate::common::util::streams;
+use crate::engine::files::lineage::{Ancestor, Lineage};
+use crate::migrate;
+use crate::recovery::backends::{self, BackendError, BackendKind, BackendPurpose, LOG};
+use crate::recovery::restore::choosing::descent::{StoredState, TimelineStates};
+use crate::recovery::restore::reading::contents::TargetContents;
+use crate::recovery::restore::reading::location::TargetLocation;
+use crate::recovery::restore::reading::store::{ArchiveError, ArchiveStore};
+
+pub(crate) const SETTINGS_FORMAT: u64 = 2;
+
+/// The format that had no unencrypted part, and did not record `anonymous` and `safeguards`.
+const ENCRYPTED_FORMAT: u64 = 1;
+
+/// Limit on the file. It is enough for the cluster state plus a large users file.
+const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
+
+/// The message for a new cluster after a restore that has found no settings.
+pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets were not \
+    restored, because the target holds none. Set them again";
+
+/// The message for a cluster that has loaded tables whose foreign keys it does not enforce.
+pub(crate) const FOREIGN_KEYS_ARE_OFF: &str = "the tables have foreign keys, but this cluster does \
+    not enforce them, so no DELETE cascades. If you rely on them, run: quorlite settings set fk true";
+
+/// Whether a reader has obtained the users, keys and targets.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) enum StoredSecrets {
+    /// The target is not encrypted.
+    #[default]
+    Absent,
+    /// None of the reader's keys decrypts them. Holds the message.
+    Locked(String),
+    Read,
+}
+
+/// The content of the file. It includes password hashes, keys and the credentials of buckets.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StoredSettings {
+    pub(crate) version: u64,
+    pub(crate) cluster: String,
+    /// The Raft index of these settings. It orders the files of one cluster at several targets.
+    pub(crate) entry: u64,
+    pub(crate) unix_ms: i64,
+    pub(crate) foreign_keys: bool,
+    /// What the cluster allowed without a login. A restore must not allow more.
+    pub(crate) anonymous: AnonymousAccess,
+    /// The retention of the target that holds this file.
+    pub(crate) safeguards: Option<Value>,
+    /// The users in the cluster state, including the records of removed users.
+    pub(crate) users: BTreeMap<String, Value>,
+    /// The users in the leader's users file.
+    pub(crate) file_users: BTreeMap<String, Value>,
+    /// The named settings.
+    pub(crate) values: NamedValues,
+    /// The configurations of the backup targets.
+    pub(crate) targets: Vec<Value>,
+    /// The keys of the certificate authorities that clients may trust, the cluster's own last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) authorities: Vec<String>,
+    #[serde(skip)]
+    pub(crate) secrets: StoredSecrets,
+    /// Whether the restored data is that of a protected file, which has no users.
+    #[serde(skip)]
+    pub(crate) is_protected_file: bool,
+}
+
+impl StoredSettings {
+    /// Stands in for settings that cannot be read, and so may have required a login.
+    pub(crate) fn unreadable() -> Self {
+        Self { anonymous: AnonymousAccess::None, ..Self::default() }
+    }
+
+    /// The part that may be stored unencrypted.
+    fn without_secrets(&self) -> Self {
+        let mut values = self.values.clone();
+        values.remove(Setting::CDC.name);
+        Self {
+            version: self.version,
+            cluster: self.cluster.clone(),
+            entry: self.entry,
+            unix_ms: self.unix_ms,
+            foreign_keys: self.foreign_keys,
+            anonymous: self.anonymous,
+            safeguards: self.safeguards.clone(),
+            values,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn remove(store: &ArchiveStore, cluster: &str) -> Result<(), ArchiveError> {
+        store.edit().remove_list(&file_name(cluster))
+    }
+
+    /// Stores the settings, and returns the checksum of the stored file.
+    pub(crate) fn write(&self, store: &ArchiveStore) -> Result<u32, ArchiveError> {
+        let line = json!(self.without_secrets()).to_string();
+        let mut bytes = format!("{line}\n{}\n", line_checksum(line.as_bytes())).into_bytes();
+        if let Some(recipients) = &store.keys.recipients {
+            let all = json!(self).to_string();
+            bytes.extend(streams::read_prefix(recipients.encrypt(all.as_bytes())?, u64::MAX)?);
+        }
+        store.edit().upload(&store.path(&file_name(&self.cluster)), &mut bytes.as_slice())?;
+        Ok(crc32c::crc32c(&bytes))
+    }
+
+    /// The checksum of a cluster's file, if it exists. This needs no decryption key.
+    pub(crate) fn checksum(store: &ArchiveStore, cluster: &str) -> Option<u32> {
+        let file = store.open(&store.path(&file_name(cluster))).ok()??;
+        Some(crc32c::crc32c(&streams::read_prefix(file, BYTES_MAX).ok()?))
+    }
+
+    /// The cluster whose data a restore with this `ancestry` loads.
+    pub(crate) fn cluster_of(ancestry: &Lineage) -> Option<&str> {
+        let Ancestor::TermRange(cluster, _) = ancestry.ancestors.first()? else { return None };
+        Some(cluster)
+    }
+
+    /// Reads the newest settings of a cluster. An error at one target is returned only if no other
+    /// target has settings.
+    pub(crate) fn read(
+        locations: &[TargetLocation],
+        cluster: &str,
+        stop: &Stop,
+    ) -> Result<Option<Self>, ArchiveError> {
+        if !is_name(cluster) {
+            return Ok(None);
+        }
+        let (mut candidates, mut failures) = (Vec::new(), Vec::new());
+        for location in locations {
+            match Self::read_at(location, cluster, stop) {
+                Ok(settings) => candidates.extend(settings),
+                Err(error) => failures.push(error),
+            }
+        }
+        if candidates.is_empty() {
+            return failures.pop().map_or(Ok(None), Err);
+        }
+        for error in failures {
+            log::warn!("one target is left out, and may have newer settings: {error}");
+        }
+        candidates.sort_by_key(|settings| (settings.entry, settings.unix_ms));
+        Ok(candidates.into_iter().reduce(Self::followed_by))
+    }
+
+    /// Returns the `later` settings. If their target is unencrypted, or their key is missing while
+    /// the cluster is the same, the secrets are taken from `self`.
+    fn followed_by(self, later: Self) -> Self {
+        let lacks_secrets = match later.secrets {
+            StoredSecrets::Absent => self.secrets != StoredSecrets::Absent,
+            StoredSecrets::Locked(_) => {
+                self.secrets == StoredSecrets::Read && self.cluster == later.cluster
+            }
+            StoredSecrets::Read => false,
+        };
+        if !lacks_secrets {
+            return later;
+        }
+        let Self { foreign_keys, anonymous, mut values, .. } = later;
+        values.extend(self.values.clone().remove_entry(Setting::CDC.name));
+        Self { foreign_keys, anonymous, values, ..self }
+    }
+
+    /// The `safeguards` that a cluster has stored at the target.
+    pub(crate) fn safeguards_at(
+        location: &TargetLocation,
+        cluster: &str,
+        stop: &Stop,
+    ) -> Result<Option<Value>, ArchiveError> {
+        let settings = Self::read(&[location.without_identity_files()], cluster, stop)?;
+        Ok(settings.and_then(|settings| settings.safeguards))
+    }
+
+    /// Finds the settings for a restore with this `ancestry`. Unless the timeline `is_named` by the
+    /// user, the settings of the clusters that have replaced it are preferred, because restoring an
+    /// old point in time must not bring back a user whom one of them has removed.
+    pub(crate) fn find(
+        locations: &[TargetLocation],
+        ancestry: &Lineage,
+        is_named: bool,
+        stop: &Stop,
+    ) -> Result<Option<Self>, ArchiveError> {
+        let cluster = Self::cluster_of(ancestry).unwrap_or_default();
+        let mut newest = Self::read(locations, cluster, stop)?;
+        // A cluster that ended just after its first backup has stored no settings, so try the
+        // clusters that it was restored from.
+        for (source, _) in ancestry.ancestors.iter().filter_map(Ancestor::as_source) {
+            if newest.is_none() && source != cluster {
+                // Without the permission to list, a missing file is reported as denied.
+                newest = Self::read(locations, source, stop)
+                    .or_else(|error| if error.is_locked() { Ok(None) } else { Err(error) })?;
+            }
+        }
+        if newest.is_none() && !is_name(cluster) {
+            return Self::strictest_login(locations, stop);
+        }
+        if is_named || !is_name(cluster) {
+            return Ok(newest);
+        }
+        let first = newest.as_ref().map_or(cluster, |settings| &settings.cluster).to_owned();
+        for successor in successors(locations, &first, stop) {
+            let Some(mut later) = Self::read(locations, &successor, stop)? else { continue };
+            let earlier = newest.unwrap_or_default();
+            // The successor may have been restored without the settings, so keep the earlier users
+            // and their protection.
+            later.anonymous = later.anonymous.min(earlier.anonymous);
+            if later.secrets == StoredSecrets::Read {
+                for (name, user) in &earlier.users {
+                    later.users.entry(name.clone()).or_insert_with(|| user.clone());
+                }
+            }
+            newest = Some(earlier.followed_by(later));
+        }
+        Ok(newest)
+    }
+
+    /// The settings for a backup that does not record its cluster, such as a pin whose record is
+    /// lost. It may be from any cluster with backups at the targets, so it needs a login if one of
+    /// them did. No users or other settings are guessed.
+    fn strictest_login(
+        locations: &[TargetLocation],
+        stop: &Stop,
+    ) -> Result<Option<Self>, ArchiveError> {
+        let catalogues = locations.iter().filter_map(|location| {
+            location.without_identity_files().folding().store(stop).ok()?.catalogue()
+        });
+        let records = catalogues.flat_map(|catalogue| catalogue.records);
+        let clusters: BTreeSet<_> = records.map(|record| record.cluster().to_owned()).collect();
+        let mut anonymous = AnonymousAccess::All;
+        for cluster in clusters {
+            let settings = Self::read(locations, &cluster, stop)?;
+            anonymous = anonymous.min(settings.unwrap_or_default().anonymous);
+        }
+        Ok((anonymous != AnonymousAccess::All).then(|| Self { anonymous, ..Self::default() }))
+    }
+
+    fn read_at(
+        location: &TargetLocation,
+        cluster: &str,
+        stop: &Stop,
+    ) -> Result<Option<Self>, ArchiveError> {
+        // Commands that cannot serve an archive have stored no settings.
+        let Ok(backend) = location.address.open(BackendPurpose::Archive, stop) else {
+            return Ok(None);
+        };
+        if backend.kind() == BackendKind::Command && !has_archive(location, stop) {
+            return Ok(None);
+        }
+        let name = format!("{}{LOG}/{}", backend.name(), file_name(cluster));
+        let file = match backends::optional(backend.get(&name)) {
+            // Without the permission to list, a bucket also denies access to a missing file.
+            Err(BackendError::Denied(_)) if !location.has_keys() => None,
+            Err(BackendError::Denied(reason)) => return Err(ArchiveError::Locked(reason)),
+            file => file?,
+        };
+        let (Some(file), path) = (file, backend.locate(&name)) else { return Ok(None) };
+        let bytes = streams::read_prefix(file, BYTES_MAX).map_err(BackendError::from)?;
+        let damaged = || ArchiveError::Damaged(format!("{path} is damaged, or of a later release"));
+        let (public, encrypted) = Self::split(&bytes).ok_or_else(damaged)?;
+        let decrypted = (!encrypted.is_empty()).then(|| Self::decrypt(location, encrypted, &path));
+        let settings = match (decrypted, public) {
+            (None, public) => public,
+            (Some(Ok(all)), _) => all,
+            (Some(Err(reason)), Some(public)) => {
+                Some(Self { secrets: StoredSecrets::Locked(reason), ..public })
+            }
+            (Some(Err(reason)), None) if location.has_keys() => {
+                return Err(ArchiveError::Locked(reason));
+            }
+            (Some(Err(_)), None) => return Ok(None),
+        };
+        let is_known = |settings: &Self| {
+            (ENCRYPTED_FORMAT..=SETTINGS_FORMAT).contains(&settings.version)
+                && settings.cluster == cluster
+        };
+        settings.filter(is_known).map(Some).ok_or_else(damaged)
+    }
+
+    /// Splits a file into its unencrypted settings and its encrypted part, which may be empty.
+    /// Returns `None` if it is damaged.
+    fn split(bytes: &[u8]) -> Option<(Option<Self>, &[u8])> {
+        if encrypt::is_encrypted(bytes) {
+            return Some((None, bytes));
+        }
+        let mut parts = bytes.splitn(3, |byte| *byte == b'\n');
+        let (line, checksum, rest) = (parts.next()?, parts.next()?, parts.next()?);
+        let public = Self::parse(line).filter(|_| checksum == line_checksum(line).as_bytes())?;
+        // Users must not come from a part that can be written without even the public key.
+        (rest.is_empty() || encrypt::is_encrypted(rest))
+            .then(|| (Some(public.without_secrets()), rest))
+    }
+
+    /// Returns `None` if the encrypted part is damaged, and a message if no key decrypts it.
+    fn decrypt(
+        location: &TargetLocation,
+        encrypted: &[u8],
+        path: &str,
+    ) -> Result<Option<Self>, String> {
+        let keys = location.identities().map_err(|error| error.to_string())?;
+        let plaintext = match keys.open(encrypted) {
+            Ok(plaintext) => streams::read_prefix(plaintext, BYTES_MAX).ok(),
+            Err(error @ (DecryptionError::NoIdentity | DecryptionError::WrongIdentity)) => {
+                return Err(format!("{path} {error}"));
+            }
+            Err(_) => None,
+        };
+        Ok(plaintext.and_then(|bytes| Self::parse(&bytes)).map(|mut all| {
+            if all.version == ENCRYPTED_FORMAT {
+                all.anonymous = migrate::settings::anonymous_access(&all.users, &all.file_users);
+            }
+            Self { secrets: StoredSecrets::Read, ..all }
+        }))
+    }
+
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+
+    /// Removes the settings that would make a restore drill write to production systems (CDC and
+    /// backup targets), and returns advice on all that a restore leaves out. `source` holds the
+    /// client's options for the target and the key.
+    pub(crate) fn take_outputs(&mut self, source: &Advice) -> Vec<String> {
+        let mut advice = Vec::new();
+        let had_users = self.anonymous != AnonymousAccess::All && !self.is_protected_file;
+        if self.secrets == StoredSecrets::Absent && had_users {
+            let text = "users were not restored, because only an encrypted target stores them. \
+                        Create them again with quorlite users add";
+            advice.push(text.to_owned());
+        }
+        if self.values.remove(Setting::CDC.name).is_some() {
+            let text = "a restore does not start CDC. If this is not a drill, run: quorlite \
+                        settings set cdc-config FILE";
+            advice.push(text.to_owned());
+        }
+        if !std::mem::take(&mut self.targets).is_empty() {
+            advice.push(format!(
+                "a restore starts no backups. If the old cluster is gone, run: {}",
+                advice!("quorlite backups resume {}", self.cluster).and([source.clone()])
+            ));
+        }
+        advice
+    }
+
+    /// The advice for a cluster that has been written to, and so does not get these settings.
+    /// `source` holds the client's options for the target and the key.
+    pub(crate) fn advice_if_in_use(&self, source: Advice) -> Option<String> {
+        // Without the name of their cluster, no command can find the settings again.
+        (!self.is_empty() && !self.cluster.is_empty()).then(|| {
+            format!(
+                "this cluster is in use, so it keeps its users and settings. To add those of the \
+                 backup, run: {}",
+                advice!("quorlite settings restore {}", self.cluster).and([source])
+            )
+        })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        let has_users = !self.users.is_empty() || !self.file_users.is_empty();
+        !has_users && !self.foreign_keys && self.values.is_empty() && self.authorities.is_empty()
+    }
+}
+
+fn line_checksum(line: &[u8]) -> String {
+    format!("{:08x}", crc32c::crc32c(line))
+}
+
+fn file_name(cluster: &str) -> String {
+    format!("{cluster}.settings")
+}
+
+fn has_archive(location: &TargetLocation, stop: &Stop) -> bool {
+    let has_timelines = |store: ArchiveStore| store.timelines().is_ok_and(|all| !all.is_empty());
+    !location.has_no_log && location.store(stop).is_ok_and(has_timelines)
+}
+
+/// Returns the states at the targets, or an empty list unless a catalogue has a backup of another
+/// cluster than `cluster`.
+fn states_if_shared(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<StoredState> {
+    let mut catalogues =
+        locations.iter().filter_map(|location| location.store(stop).ok()?.catalogue());
+    if !catalogues.any(|all| all.records.iter().any(|record| record.cluster() != cluster)) {
+        return Vec::new();
+    }
+    TargetContents::at(locations, stop).states
+}
+
+/// Returns the clusters that have replaced `cluster`, oldest first.
+fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<String> {
+    let states = states_if_shared(locations, cluster, stop);
+    let all = TimelineStates::all(&states);
+    let (mut own, mut later): (Vec<_>, Vec<_>) =
+        all.iter().partition(|timeline| timeline.head().data_version.cluster == cluster);
+    // Any cluster outranks an empty one.
+    own.retain(|timeline| timeline.head().data_version.changed.index > 0);
+    later.retain(|timeline| own.iter().any(|own| timeline.outranks(own)));
+    later
+        .sort_by_cached_key(|timeline| all.iter().filter(|other| timeline.outranks(other)).count());
+    later.iter().map(|timeline| timeline.head().data_version.cluster.clone()).collect()
+}
+
+impl SourceSettings {
+    /// Returns the settings that a restore applies. Those that were `found` at a target are newer,
+    /// unless they are only a guess from other clusters. `None` if nothing is known.
+    pub(crate) fn complete(self, found: Option<StoredSettings>) -> Option<StoredSettings> {
+        if self.is_protected_file {
+            let (anonymous, found) = (self.anonymous, found.unwrap_or_default());
+            return Some(StoredSettings { anonymous, is_protected_file: true, ..found });
+        }
+        if self.is_default() || found.as_ref().is_some_and(|found| !found.cluster.is_empty()) {
+            return found;
+        }
+        let anonymous = self.anonymous.min(found.unwrap_or_default().anonymous);
+        Some(StoredSettings { anonymous, foreign_keys: self.foreign_keys, ..Default::default() })
+    }
+}
+
+impl From<&StoredSettings> for SourceSettings {
+    fn from(settings: &StoredSettings) -> Self {
+        let StoredSettings { anonymous, foreign_keys, is_protected_file, .. } = *settings;
+        Self { anonymous, foreign_keys, is_protected_file }
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps the backup library readable: small types, and one owner for the state of a target.
+
+use std::collections::BTreeMap;
+
+use super::{INLINE_TESTS, code, each, names};
+
+const METHODS_MAX: usize = 40;
+const FIELDS_MAX: usize = 20;
+
+/// The only files outside `protect` that may have a mutex. None guards the state of a target.
+const LOCKING_FILES: [&str; 5] = [
+    // How far all archives have got, and the cache of the log files' checksums.
+    "archive/cluster.rs",
+    "archive/receipts.rs",
+    // One temporary copy at a time.
+    "backup/jobs/stage.rs",
+    // The list of the targets, and the byte count of a transfer.
+    "backup/status.rs",
+    "backup/transfer.rs",
+];
+
+/// The files of the library, without their tests.
+fn library() -> Vec<(String, String)> {
+    let mut files = each("src/recovery", ".rs");
+    files.retain(|(path, _)| {
+        !path.starts_with("cluster/") && !path.starts_with("revert/") && !path.ends_with("tests.rs")
+    });
+    for (_, text) in &mut files {
+        *text = Vec::from_iter(text.lines().take_while(|line| *line != INLINE_TESTS).map(code))
+            .join("\n");
+    }
+    files
+}
+
+/// Removes the visibility from the start of an item.
+fn without_visibility(line: &str) -> &str {
+    let rest = line.strip_prefix("pub(").and_then(|rest| Some(rest.split_once(") ")?.1));
+    rest.or(line.strip_prefix("pub ")).unwrap_or(line)
+}
+
+/// Returns a message for each type with too many inherent methods or fields.
+fn large_types<'t>(texts: impl Iterator<Item = &'t str>) -> Vec<String> {
+    let first_name = |text: &'t str| text.split(['<', ' ']).next().unwrap_or_default();
+    let (mut counts, mut block) = (BTreeMap::<_, usize>::new(), None);
+    for line in texts.flat_map(str::lines).filter(|line| !line.is_empty()) {
+        let Some(member) = line.strip_prefix("    ").map(without_visibility) else {
+            let header = line.strip_prefix("impl").filter(|_| !line.contains(" for "));
+            let subject = header.and_then(|rest| rest.strip_suffix(" {")?.rsplit(' ').next());
+            let structure = without_visibility(line).strip_prefix("struct ");
+            block = subject.map(|name| (first_name(name), "methods", METHODS_MAX));
+            block = block.or(structure.map(|name| (first_name(name), "fields", FIELDS_MAX)));
+            continue;
+        };
+        let Some(key @ (_, kind, _)) = block else { continue };
+        let is_counted = match kind {
+            "methods" => member.starts_with("fn ") || member.starts_with("const fn "),
+            _ => member.starts_with(char::is_alphabetic) && member.contains(':'),
+        };
+        *counts.entry(key).or_default() += usize::from(is_counted);
+    }
+    let large = counts.into_iter().filter(|((_, _, max), count)| count > max);
+    large.map(|((name, kind, _), count)| format!("{name} has {count} {kind}")).collect()
+}
+
+#[test]
+fn no_type_is_too_large() {
+    assert_eq!(large_types(library().iter().map(|(_, text)| text.as_str())), [""; 0]);
+    let methods = format!("impl<'a> A<'a> {{\n{}}}\n", "    pub(super) fn f() {}\n\n".repeat(21));
+    let fields = format!("pub(crate) struct A {{\n{}}}\n", "    pub a: u8,\n".repeat(21));
+    assert_eq!(
+        large_types([&methods, &fields, &methods].into_iter().map(String::as_str)),
+        ["A has 21 fields", "A has 42 methods"]
+    );
+}
+
+/// A state can only be changed through a lock, or by the driver, which `FENCES` checks. Nothing can
+/// set a finding unless a state holds one.
+#[test]
+fn only_the_core_changes_the_state_of_a_target() {
+    for (path, text) in library() {
+        let runs_targets =
+            ["archive/", "backup/", "driver/"].iter().any(|dir| path.starts_with(dir));
+        if runs_targets && !path.starts_with("backup/protect/") {
+            let locks = names(&text, "Mutex") || names(&text, "RwLock");
+            assert_eq!(locks, LOCKING_FILES.contains(&path.as_str()), "{path}: report an event");
+        }
+        assert!(!path.starts_with("core/") || !names(&text, "Finding"), "{path} stores a finding");
+    }
+}
