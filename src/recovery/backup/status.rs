@@ -146,6 +146,11 @@ impl BackupHandle {
             let target = targets.iter().find(|target| target.plan.label == summary.label);
             if let Some(retention) = target.and_then(TargetStatus::retention) {
                 summary.set_keep(retention.known().and_then(|known| known.keep));
+            } else if let Some(plan) = target.map(|target| &target.plan)
+                && let Some(earlier) = plan.remembered.filter(|_| plan.stated.is_default)
+            {
+                // A default does not replace this retention, even before the catalogue is read.
+                summary.set_keep(plan.stated.following(&earlier));
             }
             summary.disk =
                 target.and_then(|target| target.read(|state| state.access.disk.disk.clone()));

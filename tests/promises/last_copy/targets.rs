@@ -204,6 +204,18 @@ fn server_start_with_url() {
 }
 
 #[test]
+fn a_default_is_not_shown_while_the_target_is_unreadable() {
+    let (target, mut node) = (TestTarget::new(), Server::fresh());
+    let url = format!("file://{}?same_disk=true", target.dir().display());
+    start(&mut node, &format!("{url}&keep=90d"));
+    eventually("a backup", WAIT_MAX, || status(&node)["last_name"].as_str().map(drop));
+    fs::rename(target.dir(), target.sibling("away")).unwrap();
+    fs::write(target.dir(), "in the way").unwrap();
+    start(&mut node, &url);
+    assert_eq!(listed(&node, "keep_ms"), 90 * 86_400_000_u64);
+}
+
+#[test]
 fn client_settings_with_import() {
     an_import_weakens_nothing(|node| drop(quorlite(node, &["settings", "import", "--yes"]).run()));
 }
