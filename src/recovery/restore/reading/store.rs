@@ -118,7 +118,7 @@ impl ArchiveStore {
         Ok(Self { storage, downloads, skipped, keys, is_append_only, removes, removals })
     }
 
-    /// The number of files that [`Self::remove`] has removed or counted.
+    /// The number of files that its editor has removed or counted.
     pub(crate) fn removals(&self) -> usize {
         self.removals.load(Ordering::Relaxed)
     }
