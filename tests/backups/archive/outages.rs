@@ -135,6 +135,10 @@ fn a_new_leader_knows_the_timeline_and_an_operator_can_end_its_wait() {
     await_archive_status(&second, "it has asked the leader", |log| {
         log["last_entry"].as_u64() >= Some(entry)
     });
+    // A file that is on its way, such as the settings, would make the bare directory look emptied.
+    let sync = ["-H", &first.http().to_string(), "backups", "sync"];
+    let (exit_status, _, errors) = super::client(&target, &sync);
+    assert_eq!(exit_status, 0, "{errors}");
     unmount(&target, true);
     eventually("the second leads", WAIT_MAX, || {
         first.post("/leader", &json!({"id": "2"}));
