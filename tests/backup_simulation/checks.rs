@@ -156,7 +156,7 @@ impl World {
 
     /// Restores, and compares the outcome with the model. Returns the name of the outcome, for the
     /// event counts.
-    fn check_restore(&self, from: &[Target]) -> &'static str {
+    pub(super) fn check_restore(&self, from: &[Target]) -> &'static str {
         let (all, intact) = states(from);
         let restored = self.restored_version(from, &self.keyring.all(), None);
         let site = os::lock(&self.site);

@@ -7,7 +7,8 @@
 //! The real backup and restore code runs on real files. Time, nodes and application writes are
 //! simulated in one thread. The directory is compiled as a test module of `backup`. A target is a
 //! destination of backups, and a timeline is a series of states of one cluster, each made from the
-//! one before. After each simulated day these invariants must hold:
+//! one before. The first two of these invariants, and the restore from one target, are checked after
+//! each step. The others are checked at least once in each simulated day:
 //!
 //! * The newest valid backup of every cluster is still on each disk that had it.
 //! * No backup is reported as newer than it is.

@@ -215,6 +215,9 @@ impl World {
         for at in 0..self.targets.len() {
             if std::mem::take(&mut os::lock(&self.targets[at].shared).has_written) {
                 self.observe_target(at);
+                // Only a step that has written can change these results.
+                self.targets[at].check_backups();
+                self.check_restore(&self.targets[at..=at]);
             }
         }
     }
