@@ -409,6 +409,8 @@ impl BackupHandle {
             let target = targets.iter().find(|target| target.plan.label == found.label);
             target.inspect(|target| target.report_listing(found));
         }
+        // What was read would otherwise stay resident next to the response.
+        os::return_memory();
         listed
     }
 

@@ -5,6 +5,7 @@
 //! that retention never deletes) are listed separately. A failure at one target is reported in that
 //! target's `error`, and does not fail the list.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -21,6 +22,7 @@ use super::reading::listing::BackupListing;
 use super::reading::location::TargetLocation;
 use super::reading::reader::Archive;
 use super::reading::store::{ArchiveDamage, ArchiveError};
+use crate::common::os;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
@@ -88,7 +90,7 @@ pub(crate) struct ListedBackup {
     #[serde(rename = "encrypted")]
     is_encrypted: bool,
     /// `missing`, `broken`, `verified` or `not verified`.
-    pub(crate) health: String,
+    pub(crate) health: Cow<'static, str>,
 }
 
 impl ListedTarget {
@@ -154,6 +156,8 @@ pub(crate) fn inventory(
         let mut error = failure.map(|(_, error)| error.to_string());
         let (mut described, folded) =
             (Vec::new(), FoldedBackups::new(contents.folded.get(&target), listing));
+        // A long listing would otherwise stay resident next to the descriptions.
+        os::return_memory();
         for timeline in &all {
             let is_own = |state: &&StoredState| state.target == target;
             // A backup with the plain configured name is only assumed, so check that it exists.
@@ -287,7 +291,7 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
         stored_bytes: size.or(known(backup.file.stored_bytes)),
         rows: backup.rows(),
         is_encrypted: !backup.encrypted_to.is_empty(),
-        health: health.to_owned(),
+        health: health.into(),
     }
 }
 

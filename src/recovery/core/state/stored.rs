@@ -19,9 +19,6 @@ const LISTED_MAX: usize = UNFOLDED;
 /// The name and time of a backup. The name alone is not enough, because a newer backup may reuse it.
 pub(crate) type BackupKey = (String, i64);
 
-/// Backups from which the log can be replayed, each with the name of its timeline.
-pub(crate) type TimelineBackups = Arc<[(Arc<String>, BaseBackup)]>;
-
 #[derive(Clone, Default)]
 pub(crate) struct StoredBackups {
     /// Whether the user has configured a cold storage class, so that a new backup would be cold too.
@@ -68,8 +65,9 @@ pub(crate) struct CatalogueSummary {
     pub(crate) others: usize,
     /// How many of the `others` are on a timeline from which this cluster has diverged.
     pub(crate) diverged: usize,
-    /// `None` until the catalogue is read.
-    pub(crate) bases: Option<TimelineBackups>,
+    /// The backups from which the log can be replayed, each with the name of its timeline. `None`
+    /// until the catalogue is read.
+    pub(crate) bases: Option<Vec<(Arc<String>, BaseBackup)>>,
     /// Whether the newest backup was taken while the archive was off, so that no log continues it.
     pub(crate) is_newest_without_log: bool,
     /// The size of the database in the newest backup.
