@@ -10,6 +10,11 @@ use super::server::Options;
 /// are excluded, because a debug build's code is larger than its data and grows with each feature.
 pub(crate) fn data_peak(child: &mut Child) -> u64 {
     let path = format!("/proc/{}/status", child.id());
+    // `spawn` can return just before the child stops sharing the memory of this process.
+    let program = |process: &str| fs::read_link(format!("/proc/{process}/exe")).ok();
+    while program(&child.id().to_string()).is_some_and(|own| Some(own) == program("self")) {
+        std::thread::yield_now();
+    }
     let mut peak = 0;
     while child.try_wait().expect("a child can be waited for").is_none() {
         let status = fs::read_to_string(&path).unwrap_or_default();
