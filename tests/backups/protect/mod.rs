@@ -1,8 +1,6 @@
 //! Tests `quorlite protect`. The test process, or a child of it, is the application.
 //!
 //! The promises about empty, corrupt and missing files are tested in `promises`.
-//!
-//! These are quick tests.
 
 mod exits;
 mod foreign;

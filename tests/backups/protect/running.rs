@@ -1,4 +1,6 @@
 //! Tests what `protect` does to the application, and what it uploads.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,4 +1,6 @@
 //! Tests that the target of a protected file works like that of a cluster.
+//!
+//! These are quick tests.
 
 use std::fs;
 

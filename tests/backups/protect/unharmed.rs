@@ -1,4 +1,6 @@
 //! Tests that `protect` follows unusual applications, and neither blocks them nor fills their disk.
+//!
+//! These are quick tests.
 
 use std::fs;
 use std::process::Command;

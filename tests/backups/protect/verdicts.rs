@@ -1,4 +1,6 @@
 //! Tests which changes `protect` records, and which it keeps from becoming the newest state.
+//!
+//! These are quick tests.
 
 use std::fs;
 
