@@ -229,7 +229,9 @@ fn run(seed: u64) {
     let vacuum = ["NONE", "FULL", "INCREMENTAL"][random.index(3)];
     let page_size = [512, 4096, 4096][random.index(3)];
     let settings = format!("PRAGMA page_size = {page_size}; PRAGMA auto_vacuum = {vacuum};");
-    let machine = Machine::new(&(settings + SCHEMA));
+    let mut machine = Machine::new(&(settings + SCHEMA));
+    // Each state is restored from the first backup, so the time grows with the square of their number.
+    machine.url = machine.url.replace("log=50ms", "log=400ms");
     machine.once(&[]).expect();
     let mut service = machine.start(&[]);
     let mut trial = Trial { machine, seed, random, mode: "WAL", writers: Vec::new() };
