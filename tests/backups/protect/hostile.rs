@@ -9,6 +9,9 @@
 //! Except with lasting WAL connections, the writers have no busy timeout and take turns by a lock
 //! file, so that any lock of `protect` would make them fail.
 //!
+//! The writers pause at a number that the test raises as it goes. Otherwise a slow machine would give
+//! them more time, their archive would make each restore slower still, and the test would never end.
+//!
 //! `PROTECT_SEED` selects the first seed, and `PROTECT_SEEDS` their number.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,9 +63,11 @@ fn last_number(connection: &Connection) -> u64 {
     number.cast_unsigned()
 }
 
-fn commit_next(connection: &Connection, seed: u64) {
+/// Commits the next transaction, and returns its number.
+fn commit_next(connection: &Connection, seed: u64) -> u64 {
     connection.execute_batch("BEGIN IMMEDIATE; UPDATE last SET number = number + 1").unwrap();
-    for (id, (length, byte)) in changes(seed, last_number(connection)) {
+    let number = last_number(connection);
+    for (id, (length, byte)) in changes(seed, number) {
         let id = id.cast_signed();
         connection.execute("DELETE FROM t WHERE id = ?", [id]).unwrap();
         if length > 0 {
@@ -71,6 +76,12 @@ fn commit_next(connection: &Connection, seed: u64) {
         }
     }
     connection.execute_batch("COMMIT").unwrap();
+    number
+}
+
+/// The number at which the writers pause. It is the length of a file, which changes atomically.
+fn pause_at(file: &Path) -> u64 {
+    fs::metadata(file.with_extension("pause")).map_or(0, |metadata| metadata.len())
 }
 
 /// Waits until no other part of the test uses the database, unless they may do so concurrently.
@@ -102,8 +113,12 @@ fn write_until_killed(description: &str) {
         }
         connection
     };
-    let mut lasting = None;
+    let (mut lasting, mut committed) = (None, 0);
     for _ in 0..STEPS_MAX {
+        if committed >= pause_at(Path::new(file)) {
+            std::thread::sleep(Duration::from_millis(20));
+            continue;
+        }
         let turn = take_turn(Path::new(file), mode);
         let connection = lasting.take().unwrap_or_else(|| connect(&mut random));
         let sql = match random.below(60) {
@@ -119,7 +134,7 @@ fn write_until_killed(description: &str) {
                 continue;
             }
             _ => {
-                commit_next(&connection, seed);
+                committed = commit_next(&connection, seed);
                 ""
             }
         };
@@ -180,9 +195,22 @@ impl Trial {
         self.start_writer();
     }
 
-    /// Waits for more transactions, and returns the number of the last one.
+    /// Lets the writers commit `count` more transactions, and returns the number of the last one so
+    /// far.
+    fn allow_writes(&self, count: u64) -> u64 {
+        let last = self.last_number();
+        let mut options = fs::File::options();
+        let pause = options.append(true).create(true).open(self.machine.path("app.pause")).unwrap();
+        pause.set_len(last + count).unwrap();
+        last
+    }
+
+    /// Waits for more transactions, and returns the number of the last one. The writers go on.
     fn await_writes(&self) -> u64 {
-        let goal = self.last_number() + TRANSACTIONS;
+        self.await_number(self.allow_writes(2 * TRANSACTIONS) + TRANSACTIONS)
+    }
+
+    fn await_number(&self, goal: u64) -> u64 {
         eventually("the writers commit", WAIT_MAX, || {
             Some(self.last_number()).filter(|number| *number >= goal)
         })
@@ -239,6 +267,8 @@ fn run(seed: u64) {
         trial.restart_with(|_| (), mode);
         let mut events = vec![0, 1, 2, 3, 4];
         while !events.is_empty() {
+            // Each event meets writers that are at work.
+            trial.await_number(trial.allow_writes(2 * TRANSACTIONS) + 1);
             match events.swap_remove(trial.random.index(events.len())) {
                 0 => {
                     drop(service);
