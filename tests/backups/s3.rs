@@ -8,9 +8,7 @@ use quorlite::common::fields::{ConfigError, Fields};
 use quorlite::recovery::backends::{BackendConfig, BackendError, Copy, FileVersion, MayReplace};
 use quorlite::recovery::backup::Stop;
 use quorlite::recovery::backup::target::{BackupTarget, Context};
-use quorlite::recovery::restore::{
-    BackupCandidates, BackupListing, TargetLocation, TimelineOptions,
-};
+use quorlite::recovery::restore::{BackupCandidates, OpenTarget, TargetLocation, TimelineOptions};
 use serde_json::{Value, json};
 
 use crate::backups::bucket::{Bucket, Fault, error};
@@ -34,9 +32,9 @@ pub(crate) fn open_target(kind: &str, sub: Value) -> Result<BackupTarget, Config
 /// Opens the backup that a restore would try first, as it is stored.
 pub(crate) fn open_backup(kind: &str, sub: Value) -> Result<Option<Box<dyn Read + Send>>, String> {
     let (location, stop) = (TargetLocation::new(backend_config(kind, sub)), Stop::default());
-    let listing = BackupListing::new(location, IDLE_TIMEOUT, &stop);
-    let listings = vec![listing.expect("the configuration is good")];
-    let mut candidates = BackupCandidates::new(listings, TimelineOptions::default(), &stop);
+    let source = OpenTarget::new(location, IDLE_TIMEOUT, &stop);
+    let sources = vec![source.expect("the configuration is good")];
+    let mut candidates = BackupCandidates::new(sources, TimelineOptions::default(), &stop);
     candidates.open().map_err(|error| error.to_string())
 }
 

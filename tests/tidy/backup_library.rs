@@ -1,4 +1,5 @@
-//! Keeps the backup library readable: small types, and one owner for the state of a target.
+//! Keeps the backup library readable: small types, one owner for the state of a target, and one
+//! place that reads a target.
 
 use std::collections::BTreeMap;
 
@@ -86,4 +87,33 @@ fn only_the_core_changes_the_state_of_a_target() {
         }
         assert!(!path.starts_with("core/") || !names(&text, "Finding"), "{path} stores a finding");
     }
+}
+
+/// Returns the first call by which this code inspects a target, or parses its catalogue. A `get`
+/// only downloads a file that the caller has chosen.
+fn first_read(text: &str) -> Option<String> {
+    let text: String = text.split_whitespace().collect();
+    let calls = ["stat(", "version(", "digest(", "read(", "read_compact(", "list(", "list_"];
+    let on_backends = ["backend.", "backend().", "storage."]
+        .into_iter()
+        .flat_map(|receiver| calls.map(|call| format!("{receiver}{call}")));
+    let parsers = ["Catalogue::read", "Catalogue::parse", "{CATALOGUE}"].map(str::to_owned);
+    on_backends.chain(parsers).find(|call| text.contains(call))
+}
+
+#[test]
+fn a_target_is_read_in_one_place() {
+    let readers = ["backends/", "restore/reading/", "restore/format/catalogue"];
+    // These parse a catalogue that is not at a target: in the data directory, or next to a file.
+    let local = ["backup/local_catalogue.rs", "restore/building/checksum.rs"];
+    for (path, text) in each("src/recovery", ".rs") {
+        if !readers.iter().chain(&local).any(|start| path.starts_with(start))
+            && !path.ends_with("tests.rs")
+            && !path.ends_with("fuzz.rs")
+        {
+            let text = text.split(INLINE_TESTS).next().unwrap();
+            assert_eq!(first_read(text), None, "{path}: read the target in restore/reading");
+        }
+    }
+    assert_eq!(first_read("job.target\n    .backend\n    .stat(name)").unwrap(), "backend.stat(");
 }

@@ -79,7 +79,7 @@ impl ForeignSettings {
         ancestry: &Lineage,
         recorded: SourceSettings,
     ) -> Self {
-        let found = StoredSettings::find(&targets.locations(), ancestry, false, &targets.stop);
+        let found = StoredSettings::find(&targets.locations, ancestry, false, &targets.stop);
         let (settings, omissions) = match found.map(|found| recorded.complete(found)) {
             Ok(Some(mut settings)) => {
                 let mut omissions = settings.take_outputs(&advice!("--identity KEY_FILE"));

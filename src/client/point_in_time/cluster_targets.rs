@@ -107,7 +107,7 @@ fn check_same_dir(
     spec: &TargetSpec,
     leader_inventory: &BackupInventory,
 ) -> Result<(), UnreadReason> {
-    let local = inventory([(spec.location.clone(), None)].into_iter(), || None, &Stop::default());
+    let local = inventory([spec.location.clone()], || None, &Stop::default());
     let local = local.targets.first().ok_or(UnreadReason::OtherDir)?;
     let remote = leader_inventory
         .targets

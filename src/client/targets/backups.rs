@@ -164,7 +164,7 @@ impl BackupsCommand {
         });
         let response = if !is_backup_now && config_file(self.from.as_deref()).is_some() {
             let targets = point_in_time::targets(self.from.as_deref(), session)?;
-            let locations = targets.specs.into_iter().map(|spec| (spec.location, None));
+            let locations = targets.specs.into_iter().map(|spec| spec.location);
             json!(inventory(locations, || None, &Stop::default()))
         } else {
             send_to_leader(

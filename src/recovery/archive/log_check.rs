@@ -19,7 +19,7 @@ use super::receipts::{LogReceipt, LogReceipts};
 use super::status::{ArchiveParts, TargetArchive};
 use crate::common::os::fs;
 use crate::common::util::stop::Stop;
-use crate::recovery::backends::{BackendError, BackendKind, ListedFile, optional};
+use crate::recovery::backends::{BackendKind, ListedFile};
 use crate::recovery::core::state::archive::ArchiveEvent;
 use crate::recovery::restore::format::file_fingerprint::{FileFingerprint, FingerprintingReader};
 use crate::recovery::restore::format::index::{ArchiveIndex, BaseBackup, LogRun};
@@ -100,14 +100,8 @@ impl LogCheck {
 
     /// Adds the files with this prefix to `listed`. Returns false if the target cannot list them.
     fn list(&mut self, prefix: &str, after: &str) -> Result<bool, ArchiveError> {
-        let (prefix, after) = (self.store.path(prefix), self.store.path(after));
-        match self.store.backend().list_after(&prefix, &after) {
-            Ok(Some(files)) => {
-                self.listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
-            }
-            Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
-            Ok(None) | Err(_) => return Ok(false),
-        }
+        let Some(files) = self.store.listed_after(prefix, after)? else { return Ok(false) };
+        self.listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
         Ok(true)
     }
 
@@ -133,9 +127,9 @@ impl LogCheck {
         if fingerprint.matches(listed) {
             return Some(fingerprint.clone());
         }
-        let tag = self.store.backend().version(&listed.name).ok()??;
+        let tag = self.store.tag(&listed.name)?;
         let next = FileFingerprint { tag: listed.checksum.clone()?, ..fingerprint.clone() };
-        (tag.trim_matches('"') == fingerprint.tag && next.matches(listed)).then_some(next)
+        (tag == fingerprint.tag && next.matches(listed)).then_some(next)
     }
 
     /// Returns the losses in the log after this backup. Call [`Self::can_list`] first.
@@ -162,7 +156,7 @@ impl LogCheck {
         let newest = self.index.bases.last().map_or(0, BaseBackup::entry);
         let mut cold = None;
         for (last, path) in self.cold_files.iter().rev().take_while(|(last, _)| *last > newest) {
-            if optional(self.store.backend().stat(path))?.is_some_and(|file| file.is_cold) {
+            if self.store.is_cold_path(path)? {
                 cold = Some((self.index.timeline.clone(), *last));
                 break;
             }

@@ -28,9 +28,7 @@ use crate::recovery::backends::{BackendKind, BackupDisk, record_leaders_disk};
 use crate::recovery::core::state::archive::{Acceptance, ArchiveEvent};
 use crate::recovery::restore::format::index::ArchiveIndex;
 use crate::recovery::restore::format::log_file::FileDefect;
-use crate::recovery::restore::reading::store::{
-    ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES,
-};
+use crate::recovery::restore::reading::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 
 /// How long a leader waits for a missing timeline. This covers the restart of a file server. The
 /// wait is bounded because a new disk or an emptied bucket must get an archive even if no operator
@@ -138,8 +136,7 @@ impl TimelineLookup {
         let is_own = |name: &String| name.starts_with(prefix);
         // Open the list first, so that a list that exists but cannot be read does not count as
         // empty.
-        let has_list = || store.open(&store.path(TIMELINES)).map(|file| file.is_some());
-        let had_list = has_list()?;
+        let had_list = store.has_timeline_list()?;
         let listed = store.timelines()?.into_iter().rfind(is_own);
         self.has_own_list = listed.is_some();
         let remembered = self.remembered().filter(is_own);
@@ -161,8 +158,10 @@ impl TimelineLookup {
             return Ok(None);
         }
         // Read the list again, because the target may have become unavailable since the first read.
-        let is_dropped =
-            had_list && listed.is_none() && has_list()? && !store.timelines()?.contains(&timeline);
+        let is_dropped = had_list
+            && listed.is_none()
+            && store.has_timeline_list()?
+            && !store.timelines()?.contains(&timeline);
         if is_dropped
             || store.is_emptied()?
             || os::since(*self.missed_since.get_or_insert_with(os::now)) > UNAVAILABLE_MAX

@@ -380,16 +380,16 @@ impl BackupHandle {
         stop: &Stop,
     ) -> ClusterTargets {
         let readable = |target: &TargetStatus| {
-            let (mut location, known) = target.location();
+            let mut location = target.location();
             if let Some(identities) = identities {
                 location.given_identities = identities.clone();
             }
-            (location.folding(), known)
+            location.folding()
         };
         let mut own_clusters = node.replaced();
         own_clusters.push(node.name());
-        let targets = self.targets().iter().map(readable).collect();
-        ClusterTargets { targets, own_clusters, stop: stop.clone() }
+        let locations = self.targets().iter().map(readable).collect();
+        ClusterTargets { locations, own_clusters, stop: stop.clone() }
     }
 
     /// Reads the targets, and lists what they can restore. The status learns of any damage.
@@ -399,9 +399,8 @@ impl BackupHandle {
         version: impl FnOnce() -> Option<DataVersion>,
     ) -> BackupInventory {
         let targets = self.targets();
-        let locations = targets.iter().map(TargetStatus::location);
         let listed = inventory(
-            locations.map(|(location, known)| (location.folding(), known)),
+            targets.iter().map(|target| target.location().folding()),
             || version().map(|version| LiveState { version, ..node.live_state() }),
             &Stop::default(),
         );

@@ -17,9 +17,11 @@ use crate::common::util::streams;
 use crate::recovery::archive::Peers;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
 use crate::recovery::backends::{
-    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy,
-    FileRole, FileVersion, Link, MayReplace, PutRequest, StorageBackend,
+    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, Copy, FileRole,
+    FileVersion, Link, MayReplace, PutRequest, StorageBackend,
 };
+pub use crate::recovery::restore::reading::backup_files::Found;
+use crate::recovery::restore::reading::{backup_files, catalogue_file};
 
 /// The node state that a target needs.
 #[derive(Clone, Debug)]
@@ -28,17 +30,6 @@ pub struct Context {
     pub folder: PathBuf,
     /// Set on shutdown. Long operations must then fail promptly.
     pub stop: Stop,
-}
-
-/// The result of looking up a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
-    /// The target cannot determine whether the backup exists.
-    Unknown,
-    /// The backup does not exist.
-    Absent,
-    /// The backup exists and has this size.
-    Bytes(u64),
 }
 
 /// A storage backend and its catalogue.
@@ -127,12 +118,7 @@ impl BackupTarget {
 
     /// Looks up a backup by name.
     pub fn find(&self, name: &str) -> Result<Found, BackendError> {
-        match self.backend.stat(name) {
-            Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
-            Err(BackendError::Denied(_)) => Ok(Found::Unknown),
-            Err(BackendError::Missing(_)) => Ok(Found::Absent),
-            Err(error) => Err(error),
-        }
+        backup_files::find(&*self.backend, name)
     }
 
     /// Opens a file if the target is a command that can print it. Such a target does not report
@@ -147,10 +133,7 @@ impl BackupTarget {
     /// Identifies the stored version of a backup. Returns `None` if the backend does not report
     /// one.
     pub fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
-        match self.backend.version(name) {
-            Err(BackendError::Denied(_)) => Ok(None),
-            version => version,
-        }
+        backup_files::version(&*self.backend, name)
     }
 
     /// Stores a backup, unless the file under its name has changed since it was `seen`.
@@ -166,22 +149,21 @@ impl BackupTarget {
     }
 
     pub(super) fn catalogue_name(&self) -> String {
-        format!("{}{CATALOGUE}", self.name())
+        catalogue_file::name(&*self.backend)
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
     pub fn catalogue(&self) -> Result<Option<CompactBytes>, BackendError> {
-        let name = self.catalogue_name();
         let mut facts = match &self.home {
             CatalogueHome::Directory => {
-                return backends::optional(self.backend.read_compact(&name));
+                return backends::optional(catalogue_file::fetch(&*self.backend));
             }
             CatalogueHome::Nodes(catalogue) => {
                 return Ok(catalogue.newest()?.as_deref().map(Into::into));
             }
             CatalogueHome::Bucket(facts) => facts.borrow_mut(),
         };
-        match self.backend.read_compact(&name) {
+        match catalogue_file::fetch(&*self.backend) {
             Ok(bytes) => {
                 facts.record(TargetFact::ReadableCatalogue, "yes");
                 self.hides_catalogue.set(false);

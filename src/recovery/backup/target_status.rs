@@ -132,9 +132,9 @@ impl TargetStatus {
         self.archive.read(read)
     }
 
-    /// The target's location for a reader, and its catalogue if only the nodes have that.
-    pub(super) fn location(&self) -> (TargetLocation, Option<Catalogue>) {
-        (self.plan.location(), self.read(|state| state.stored.summary.catalogue.clone()))
+    /// The target's location for a reader, with its catalogue if only the nodes have that.
+    pub(super) fn location(&self) -> TargetLocation {
+        self.plan.location().knowing(self.read(|state| state.stored.summary.catalogue.clone()))
     }
 
     /// Requests a check that the newest backup is still at the target, unless the core is busy.

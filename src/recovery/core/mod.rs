@@ -16,15 +16,19 @@
 //! | `backup_jobs` | the facts, requests, jobs and outcomes of that core |
 //! | `uploads` | when to upload and verify the log; the retry of a failed upload |
 //! | `timetable` | the intervals and cron schedules of full backups |
-//! | `policy` | which backups are kept, and which may be deleted |
+//! | `policy` | which backups a retention keeps |
+//! | `removal` | which backups are deleted or forgotten, given the files at the target |
+//! | `losses` | which files and pins are lost, given what a check has read |
 //! | `safeguards` | which changes of the retention are safe |
 //! | `probes` | how often health probes may cause requests to a target |
 //! | `sign_of_life` | when an idle source shows the target that it still runs |
 
 pub(crate) mod backup_jobs;
 pub(crate) mod backups;
+pub(crate) mod losses;
 pub(crate) mod policy;
 mod probes;
+pub(crate) mod removal;
 pub(crate) mod safeguards;
 mod sign_of_life;
 pub(crate) mod state;

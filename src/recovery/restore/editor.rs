@@ -10,7 +10,7 @@ use super::format::log_file::{self, EnvelopeContent, LogFileSummary};
 use super::reading::store::{ALIVE, ArchiveError, ArchiveStore, TIMELINES, index_name, seal_index};
 use crate::common::os;
 use crate::common::util::streams;
-use crate::recovery::backends::{FileRole, PutRequest, versions};
+use crate::recovery::backends::{FileRole, PutRequest};
 
 pub(crate) struct ArchiveEditor<'s>(&'s ArchiveStore);
 
@@ -63,8 +63,7 @@ impl ArchiveEditor<'_> {
             None => upload(&mut packed)?,
         }
         // Ask for the ETag, because that of a multipart upload is not the MD5 of the file.
-        let version = self.0.storage.version(path).ok().flatten().unwrap_or_default();
-        Ok(FileFingerprint { tag: version.trim_matches('"').to_owned(), ..fingerprint })
+        Ok(FileFingerprint { tag: self.0.tag(path).unwrap_or_default(), ..fingerprint })
     }
 
     fn put(
@@ -109,10 +108,7 @@ impl ArchiveEditor<'_> {
     /// versions.
     pub(crate) fn remove_list(&self, name: &str) -> Result<(), ArchiveError> {
         let mut paths = vec![self.0.path(name)];
-        if self.0.has_versions() {
-            let prefix = format!("{}{name}.", versions::directory(&*self.0.storage));
-            paths.extend(self.0.storage.list(&prefix)?.into_iter().flatten().map(|file| file.name));
-        }
+        paths.extend(self.0.versions_of(name)?);
         self.remove_all(&paths)
     }
 

@@ -15,6 +15,7 @@ use super::choosing::choices::TimelineOptions;
 use super::choosing::moment::Moment;
 use super::error::FetchError;
 use super::format::index::{BaseBackup, is_run_of};
+use super::reading::catalogue_file;
 use super::reading::coverage::change_of;
 use super::reading::downloads::Downloads;
 use super::reading::location::TargetLocation;
@@ -26,7 +27,6 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::write::mirror::MirrorPosition;
 use crate::engine::write::mirror_steps::MirrorSteps;
-use crate::recovery::backends::{CATALOGUE, optional};
 
 pub(crate) struct FollowedTarget {
     location: TargetLocation,
@@ -111,9 +111,7 @@ impl FollowedTarget {
 
 impl TargetMarks {
     fn read(store: &ArchiveStore) -> Result<Self, ArchiveError> {
-        let catalogue =
-            optional(store.storage.stat(&format!("{}{CATALOGUE}", store.storage.name())))?;
-        let catalogue_version = catalogue.and_then(|file| file.version);
+        let catalogue_version = catalogue_file::version(store.backend())?;
         let timelines = if catalogue_version.is_none() { store.timelines()? } else { Vec::new() };
         Ok(Self { catalogue_version, timelines, run_ends: store.run_ends()? })
     }

@@ -14,12 +14,14 @@ use serde::{Deserialize, Serialize};
 use super::choosing::descent::{self, StoredState, TimelineStates};
 use super::choosing::divergence::LiveState;
 use super::choosing::moment::Point;
-use super::format::catalogue::{Catalogue, rfc3339};
-use super::pins::{self, ListedPin};
-use super::reading::contents::{TargetContents, open_timelines};
+use super::format::catalogue::{BackupRecord, Catalogue, rfc3339};
+use super::pins::ListedPin;
+use super::reading::backup_files::FileState;
+use super::reading::contents::{Extent, Logs, StoredTarget, TargetContents};
 use super::reading::coverage::POSSIBLE_WRITE;
-use super::reading::listing::BackupListing;
 use super::reading::location::TargetLocation;
+use super::reading::open_target::OpenTarget;
+use super::reading::presence::check_access;
 use super::reading::reader::Archive;
 use super::reading::store::{ArchiveDamage, ArchiveError};
 use crate::common::os;
@@ -132,48 +134,45 @@ pub(crate) fn backups_hint(file: &Path) -> String {
     )
 }
 
-/// Lists the targets. Each comes with its catalogue if that is stored on the nodes. `live` returns
-/// the cluster's current state, if known. It is called after the targets have been read, so that
-/// they cannot hold a later write of that cluster.
+/// Lists the targets. `live` returns the cluster's current state, if known. It is called after the
+/// targets have been read, so that they cannot hold a later write of that cluster.
 pub(crate) fn inventory(
-    targets: impl Iterator<Item = (TargetLocation, Option<Catalogue>)>,
+    locations: impl IntoIterator<Item = TargetLocation>,
     live: impl FnOnce() -> Option<LiveState>,
     stop: &Stop,
 ) -> BackupInventory {
-    let (mut listings, mut unusable) = (Vec::new(), Vec::new());
-    for (location, known) in targets {
-        match BackupListing::for_location(&location, stop) {
-            Ok(listing) => listings.push(BackupListing { node_catalogue: known, ..listing }),
+    let (mut sources, mut unusable) = (Vec::new(), Vec::new());
+    for location in locations {
+        match OpenTarget::for_location(&location, stop) {
+            Ok(source) => sources.push(source),
             Err(error) => unusable.push(ListedTarget::unusable(&location, &error)),
         }
     }
-    let contents = TargetContents::with_logs(&mut listings, stop);
-    let all = TimelineStates::all(&contents.states);
-    let top_ranked = descent::top_ranked(&contents.states);
+    let extent = Extent { has_details: true, ..Logs::Configured.into() };
+    let contents = TargetContents::read(sources, extent, stop);
+    // A long listing would otherwise stay resident next to the descriptions.
+    os::return_memory();
+    let all = TimelineStates::all(contents.states());
+    let top_ranked = descent::top_ranked(contents.states());
     let live = live();
-    let targets = listings.iter().enumerate().map(|(target, listing)| {
-        let failure = contents.failures.iter().find(|(at, _)| *at == target);
-        let mut error = failure.map(|(_, error)| error.to_string());
-        let (mut described, folded) =
-            (Vec::new(), FoldedBackups::new(contents.folded.get(&target), listing));
-        // A long listing would otherwise stay resident next to the descriptions.
-        os::return_memory();
+    let targets = contents.targets().iter().enumerate().map(|(position, target)| {
+        let StoredTarget { source, details, .. } = target;
+        let mut error = target.failure.as_ref().map(ToString::to_string);
+        let mut described = Vec::new();
+        let is_own = |state: &&StoredState| state.target == position;
         for timeline in &all {
-            let is_own = |state: &&StoredState| state.target == target;
-            // A backup with the plain configured name is only assumed, so check that it exists.
             let is_real = |state: &&StoredState| {
-                state.backup.taken_at > 0 || listing.shows(&state.backup.name)
+                state.backup.taken_at > 0 || !details.unconfirmed.contains(&state.backup.name)
             };
-            let archives = &contents.archives[target];
-            let backups = timeline.backups().filter(is_own).filter(is_real);
-            let backups = backups.flat_map(|state| {
-                let earlier = folded.before(state).map(|state| describe(&state, archives, listing));
-                std::iter::once(describe(state, archives, listing)).chain(earlier)
+            let backups = timeline.backups().filter(is_own).filter(is_real).flat_map(|state| {
+                let folded = target.folded.iter().flat_map(|all| all.folded_before(&state.backup));
+                let earlier = folded.map(|backup| describe(&backup, target));
+                std::iter::once(describe(&state.backup, target)).chain(earlier)
             });
             let backups: Vec<_> = backups.collect();
             let mut log = Vec::new();
             for end in timeline.logs().filter(is_own) {
-                match spans(end, &contents, &folded, &backups) {
+                match spans(end, &contents, &backups) {
                     Ok(spans) => log.extend(spans),
                     Err(failure) => error = Some(failure.to_string()),
                 }
@@ -194,47 +193,18 @@ pub(crate) fn inventory(
                 });
             }
         }
-        let has_log = |state: &StoredState| state.target == target && state.backup.log.is_some();
-        if contents.archives[target].is_empty() && contents.states.iter().any(has_log) {
-            let failure = open_timelines(&listing.location, None, stop).err();
-            error = error.or(failure.map(|failure| failure.to_string()));
+        if contents.states().iter().filter(is_own).any(|state| state.backup.log.is_some()) {
+            error = error.or(target.log_failure.as_ref().map(ToString::to_string));
         }
-        let pins = pins::list(&*listing.backend);
+        let pins: Vec<_> = details.pins.iter().map(ListedPin::from).collect();
         if error.is_none() && described.is_empty() && pins.is_empty() {
-            let refusal = super::reading::presence::check_access(listing).err();
+            let refusal = check_access(source).err();
             error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |error| error.to_string()));
         }
-        let (label, place) =
-            (listing.location.label.clone(), listing.backend.locate(listing.backend.name()));
-        let retention = listing.retention.clone();
-        ListedTarget { label, place, error, retention, timelines: described, pins }
+        let (label, retention) = (source.location.label.clone(), target.retention.clone());
+        ListedTarget { label, place: source.place(), error, retention, timelines: described, pins }
     });
     BackupInventory { targets: targets.chain(unusable).collect(), has_rivals: top_ranked.len() > 1 }
-}
-
-/// The backups of a target that have no states, because a node has folded them to save memory.
-struct FoldedBackups<'c> {
-    catalogue: Option<&'c Catalogue>,
-    /// The names of those whose files exist, or of all if the target cannot be listed.
-    stored: BTreeSet<&'c str>,
-}
-
-impl<'c> FoldedBackups<'c> {
-    fn new(catalogue: Option<&'c Catalogue>, listing: &BackupListing) -> Self {
-        let names = catalogue.map_or_default(Catalogue::folded_names);
-        let files = if names.is_empty() { Vec::new() } else { listing.list() };
-        let stored = files.iter().filter_map(|file| names.get(&*file.name).copied()).collect();
-        Self { catalogue, stored: if files.is_empty() { names } else { stored } }
-    }
-
-    /// The states of the backups that directly precede `later`, newest first.
-    fn before(&self, later: &StoredState) -> impl Iterator<Item = StoredState> {
-        let backups = self.catalogue.into_iter().flat_map(|all| all.folded_before(&later.backup));
-        backups.map(|backup| StoredState {
-            is_missing: !self.stored.contains(&*backup.name),
-            ..StoredState::new(later.target, backup)
-        })
-    }
 }
 
 /// The last change of a timeline, if the `live` state lacks it. An earlier timeline does not count
@@ -263,16 +233,16 @@ fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'stat
     }
 }
 
-fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) -> ListedBackup {
-    let (backup, known) = (&state.backup, |number: u64| (number > 0).then_some(number));
-    let size = if state.is_missing { None } else { listing.size(&backup.name) };
-    let is_changed =
-        size.zip(known(backup.file.stored_bytes)).is_some_and(|(actual, stored)| actual != stored);
-    let is_blamed = archives.iter().any(|Archive { index, .. }| {
+fn describe(backup: &BackupRecord, target: &StoredTarget) -> ListedBackup {
+    let (state, known) =
+        (target.details.files.state(backup), |number: u64| (number > 0).then_some(number));
+    let size = if let FileState::Resized(bytes) = state { Some(bytes) } else { None };
+    let is_changed = size.is_some() && backup.file.stored_bytes > 0;
+    let is_blamed = target.archives.iter().any(|Archive { index, .. }| {
         ArchiveDamage::has_failed_verification(index, &backup.name)
             || index.check.as_ref().is_some_and(|check| check.has_lost(&backup.name))
     });
-    let health = if state.is_missing {
+    let health = if state == FileState::Absent {
         "missing"
     } else if backup.is_broken || is_changed || is_blamed {
         "broken"
@@ -300,18 +270,20 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
 fn spans(
     end: &StoredState,
     contents: &TargetContents,
-    folded: &FoldedBackups<'_>,
     backups: &[ListedBackup],
 ) -> Result<Vec<ListedSpan>, ArchiveError> {
-    let mut archives = contents.archives[end.target].iter();
-    let archive =
-        archives.find(|archive| archive.timeline() == end.backup.name).expect("the end is of one");
+    let (target, archive) =
+        (&contents.targets()[end.target], contents.archive_of(end).expect("the end is of one"));
+    let mut folded = target.folded.as_ref().map_or_default(Catalogue::folded_names);
+    for name in target.details.files.absent() {
+        folded.remove(name);
+    }
     let is_there = |state: &StoredState| {
         state.target == end.target && !state.is_missing && !state.backup.is_broken
     };
     let has_backup = |name: &str| {
-        folded.stored.contains(name)
-            || contents.states.iter().any(|state| is_there(state) && state.backup.name == name)
+        folded.contains(name)
+            || contents.states().iter().any(|state| is_there(state) && state.backup.name == name)
     };
     let damaged = backups.iter().filter(|backup| backup.is_damaged());
     let damaged: BTreeSet<&str> = damaged.map(|backup| &*backup.name).collect();

@@ -31,7 +31,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `format/` | the formats of the stored files, for their writers and their readers |
-//! | `reading/` | finds out what a target holds, and reads its files |
+//! | `reading/` | the only place that reads a target, into immutable values |
 //! | `choosing/` | decides which state a restore uses, among all timelines and targets |
 //! | `building/` | turns the chosen state into a checked database file |
 //! | `pins` | named backups that retention never deletes |
@@ -87,16 +87,17 @@ pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, Lo
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,
 };
-pub(crate) use pins::{PinFiles, PinRecord, fetch_pin, pins_at, verify_pins};
+pub(crate) use pins::{fetch_pin, verify_pins};
 pub(crate) use reading::closed::closed_logs;
 pub(crate) use reading::contents::may_be_ahead_of;
 pub(crate) use reading::downloads::Downloads;
 pub(crate) use reading::fleet::{FoundDatabase, find_databases};
-pub use reading::listing::BackupListing;
 pub(crate) use reading::location::TARGETS_MAX;
 pub use reading::location::TargetLocation;
+pub use reading::open_target::OpenTarget;
 pub(crate) use reading::presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
 pub use reading::reader::Archive;
 pub(crate) use reading::store::{ArchiveError, ArchiveStore};
+pub(crate) use reading::stored_pins::PinRecord;
 pub(crate) use selection::{ClusterTargets, Selection};
 pub(crate) use verify::{VerifiedBackup, ends_with_backup, verify, verify_together};

@@ -14,14 +14,13 @@ use super::choosing::archive_set::ArchiveSet;
 use super::choosing::choices::TimelineOptions;
 use super::choosing::descent::{StoredState, TimelineStates};
 use super::choosing::moment::{Moment, Point};
-use super::format::catalogue::Catalogue;
 use super::format::pin_name::PinName;
 use super::format::settings_file::StoredSettings;
 use super::format::source_settings::SourceSettings;
 use super::pins::fetch_pin;
-use super::reading::contents::TargetContents;
-use super::reading::listing::BackupListing;
+use super::reading::contents::{Logs, TargetContents};
 use super::reading::location::TargetLocation;
+use super::reading::open_target::OpenTarget;
 use super::reading::store::ArchiveError;
 use crate::common::util::stop::Stop;
 use crate::engine::check::upload::Room;
@@ -40,8 +39,7 @@ pub(crate) enum Selection {
 
 /// The targets of a running cluster, as a source of selections.
 pub(crate) struct ClusterTargets {
-    /// Each target, with its catalogue if only the nodes have that.
-    pub(crate) targets: Vec<(TargetLocation, Option<Catalogue>)>,
+    pub(crate) locations: Vec<TargetLocation>,
     /// The cluster's name, and the names that it had before its takeovers.
     pub(crate) own_clusters: Vec<String>,
     pub(crate) stop: Stop,
@@ -69,10 +67,6 @@ impl FetchedSelection {
 }
 
 impl ClusterTargets {
-    pub(crate) fn locations(&self) -> Vec<TargetLocation> {
-        self.targets.iter().map(|(location, _)| location.clone()).collect()
-    }
-
     /// Fetches `selection` from the target `label` into the empty directory of `space`.
     pub(crate) fn fetch(
         &self,
@@ -80,10 +74,10 @@ impl ClusterTargets {
         selection: &Selection,
         space: &Room,
     ) -> Result<FetchedSelection, ArchiveError> {
-        let mut locations = self.targets.iter().map(|(location, _)| location);
-        let location = locations.find(|location| location.label == label).ok_or_else(|| {
-            ArchiveError::Usage(format!("the leader has no target with the label {label}"))
-        })?;
+        let location =
+            self.locations.iter().find(|location| location.label == label).ok_or_else(|| {
+                ArchiveError::Usage(format!("the leader has no target with the label {label}"))
+            })?;
         match selection {
             Selection::Backup(name) => self.backup(location, name, space.folder.join(BACKUP_FILE)),
             Selection::Pin(pin) => self.pin(location, pin, &space.folder),
@@ -104,32 +98,20 @@ impl ClusterTargets {
         path: PathBuf,
     ) -> Result<FetchedSelection, ArchiveError> {
         // The chosen target comes first. The others only add to the ancestry.
-        let mut targets: Vec<_> = self.targets.iter().collect();
-        targets.sort_by_key(|(other, _)| other.label != location.label);
-        let mut listings = Vec::new();
-        for (other, known) in targets {
-            match BackupListing::for_location(other, &self.stop) {
-                Ok(listing) => {
-                    listings.push(BackupListing { node_catalogue: known.clone(), ..listing });
-                }
-                Err(error) if listings.is_empty() => return Err(error),
-                Err(_) => {}
-            }
-        }
-        let mut contents = TargetContents::with_logs(&mut listings, &self.stop);
-        if let Some((0, error)) = contents.failures.drain(..).next() {
-            return Err(error.into());
-        }
+        let others = self.locations.iter().filter(|other| other.label != location.label);
+        let mut sources = vec![OpenTarget::for_location(location, &self.stop)?];
+        sources.extend(others.filter_map(|other| OpenTarget::for_location(other, &self.stop).ok()));
+        let contents =
+            TargetContents::read(sources, Logs::Configured, &self.stop).require(|at| at == 0)?;
         let (timeline, state) = find_backup(&contents, name).ok_or_else(|| {
             ArchiveError::Usage(format!("the target lists no backup with the name {name}"))
         })?;
         let is_foreign = self.is_foreign(Some(&state.data_version.cluster));
-        let ancestry = for_state(&contents.states, &timeline, &state, is_foreign);
+        let ancestry = for_state(contents.states(), &timeline, &state, is_foreign);
         let entry = if state.backup.tag.is_empty() { 0 } else { state.backup.index };
         let point = Point { entry, time: state.backup.taken_at };
-        let settings = BackupCandidates::new(listings, TimelineOptions::default(), &self.stop)
-            .fetch_exactly(state, contents, &path)?
-            .settings;
+        let settings =
+            BackupCandidates::fetch_exactly(state, contents, &path, &self.stop)?.settings;
         Ok(FetchedSelection { path, name: name.to_owned(), point, ancestry, is_foreign, settings })
     }
 
@@ -175,7 +157,7 @@ impl ClusterTargets {
         let (point, _) = archive.locate_confirmed(moment, |_, _| false)?;
         let is_foreign = self.is_foreign(archive.cluster());
         let ancestry =
-            ancestry(&self.locations(), archive.timeline(), point.entry, is_foreign, &self.stop);
+            ancestry(&self.locations, archive.timeline(), point.entry, is_foreign, &self.stop);
         let built = build_state(&archive, point.entry, &space.folder, &mut |step| {
             if let Step::Skipped(reason) = step {
                 log::warn!("{reason}; an older one is tried");
@@ -191,9 +173,9 @@ impl ClusterTargets {
 /// overwritten each other under that name, the file is the last of them.
 fn find_backup(contents: &TargetContents, name: &str) -> Option<(String, StoredState)> {
     let mut found = Vec::new();
-    for timeline in TimelineStates::all(&contents.states) {
+    for timeline in TimelineStates::all(contents.states()) {
         for state in timeline.backups().filter(|state| state.target == 0) {
-            let folded = contents.folded.get(&0).into_iter();
+            let folded = contents.targets()[0].folded.iter();
             let earlier = folded.flat_map(|catalogue| catalogue.folded_before(&state.backup));
             let earlier = earlier.filter(|backup| backup.name == name);
             let own = (state.backup.name == name).then(|| state.clone());

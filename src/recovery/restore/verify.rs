@@ -13,8 +13,8 @@ use super::choosing::choices::TimelineOptions;
 use super::choosing::moment::{Moment, Point};
 use super::error::FetchError;
 use super::format::settings_file::StoredSettings;
-use super::reading::listing::BackupListing;
 use super::reading::location::TargetLocation;
+use super::reading::open_target::OpenTarget;
 use super::reading::reader::Archive;
 use super::reading::store::ArchiveError;
 use crate::common::util::stop::Stop;
@@ -120,8 +120,7 @@ fn plan(
     };
     let mut has_archive = has_log;
     for location in locations {
-        has_archive =
-            has_archive || BackupListing::for_location(location, stop)?.has_archive(stop)?;
+        has_archive = has_archive || OpenTarget::for_location(location, stop)?.has_archive(stop)?;
     }
     if has_archive {
         let archives = ArchiveSet::open(locations, options("--at latest"), stop, &mut drop)?;

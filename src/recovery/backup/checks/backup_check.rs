@@ -6,7 +6,6 @@
 //! damaged backups are flagged in the catalogue.
 
 use super::Problem;
-use super::daily_check::has_same_digest;
 use super::daily_check::{BACKUPS_READ_MAX, is_old};
 use crate::common::os;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
@@ -17,6 +16,7 @@ use crate::recovery::backup::jobs::stored_backups::record_findings;
 use crate::recovery::backup::target::{BackupTarget, Found};
 use crate::recovery::core::state::{LookupFailure, TargetEvent};
 use crate::recovery::restore::format::catalogue::Catalogue;
+use crate::recovery::restore::reading::backup_files::{FileState, has_same_digest};
 
 /// Stores the time of the last check in the data directory.
 pub(in crate::recovery::backup) struct BackupCheck {
@@ -60,8 +60,8 @@ impl BackupCheck {
             {
                 continue;
             }
-            let is_intact =
-                keeper.files.matches_record(job, backup)? && has_same_digest(job, backup)?;
+            let state = keeper.files.examine(job, backup, true)?;
+            let is_intact = state == FileState::Intact;
             job.status.report_lookup(backup, is_intact);
             if newer_count == 0 && !is_intact {
                 let failure = LookupFailure::Lost(backup.name.clone());
@@ -69,7 +69,7 @@ impl BackupCheck {
                 job.status.report(TargetEvent::NewestLookedUp(Some(failure)));
             }
             // A missing file does not count as damage, because users may remove backups themselves.
-            if !is_intact && job.target.find(&backup.name)? != Found::Absent {
+            if !is_intact && state != FileState::Absent {
                 damaged.push(backup.clone());
             }
         }
@@ -100,5 +100,6 @@ pub(in crate::recovery::backup) fn has_broken_backup(job: Job<'_>, catalogue: &C
 /// directory target is read for this.
 pub(in crate::recovery::backup) fn is_current_backup_damaged(job: Job<'_>) -> bool {
     let current = job.status.newest().filter(|newest| newest.tag == job.host.content_tag());
-    current.is_some_and(|newest| matches!(has_same_digest(job, &newest), Ok(false)))
+    current
+        .is_some_and(|newest| matches!(has_same_digest(&*job.target.backend, &newest), Ok(false)))
 }

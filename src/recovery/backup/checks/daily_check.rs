@@ -20,7 +20,6 @@
 //! timelines (the histories of the clusters that used the target before) are checked too. This
 //! needs a listing, and downloads their log once. A loss in an earlier timeline causes no backup.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::backup_check::BackupCheck;
@@ -33,12 +32,14 @@ use crate::recovery::backup::jobs::reconcile::CatalogueKeeper;
 use crate::recovery::backup::jobs::stored_backups::BackupInspector;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::core::backup_jobs::CheckFacts;
+use crate::recovery::core::losses::{Examined, in_earlier_timeline, loss_of};
 use crate::recovery::core::state::archive::ArchiveEvent;
 use crate::recovery::core::state::{TargetEvent, archive_alarms};
 use crate::recovery::restore::ArchiveError;
-use crate::recovery::restore::format::catalogue::{BackupOutline, BackupRecord, Catalogue};
+use crate::recovery::restore::format::catalogue::{BackupOutline, Catalogue};
 use crate::recovery::restore::format::index::{ArchiveIndex, BaseBackup};
 use crate::recovery::restore::format::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
+use crate::recovery::restore::reading::backup_files::{BackupFiles, FileState};
 
 /// An hour less than a day, so that a slow or repeated check still ends within the day.
 const CHECK_EVERY_MS: i64 = 23 * 3_600_000;
@@ -170,46 +171,37 @@ fn find_losses(
     let can_list = check.can_list()?;
     let (first, checks_all) = first_guaranteed(job, &backups, can_list);
     let start = first.max(oldest);
-    let (mut losses, mut intact) = (Vec::new(), BTreeSet::new());
-    for (at, ((_, base), backup)) in
-        backups.iter().zip(records).enumerate().skip(if checks_all { 0 } else { first })
-    {
-        let backup = &*backup;
-        let is_read = at == start || at + BACKUPS_READ_MAX >= backups.len();
-        if keeper.files.matches_record(job, backup)? && (!is_read || has_same_digest(job, backup)?)
-        {
-            job.status.report_lookup(backup, true);
-            intact.insert(&base.name);
-            continue;
-        }
-        job.status.report_lookup(backup, false);
-        losses.push(loss_of(base));
-    }
+    let skipped = if checks_all { 0 } else { first };
+    let mut positions = skipped..;
+    let files = BackupFiles::read(records.skip(skipped), |backup| {
+        let is_read = positions
+            .next()
+            .is_some_and(|at| at == start || at + BACKUPS_READ_MAX >= backups.len());
+        let state = keeper.files.examine(job, backup, is_read)?;
+        job.status.report_lookup(backup, state == FileState::Intact);
+        Ok::<_, BackupError>(state)
+    })?;
     let base = backups.get(start).map(|(_, base)| *base);
-    losses.extend(base.map(|base| check.losses_after(base)).transpose()?.unwrap_or_default());
+    let lost_log = base.map(|base| check.losses_after(base)).transpose()?.unwrap_or_default();
     let expired = check.read_expired()?;
-    losses.retain(|loss| loss.is_backup || loss.last > expired);
     let (former, known) =
         job.status.archive(|log| (log.former_timeline.clone(), log.losses().to_vec()));
+    let mut lost_timeline = None;
     if let Some((former, _)) = former.zip(job.span())
         && check.store.index_of_ended(&former)?.is_none()
     {
-        losses.extend(check.lost_timeline(&former)?);
+        lost_timeline = check.lost_timeline(&former)?;
     }
-    date_losses(&mut losses, &known, check.archived);
-    // An earlier loss that this check did not examine stays recorded until it expires.
-    for old in known {
-        let is_unseen = if old.is_backup {
-            old.found_entry > expired && !intact.contains(&old.file)
-        } else {
-            old.last > expired && base.is_none_or(|base| old.first <= base.entry())
-        };
-        if is_unseen
-            && losses.iter().all(|other| (&other.file, other.first) != (&old.file, old.first))
-        {
-            losses.push(ArchiveLoss { is_recent: false, ..old });
-        }
-    }
+    let examined = Examined {
+        backups: &backups[skipped..],
+        files: &files,
+        log_from: base.map(BaseBackup::entry),
+        lost_log,
+        lost_timeline,
+        expired,
+        archived: check.archived,
+    };
+    let losses = examined.losses(known);
     let mut earlier = Vec::new();
     if can_list
         && job.span().is_some()
@@ -273,17 +265,7 @@ fn check_earlier(
         known.extend(
             index.check.iter().flat_map(|check| &check.earlier).map(|earlier| earlier.loss.clone()),
         );
-        let result = ArchiveCheck { losses, ..ArchiveCheck::default() };
-        for loss in result.losses.iter().filter(|loss| !result.is_covered(loss, &index)) {
-            let recorded = index.check.iter().flat_map(|check| &check.losses);
-            let mut reported = known.iter().chain(recorded);
-            let is_recent = !reported
-                .any(|other| other.file == loss.file && other.more_files >= loss.more_files);
-            let text =
-                format!("in the earlier timeline {timeline}, {}", result.describe(loss, &index));
-            let loss = ArchiveLoss { is_recent, ..loss.clone() };
-            earlier_losses.push(EarlierLoss { timeline: timeline.clone(), loss, text });
-        }
+        earlier_losses.extend(in_earlier_timeline(timeline, &index, losses, &known));
     }
     Ok(earlier_losses)
 }
@@ -323,9 +305,7 @@ fn check_timeline(
     for (at, base) in bases.iter().enumerate() {
         let is_read = at == 0 || at + BACKUPS_READ_MAX >= bases.len();
         let is_intact = match record(base) {
-            Some(backup) => {
-                files.matches_record(job, backup)? && (!is_read || has_same_digest(job, backup)?)
-            }
+            Some(backup) => files.examine(job, backup, is_read)? == FileState::Intact,
             None => check.store.has(&base.name)?,
         };
         losses.extend((!is_intact).then(|| loss_of(base)));
@@ -357,15 +337,6 @@ fn first_guaranteed(
     )
 }
 
-/// Whether the stored file has the recorded SHA-256. Also true if only a download could
-/// determine that.
-pub(super) fn has_same_digest(job: Job<'_>, backup: &BackupRecord) -> Result<bool, BackupError> {
-    let digest = job.target.backend.digest(&backup.name)?;
-    Ok(digest.is_none()
-        || backup.file.stored_sha256.is_none()
-        || digest == backup.file.stored_sha256)
-}
-
 /// Whether a check made at `last` (Unix milliseconds) must be repeated. A time in the future comes
 /// from a wrong clock, and counts as old.
 pub(super) fn is_old(last: i64) -> bool {
@@ -376,23 +347,4 @@ pub(super) fn is_old(last: i64) -> bool {
 /// jumped.
 fn age_of(backup: &BackupOutline) -> i64 {
     backup.age_ms.unwrap_or_else(|| os::unix_milliseconds().saturating_sub(backup.taken_at))
-}
-
-/// Records at which entry each loss was first found. `archived` is that entry for a new loss.
-fn date_losses(losses: &mut [ArchiveLoss], known: &[ArchiveLoss], archived: u64) {
-    for loss in losses {
-        let same = known.iter().find(|old| {
-            old.is_backup == loss.is_backup
-                && (old.file == loss.file || !old.is_backup)
-                && old.first <= loss.first
-                && loss.last <= old.last
-        });
-        loss.found_entry = same.map_or(archived, |old| old.found_entry);
-        loss.is_recent = same.is_none();
-    }
-}
-
-fn loss_of(base: &BaseBackup) -> ArchiveLoss {
-    let (file, first, unix_ms) = (base.name.clone(), base.entry(), base.time);
-    ArchiveLoss { file, is_backup: true, first, last: first, unix_ms, ..ArchiveLoss::default() }
 }

@@ -11,9 +11,11 @@ use crate::common::util::advice::advice;
 use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::jobs::job::Job;
 use crate::recovery::backup::jobs::reconcile::CatalogueKeeper;
+use crate::recovery::core::losses;
 use crate::recovery::core::state::TargetEvent;
 use crate::recovery::core::state::stored::StoredEvent;
-use crate::recovery::restore::{PinFiles, PinName, pins_at};
+use crate::recovery::restore::PinName;
+use crate::recovery::restore::reading::stored_pins::{PinFiles, StoredPin};
 
 /// Updates the catalogue, and reports the lost pins. `added` is a pin that was just stored. After a
 /// failure, the finding stays as it is, and the other checks report the target.
@@ -22,8 +24,8 @@ pub(in crate::recovery::backup) fn check_pins(
     keeper: &mut CatalogueKeeper,
     added: Option<&PinName>,
 ) {
-    let lost = match find_lost_pins(job, keeper, added) {
-        Ok(lost) => lost,
+    let (pins, lost) = match find_lost_pins(job, keeper, added) {
+        Ok(found) => found,
         Err(error) => return log::info!("cannot check the pinned backups: {error}"),
     };
     let event = TargetEvent::PinsChecked { lost };
@@ -31,48 +33,35 @@ pub(in crate::recovery::backup) fn check_pins(
         log::error!("{}", finding.text);
     }
     // A lifecycle rule may concern a new pin, or have concerned only a deleted one.
-    check_pin_expiry(job);
+    check_pin_expiry(job, &pins);
 }
 
+/// Returns all pins, and the names of the lost ones.
 fn find_lost_pins(
     job: Job<'_>,
     keeper: &mut CatalogueKeeper,
     added: Option<&PinName>,
-) -> Result<Vec<PinName>, BackupError> {
-    let Some(mut catalogue) = keeper.cached().cloned() else { return Ok(Vec::new()) };
-    let (backend, unpinned) =
-        (&*job.target.backend, job.status.read(|state| state.stored.unpinned.clone()));
-    // The listing adds the pins of an earlier release, and those of a lost catalogue.
-    let mut names = pins_at(backend);
-    names.extend(catalogue.pins.iter().chain(added).cloned());
-    if !names.is_empty() {
-        backend.check()?;
-    }
-    let mut lost = Vec::new();
-    for name in names.clone() {
-        match name.files_at(backend)? {
-            PinFiles::Intact(_) => {}
-            PinFiles::Absent if unpinned.contains(&name) => drop(names.remove(&name)),
-            PinFiles::Absent | PinFiles::Damaged => lost.push(name),
-        }
-    }
+) -> Result<(Vec<StoredPin>, Vec<PinName>), BackupError> {
+    let Some(mut catalogue) = keeper.cached().cloned() else { return Ok(Default::default()) };
+    let unpinned = job.status.read(|state| state.stored.unpinned.clone());
+    let known = catalogue.pins.iter().chain(added).cloned().collect();
+    let pins = StoredPin::look_up(&*job.target.backend, known)?;
+    let (names, lost) = losses::of_pins(&pins, |name| unpinned.contains(name));
     if names != catalogue.pins {
         job.check_keys(&catalogue)?;
         keeper.update(job, &mut catalogue, |latest| latest.pins.clone_from(&names))?;
     }
     job.status.report(StoredEvent::PinsRecorded { pins: names, deleted: unpinned });
-    Ok(lost)
+    Ok((pins, lost))
 }
 
 /// Reports a lifecycle rule of the bucket that will delete a pin. Reading the rules costs up to
 /// three requests, and they rarely distinguish between pins, so only one pin is tested.
-fn check_pin_expiry(job: Job<'_>) {
-    let (backend, pins) =
-        (&*job.target.backend, job.status.read(|state| state.stored.pins.clone()));
-    let intact = pins.iter().filter(|_| job.plan.address.is_bucket()).find_map(|name| {
-        let Ok(PinFiles::Intact(Some(bytes))) = name.files_at(backend) else { return None };
-        let days = backend.expiry_days(&name.backup_file(backend), bytes);
-        Some(days.map(|days| Some((name, days?))))
+fn check_pin_expiry(job: Job<'_>, pins: &[StoredPin]) {
+    let intact = pins.iter().filter(|_| job.plan.address.is_bucket()).find_map(|pin| {
+        let PinFiles::Intact(Some(bytes)) = pin.files() else { return None };
+        let days = job.target.backend.expiry_days(&pin.path, bytes);
+        Some(days.map(|days| Some((&pin.name, days?))))
     });
     let Ok(days) = intact.unwrap_or(Ok(None)) else { return };
     job.status.report(TargetEvent::PinExpiryRead(days.map(|(name, days)| (name.clone(), days))));

@@ -22,10 +22,10 @@ use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::removal::recorded_retention::record_retention;
 use crate::recovery::backup::removal::recorded_retention::settle_retention;
 use crate::recovery::backup::removal::recorded_retention::unsaved_retention;
-use crate::recovery::backup::target::Found;
 use crate::recovery::core::safeguards::Safeguards;
 use crate::recovery::restore;
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue, CatalogueError};
+use crate::recovery::restore::reading::{backup_files, catalogue_file};
 
 /// How long to wait for a new leader to apply the entries of its predecessor.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -237,8 +237,7 @@ impl CatalogueKeeper {
         if job.plan.timestamp || job.target.backend.kind() != BackendKind::Folder {
             return Ok(());
         }
-        let bytes =
-            backends::optional(job.target.backend.read_compact(&job.target.catalogue_name()))?;
+        let bytes = backends::optional(catalogue_file::fetch(&*job.target.backend))?;
         // A lost catalogue has no entry that could be completed.
         let Some(Ok(mut catalogue)) = bytes.map(|bytes| parse(job, &bytes)) else { return Ok(()) };
         for entry in &mut catalogue.records {
@@ -261,12 +260,7 @@ impl CatalogueKeeper {
 
 /// The catalogue of a command is not folded, because the nodes hand it to readers as a whole.
 fn parse(job: Job<'_>, bytes: &CompactBytes) -> Result<Catalogue, CatalogueError> {
-    let mut catalogue = Catalogue::read(bytes, job.plan.address.kind != "exec")?;
-    // A changed digit must not shorten a retention.
-    if !Catalogue::has_valid_sum(bytes) {
-        catalogue.retention.clear();
-    }
-    Ok(catalogue)
+    catalogue_file::parse_for_change(bytes, job.plan.address.kind != "exec")
 }
 
 /// Sets a damaged catalogue aside. The backups that it lists are never overwritten or removed.
@@ -293,20 +287,16 @@ fn find_completed_upload(
     catalogue: &Catalogue,
     begun: &BackupRecord,
 ) -> Result<Option<BackupRecord>, BackupError> {
-    let Found::Bytes(stored_bytes) = job.target.find(&begun.name)? else { return Ok(None) };
-    let Some(version) = job.target.version(&begun.name)? else { return Ok(None) };
+    let Some(stored) = backup_files::as_stored(&*job.target.backend, begun)? else {
+        return Ok(None);
+    };
     let records = catalogue.taken().chain(&catalogue.others);
     // Another cluster's begun entry has no version, so the file may be that cluster's.
     let mut same_name = records.filter(|entry| entry.name == begun.name).peekable();
     let needs_digest = same_name.peek().is_some() || begun.file.stored_sha256.is_some();
-    let is_new =
-        |entry: &BackupRecord| entry.file.version.as_ref().is_some_and(|known| *known != version);
-    if !same_name.all(is_new) {
-        return Ok(None);
-    }
-    let (stored_sha256, version) = (job.target.backend.digest(&begun.name)?, Some(version));
-    if needs_digest && stored_sha256 != begun.file.stored_sha256 {
-        return Ok(None);
-    }
-    Ok(Some(begun.clone().taken(stored_bytes, stored_sha256, version)))
+    let is_new = |entry: &BackupRecord| {
+        entry.file.version.is_some() && entry.file.version != stored.file.version
+    };
+    let has_digest = !needs_digest || stored.file.stored_sha256 == begun.file.stored_sha256;
+    Ok((same_name.all(is_new) && has_digest).then_some(stored))
 }

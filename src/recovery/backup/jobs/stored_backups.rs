@@ -1,21 +1,20 @@
 //! Decides whether a file at a target is still the backup that the catalogue (the target's list of
 //! backups) describes.
 //!
-//! The size and the file's *version* (its modification time, ETag or generation) are compared
-//! first, because that needs no download. A new version is not a sign of damage: copying a bucket
-//! to another provider changes every ETag. Such a file is read once and judged by its SHA-256, and
-//! the catalogue then gets the new version, so that no later leader reads the file again.
-
-use std::collections::BTreeMap;
+//! `reading::backup_files` makes the comparison. This module adds what the leader's checks have
+//! found, reports the results, and records them in the catalogue, so that no later leader reads a
+//! file again.
 
 use super::job::Job;
 use super::reconcile::CatalogueKeeper;
 use crate::common::os;
-use crate::recovery::backends::{BackendError, hashing};
 use crate::recovery::backup::error::BackupError;
 use crate::recovery::backup::target::Found;
 use crate::recovery::core::state::stored::{StoredEvent, key};
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::reading::backup_files::{
+    FileState, VersionComparer, has_same_digest,
+};
 
 /// An append-only target gets a new backup of an unchanged database after 23 hours. Otherwise a
 /// rule at the target that removes old files could remove the last backup.
@@ -24,23 +23,9 @@ const RENEW_MS: i64 = 23 * 3_600_000;
 /// Remembers what earlier comparisons have shown, so that they need not be repeated.
 #[derive(Default)]
 pub(in crate::recovery::backup) struct BackupInspector {
-    /// The files that were read because their version had changed, by name. An entry is dropped
-    /// once the catalogue has the new version.
-    compared: BTreeMap<String, ComparedFile>,
+    comparer: VersionComparer,
     /// The backups that the daily check found damaged, at a target without an archive.
     damaged: Vec<BackupRecord>,
-}
-
-/// The result of reading a backup whose version differs from its record.
-struct ComparedFile {
-    version: String,
-    sha256: String,
-}
-
-impl ComparedFile {
-    fn is_intact(&self, backup: &BackupRecord) -> bool {
-        backup.file.stored_sha256.as_ref() == Some(&self.sha256)
-    }
 }
 
 impl BackupInspector {
@@ -52,12 +37,13 @@ impl BackupInspector {
         !self.damaged.is_empty()
     }
 
-    /// Whether this node's last check found this backup damaged.
-    fn is_damaged(&self, backup: &BackupRecord) -> bool {
-        self.damaged.iter().any(|damaged| {
-            damaged.sequence == backup.sequence
-                && damaged.file.stored_sha256 == backup.file.stored_sha256
-        })
+    /// Whether the last check found this backup lost or damaged.
+    fn is_damaged(&self, job: Job<'_>, backup: &BackupRecord) -> bool {
+        job.status.archive(|log| log.has_lost(&backup.name))
+            || self.damaged.iter().any(|damaged| {
+                damaged.sequence == backup.sequence
+                    && damaged.file.stored_sha256 == backup.file.stored_sha256
+            })
     }
 
     /// Whether a backup suits the plan, is still stored, and is verified if the plan requires it.
@@ -96,53 +82,57 @@ impl BackupInspector {
         job: Job<'_>,
         backup: &BackupRecord,
     ) -> Result<bool, BackupError> {
-        if job.status.archive(|log| log.has_lost(&backup.name)) || self.is_damaged(backup) {
+        if self.is_damaged(job, backup) {
             return Ok(false);
         }
-        self.matches_record(job, backup)
-            .inspect(|is_stored| job.status.report_lookup(backup, *is_stored))
+        let is_stored = self.compare(job, backup)? == FileState::Intact;
+        job.status.report_lookup(backup, is_stored);
+        Ok(is_stored)
     }
 
-    /// Whether the stored file matches the record by size and version, or else by its checksum.
-    pub(in crate::recovery::backup) fn matches_record(
+    /// Like [`Self::is_stored`], but tells an absent file from a changed one. An absence is not
+    /// reported, because the whole target may be unavailable.
+    pub(in crate::recovery::backup) fn inspect(
         &mut self,
         job: Job<'_>,
         backup: &BackupRecord,
-    ) -> Result<bool, BackupError> {
-        let file = match job.target.backend.stat(&backup.name) {
-            Err(BackendError::Missing(_)) => return Ok(false),
-            // Write-only credentials have never been able to see this backup.
-            Err(BackendError::Denied(_))
-                if backup.file.version.is_none() || job.target.has_never_read() =>
-            {
-                return Ok(true);
-            }
-            file => file?,
-        };
-        let (backup_key, is_cold) = (key(backup), file.is_cold);
-        if job.status.read(|state| state.stored.is_newest(&backup_key)) {
-            job.status.report(StoredEvent::StorageClassRead { backup: backup_key, is_cold });
+    ) -> Result<FileState, BackupError> {
+        if self.is_damaged(job, backup) {
+            let is_absent = job.target.find(&backup.name)? == Found::Absent;
+            return Ok(if is_absent { FileState::Absent } else { FileState::Changed });
         }
-        if file.bytes.is_some_and(|bytes| bytes != backup.file.stored_bytes) {
-            return Ok(false);
+        let state = self.compare(job, backup)?;
+        if state != FileState::Absent {
+            job.status.report_lookup(backup, state == FileState::Intact);
         }
-        let (Some(version), Some(recorded)) = (file.version, &backup.file.version) else {
-            return Ok(true);
-        };
-        if version == *recorded {
-            return Ok(true);
+        Ok(state)
+    }
+
+    /// Inspects a file for a check, whatever earlier checks have found. With `is_read`, a file in a
+    /// directory is read in full.
+    pub(in crate::recovery::backup) fn examine(
+        &mut self,
+        job: Job<'_>,
+        backup: &BackupRecord,
+        is_read: bool,
+    ) -> Result<FileState, BackupError> {
+        let state = self.compare(job, backup)?;
+        let is_changed = state == FileState::Intact
+            && is_read
+            && !has_same_digest(&*job.target.backend, backup)?;
+        Ok(if is_changed { FileState::Changed } else { state })
+    }
+
+    fn compare(&mut self, job: Job<'_>, backup: &BackupRecord) -> Result<FileState, BackupError> {
+        let (backend, is_write_only) = (&*job.target.backend, job.target.has_never_read());
+        let (state, is_cold) = self.comparer.compare(backend, backup, is_write_only, job.stop)?;
+        let backup = key(backup);
+        if let Some(is_cold) = is_cold
+            && job.status.read(|state| state.stored.is_newest(&backup))
+        {
+            job.status.report(StoredEvent::StorageClassRead { backup, is_cold });
         }
-        if file.is_cold || backup.file.stored_sha256.is_none() {
-            // Nothing can be compared. The next upload would overwrite a file with the configured
-            // name, so that one must not be taken for ours.
-            return Ok(backup.name != job.target.name());
-        }
-        if self.compared.get(&backup.name).is_none_or(|known| known.version != version) {
-            let sha256 = hashing::digest(&mut job.target.backend.get(&backup.name)?, job.stop)
-                .map_err(BackendError::from)?;
-            self.compared.insert(backup.name.clone(), ComparedFile { version, sha256 });
-        }
-        Ok(self.compared[&backup.name].is_intact(backup))
+        Ok(state)
     }
 }
 
@@ -155,7 +145,9 @@ pub(in crate::recovery::backup) fn record_findings(
     catalogue: &mut Catalogue,
 ) -> Result<(), BackupError> {
     let mut broken = Vec::new();
-    if keeper.files.compared.is_empty() && !job.status.read(|state| state.stored.has_missed_any()) {
+    if !keeper.files.comparer.has_downloaded()
+        && !job.status.read(|state| state.stored.has_missed_any())
+    {
         return Ok(());
     }
     for backup in catalogue.all_taken().filter(|backup| !backup.is_broken) {
@@ -167,12 +159,12 @@ pub(in crate::recovery::backup) fn record_findings(
             broken.push(backup.clone());
         }
     }
-    let mut compared = std::mem::take(&mut keeper.files.compared);
+    let mut comparer = std::mem::take(&mut keeper.files.comparer);
     let (status, mut saved) = (job.status, Ok(()));
     let new_version = |backup: &BackupRecord| {
-        let file = compared.get(&backup.name).filter(|file| file.is_intact(backup))?;
-        let is_new = backup.file.version.as_ref() != Some(&file.version);
-        (is_new && !status.has_missed(backup)).then(|| file.version.clone())
+        let version = comparer.intact_version(backup)?;
+        let is_new = backup.file.version.as_ref() != Some(version);
+        (is_new && !status.has_missed(backup)).then(|| version.clone())
     };
     let has_new_version = catalogue.all_taken().any(|backup| new_version(&backup).is_some())
         || catalogue.taken_by_others().any(|backup| new_version(backup).is_some());
@@ -193,10 +185,10 @@ pub(in crate::recovery::backup) fn record_findings(
         });
         if saved.is_ok() {
             for name in &recorded {
-                compared.remove(name);
+                comparer.forget(name);
             }
         }
     }
-    keeper.files.compared = compared;
+    keeper.files.comparer = comparer;
     saved
 }

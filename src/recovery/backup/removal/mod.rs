@@ -1,4 +1,4 @@
-//! Deletes the backups that `core::policy` no longer keeps. Pins are removed in `requests::pinning`,
+//! Deletes the backups that `core::removal` selects. Pins are removed in `requests::pinning`,
 //! and log files in `archive::expiry`.
 //!
 //! | file | purpose |
@@ -9,6 +9,6 @@
 //! | `prune` | removing backups from another machine |
 
 pub(super) mod prune;
-pub(in crate::recovery) mod recorded_retention;
+pub(super) mod recorded_retention;
 pub(super) mod replaced;
 pub(super) mod retention;

@@ -12,18 +12,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::recorded_retention;
-use super::replaced::{self, is_stored};
+use super::replaced;
 use crate::common::encrypt::EncryptionKeys;
 use crate::common::fields::Fields;
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::recovery::archive;
-use crate::recovery::backends::{
-    self, BackendConfig, BackendPurpose, CATALOGUE, StorageBackend, versions,
-};
-use crate::recovery::core::policy::{RemovalKind, RetentionPolicy};
+use crate::recovery::backends::{self, BackendConfig, BackendPurpose, StorageBackend, versions};
+use crate::recovery::core::policy::RetentionPolicy;
+use crate::recovery::core::removal::{self, PrunableBackups};
 use crate::recovery::core::safeguards::Safeguards;
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::reading::backup_files::{BackupFiles, by_size, has_backup_name};
+use crate::recovery::restore::reading::catalogue_file;
 use crate::recovery::restore::{ArchiveError, ArchiveStore, TargetLocation, TargetTimelines};
 
 #[derive(Clone, Copy, Default)]
@@ -83,8 +84,8 @@ pub(crate) fn prune(
     let outdated = versions::outdated(&*backend, as_of)?;
     let catalogue = read_catalogue(&*backend)?;
     if let Some(name) = options.timeline {
-        ended = TargetTimelines::read(location, None, &stop)?.backups_of(name)?;
-        ended.retain(|backup| replaced::has_backup_name(&*backend, backup));
+        ended = TargetTimelines::read(location, &stop)?.backups_of(name)?;
+        ended.retain(|backup| has_backup_name(&*backend, backup));
     } else {
         let Some(catalogue) = &catalogue else {
             let is_later = as_of.is_some() && versions::has_versions(&*backend);
@@ -93,7 +94,7 @@ pub(crate) fn prune(
             return nothing.ok_or_else(|| refused(&*backend, "it has no catalogue"));
         };
         let keep = recorded_retention::for_pruning(&stated, catalogue);
-        let RemovableBackups { expired, mut redundant } = removable(&*backend, catalogue, keep)?;
+        let PrunableBackups { expired, mut redundant } = removable(&*backend, catalogue, keep)?;
         if let Some(keep) = keep {
             ended = expired_in_replaced(location, &*backend, catalogue, keep)?;
         }
@@ -114,8 +115,8 @@ pub(crate) fn prune(
 }
 
 fn read_catalogue(backend: &dyn StorageBackend) -> Result<Option<Catalogue>, ArchiveError> {
-    let bytes = backends::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))?;
-    let parsed = bytes.map(|bytes| Catalogue::parse(&bytes)).transpose();
+    let bytes = backends::optional(catalogue_file::fetch(backend))?;
+    let parsed = bytes.map(|bytes| catalogue_file::parse_for_change(&bytes, false)).transpose();
     parsed.map_err(|error| refused(backend, &format!("its catalogue is not understood ({error})")))
 }
 
@@ -133,7 +134,7 @@ fn expired_in_replaced(
     if catalogue.taken().all(|backup| Some(backup.cluster()) == newest) {
         return Ok(Vec::new());
     }
-    let mut succession = TargetTimelines::read(location, None, &Stop::default())?.succession(None);
+    let mut succession = TargetTimelines::read(location, &Stop::default())?.succession(None);
     for backups in succession.replaced.iter_mut().chain([&mut succession.own]) {
         let is_among = |old: &&BackupRecord| {
             backups.iter().any(|current| current.name == old.name && current.lineage == old.lineage)
@@ -143,50 +144,19 @@ fn expired_in_replaced(
     if succession.own.is_empty() {
         return Ok(Vec::new());
     }
-    Ok(replaced::expired(keep, &replaced::only_stored(backend, succession)?))
+    Ok(replaced::expired(backend, keep, &succession)?)
 }
 
-/// The names of removable backups, grouped by [`RemovalKind`].
-#[derive(Default)]
-struct RemovableBackups {
-    expired: BTreeSet<String>,
-    redundant: BTreeSet<String>,
-}
-
-/// Returns the backups that `keep` does not retain. Each timeline counts separately.
 fn removable(
     backend: &dyn StorageBackend,
     catalogue: &Catalogue,
     keep: Option<RetentionPolicy>,
-) -> Result<RemovableBackups, ArchiveError> {
-    let mut names = RemovableBackups::default();
-    let Some(keep) = keep else { return Ok(names) };
-    let mut rest = catalogue.clone();
-    while let Some(last) = rest.records.last().map(BackupRecord::data_version) {
-        let timeline = rest.for_timeline(&last);
-        if timeline.records.is_empty() {
-            break;
-        }
-        rest = Catalogue { records: timeline.others.clone(), ..Catalogue::default() };
-        let mut present = timeline.clone();
-        for backup in timeline.taken() {
-            if is_stored(backend, backup)? {
-                continue;
-            }
-            if Some(backup) == catalogue.newest() {
-                let reason = format!("its newest backup, {}, is missing or changed", backup.name);
-                return Err(refused(backend, &reason));
-            }
-            present.forget(&backup.name);
-        }
-        for (backup, removal) in keep.removable(&present) {
-            match removal {
-                RemovalKind::Expired => names.expired.insert(backup.name.clone()),
-                RemovalKind::Redundant => names.redundant.insert(backup.name.clone()),
-            };
-        }
-    }
-    Ok(names)
+) -> Result<PrunableBackups, ArchiveError> {
+    let Some(keep) = keep else { return Ok(PrunableBackups::default()) };
+    let files = BackupFiles::read(catalogue.taken(), |backup| by_size(backend, backup))?;
+    removal::prunable(keep, catalogue, &files).map_err(|newest| {
+        refused(backend, &format!("its newest backup, {}, is missing or changed", newest.name))
+    })
 }
 
 fn refused(backend: &dyn StorageBackend, reason: &str) -> ArchiveError {

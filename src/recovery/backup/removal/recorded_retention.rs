@@ -16,11 +16,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use crate::common::util::stop::Stop;
-use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::recovery::backup::checks::Problem;
 use crate::recovery::backup::jobs::job::Job;
 use crate::recovery::backup::settings::config::BackupPlan;
@@ -28,24 +25,7 @@ use crate::recovery::core::policy::RetentionPolicy;
 use crate::recovery::core::safeguards::{RetentionInForce, Safeguards};
 use crate::recovery::core::state::TargetEvent;
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
-use crate::recovery::restore::{StoredSettings, TargetLocation};
-
-/// What a target records about the retention of a cluster.
-pub(in crate::recovery) enum RecordedRetention {
-    Found(Safeguards),
-    /// The target has no backups.
-    NewTarget,
-    Missing,
-    Unreadable,
-}
-
-/// Reads the records at a target for the cluster in the state `position`.
-pub(in crate::recovery) struct RetentionRecords<'a> {
-    pub(in crate::recovery) catalogue: &'a Catalogue,
-    pub(in crate::recovery) position: &'a DataVersion,
-    pub(in crate::recovery) location: TargetLocation,
-    pub(in crate::recovery) stop: &'a Stop,
-}
+use crate::recovery::restore::reading::retention::{RecordedRetention, RetentionRecords};
 
 /// Describes a record of the catalogue for the user.
 pub(crate) fn describe_retention(record: &Value) -> String {
@@ -62,73 +42,6 @@ pub(super) fn for_pruning(stated: &Safeguards, catalogue: &Catalogue) -> Option<
     stated.following(&RetentionInForce::from_record(record).known()?)
 }
 
-impl RetentionRecords<'_> {
-    /// The other clusters whose retention this one inherits.
-    fn predecessors(&self) -> BTreeSet<&str> {
-        let mut clusters = BTreeSet::new();
-        for backup in self.catalogue.taken_by_others().rev() {
-            clusters.insert(backup.cluster());
-            if self.position.verdict_on(&backup.data_version()) == CopyVerdict::Ancestor {
-                break;
-            }
-        }
-        clusters
-    }
-
-    fn of_cluster(&self, cluster: &str) -> RecordedRetention {
-        let record = match self.catalogue.retention.get(cluster) {
-            Some(record) => Ok(Some(record.clone())),
-            None => StoredSettings::safeguards_at(&self.location, cluster, self.stop),
-        };
-        match record.map(|record| record.map(Safeguards::deserialize)) {
-            Ok(Some(Ok(safeguards))) => RecordedRetention::Found(safeguards),
-            Ok(None) => RecordedRetention::Missing,
-            Ok(Some(Err(_))) | Err(_) => RecordedRetention::Unreadable,
-        }
-    }
-
-    pub(in crate::recovery) fn find(&self) -> RecordedRetention {
-        let (own, others) = (self.of_cluster(&self.position.cluster), self.predecessors());
-        let has_own_backup = self.catalogue.newest().is_some();
-        match own {
-            RecordedRetention::Found(_) => return own,
-            // Credentials that cannot list are denied access to a file that does not exist yet.
-            RecordedRetention::Unreadable if has_own_backup => return own,
-            _ if others.is_empty() && !has_own_backup && !self.has_uncatalogued_backups() => {
-                return RecordedRetention::NewTarget;
-            }
-            _ => {}
-        }
-        let mut longest = None::<Safeguards>;
-        for cluster in others {
-            let record = self.of_cluster(cluster);
-            let RecordedRetention::Found(found) = record else { return record };
-            longest = Some(longest.map_or(found, |so_far| so_far.longest(&found)));
-        }
-        longest.map_or(RecordedRetention::Missing, RecordedRetention::Found)
-    }
-
-    /// Whether the archive has backups, so that an empty catalogue is a lost one.
-    fn has_uncatalogued_backups(&self) -> bool {
-        let Ok(store) = self.location.without_identity_files().store(self.stop) else {
-            return false;
-        };
-        let has_backup = |timeline: &String| matches!(store.stored_index(timeline), Ok(Ok(index)) if !index.bases.is_empty());
-        store.timelines().is_ok_and(|timelines| timelines.iter().any(has_backup))
-    }
-
-    /// Whether the catalogue records the target as append-only.
-    fn is_append_only(&self) -> bool {
-        let recorded = |cluster: &str| {
-            let record = self.catalogue.retention.get(cluster)?;
-            Some(RetentionInForce::from_record(record).known()?.append_only == Some(true))
-        };
-        recorded(&self.position.cluster).unwrap_or_else(|| {
-            self.predecessors().into_iter().any(|old| recorded(old) == Some(true))
-        })
-    }
-}
-
 /// Reports the retention that follows from the configuration and this catalogue. `remembered` is the
 /// one that was last in force on this host, and the result takes its place.
 pub(in crate::recovery::backup) fn settle_retention(
@@ -136,7 +49,7 @@ pub(in crate::recovery::backup) fn settle_retention(
     catalogue: &Catalogue,
     remembered: Option<Safeguards>,
 ) -> Option<Safeguards> {
-    let retention = decide_retention(job, catalogue, remembered);
+    let retention = decide_retention(job.plan, read_options(job, catalogue), remembered);
     if job.status.retention() != Some(retention) {
         job.status.report(TargetEvent::RetentionSettled(retention));
         if let Some((text, fix)) = problem(job.plan, Some(retention), &job.status.destination) {
@@ -165,34 +78,52 @@ pub(in crate::recovery::backup) fn problem(
     }
 }
 
-fn decide_retention(
-    job: Job<'_>,
-    catalogue: &Catalogue,
-    remembered: Option<Safeguards>,
-) -> RetentionInForce {
+/// What a target records about the options of this cluster.
+struct RecordedOptions {
+    is_append_only: bool,
+    /// Whether the catalogue has this cluster's own retention.
+    is_own: bool,
+    /// `None` if it was not read, because the plan states a retention or keeps everything.
+    retention: Option<RecordedRetention>,
+}
+
+/// Whether the plan's retention may be a mistake for a longer one, such as `6m` for six months.
+fn is_in_doubt(plan: &BackupPlan) -> bool {
+    plan.stated.minutes_warning().is_some()
+}
+
+fn read_options(job: Job<'_>, catalogue: &Catalogue) -> RecordedOptions {
     let (plan, position) = (job.plan, &job.host.position());
     let records =
         RetentionRecords { catalogue, position, location: plan.location(), stop: job.stop };
+    let is_needed = plan.keep.is_some() && (plan.stated.is_default || is_in_doubt(plan));
+    RecordedOptions {
+        is_append_only: records.is_append_only(),
+        is_own: catalogue.retention.contains_key(&position.cluster),
+        retention: is_needed.then(|| records.find()),
+    }
+}
+
+fn decide_retention(
+    plan: &BackupPlan,
+    recorded: RecordedOptions,
+    remembered: Option<Safeguards>,
+) -> RetentionInForce {
     let is_append_only =
-        plan.is_append_only || plan.stated.append_only.is_none() && records.is_append_only();
+        plan.is_append_only || plan.stated.append_only.is_none() && recorded.is_append_only;
     let in_force = |keep| {
         let mut known = Safeguards::keeping(keep);
         known.append_only = is_append_only.then_some(true);
         RetentionInForce::Known(known)
     };
-    let is_in_doubt = plan.stated.minutes_warning().is_some();
-    if plan.keep.is_none() || !plan.stated.is_default && !is_in_doubt {
-        return in_force(plan.keep);
-    }
-    let is_own = catalogue.retention.contains_key(&position.cluster);
-    let remembered = remembered.filter(|_| !is_own);
-    let earlier = match (records.find(), remembered) {
-        (RecordedRetention::Found(found), _) => {
+    let Some(retention) = recorded.retention else { return in_force(plan.keep) };
+    let earlier = match (retention, remembered.filter(|_| !recorded.is_own)) {
+        (RecordedRetention::Found(found), remembered) => {
             remembered.map_or(found, |remembered| found.longest(&remembered))
         }
         (RecordedRetention::NewTarget | RecordedRetention::Missing, Some(known)) => known,
         (RecordedRetention::NewTarget, None) => return in_force(plan.keep),
-        _ if is_in_doubt => return in_force(plan.keep),
+        _ if is_in_doubt(plan) => return in_force(plan.keep),
         _ => return RetentionInForce::Unknown,
     };
     in_force(plan.stated.following(&earlier))

@@ -1,5 +1,5 @@
-//! Removes the backups that the retention policy (`keep`) no longer retains. `core::policy` selects
-//! them, and this module performs the removal for the leader.
+//! Removes the backups that the retention policy (`keep`) no longer retains. `core::removal` selects
+//! them from what `reading::backup_files` has found, and this module removes them for the leader.
 //!
 //! No backup is removed, or dropped from the catalogue (the target's list of backups), unless the
 //! target has the newest backup and answers every lookup. The reason is that an unavailable target,
@@ -8,7 +8,7 @@
 //! At an append-only target something else removes the backups, and the leader only drops their
 //! records.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
 
 use super::recorded_retention::removal_policy;
 use super::replaced;
@@ -21,9 +21,11 @@ use crate::recovery::backup::jobs::reconcile::CatalogueKeeper;
 use crate::recovery::backup::jobs::stored_backups::BackupInspector;
 use crate::recovery::backup::target::Found;
 use crate::recovery::core::policy::{RemovalKind, RetentionPolicy, count_period};
+use crate::recovery::core::removal::{self, RemovalPlan};
 use crate::recovery::core::safeguards::RetentionInForce;
 use crate::recovery::core::state::archive::ArchiveState;
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::reading::backup_files::{BackupDirectory, BackupFiles};
 use crate::recovery::restore::{self, ArchiveError, ArchiveStore, Succession, TargetTimelines};
 
 #[derive(Default)]
@@ -110,42 +112,25 @@ impl BackupRemover {
         removed: &mut Vec<String>,
     ) -> Result<(), BackupError> {
         let Some(newest) = catalogue.newest() else { return Ok(()) };
-        let suspects = absent(job, catalogue.outlines().iter().map(|entry| entry.name.clone()))?;
-        if !self.has_newest(job, files, newest)? {
+        let files = RefCell::new(files);
+        let found = BackupFiles::confirmed(
+            || catalogue.all_taken(),
+            |backup| files.borrow_mut().inspect(job, backup),
+            || self.has_newest(job, &mut files.borrow_mut(), newest),
+        )?;
+        let Some(RemovalPlan { missing, present, removals }) =
+            found.and_then(|found| removal::plan(keep, catalogue, &found))
+        else {
             return Ok(());
-        }
-        // Check again, because the target may have come back just before the newest backup was
-        // found.
-        let missing = absent(job, suspects)?;
-        // Backups that were removed by hand must not count as kept.
-        let mut present = catalogue.clone();
-        present.forget_all(&missing);
-        // A single backup may have been written to the mount point of a missing disk.
-        if present.taken().count() < 2 {
-            return Ok(());
-        }
-        let is_complete = missing.is_empty();
+        };
+        let (files, is_complete) = (files.into_inner(), missing.is_empty());
         *removed = missing;
-        // Backups that were changed must not count as kept either.
-        let mut misjudged = BTreeSet::new();
-        for backup in present.all_taken() {
-            if backup.is_broken == files.is_stored(job, &backup)? {
-                misjudged.insert(backup.name.clone());
-            }
-        }
-        if !misjudged.is_empty() {
-            present.edit_all(|backup, is_other| {
-                backup.is_broken ^=
-                    !is_other && backup.is_taken && misjudged.contains(&backup.name);
-                true
-            });
-        }
-        let removals = keep.removals(&present);
         let removable =
             present.all_taken().filter_map(|backup| Some((removals.kind(&backup)?, backup)));
         for (removal, entry) in removable.take(removals.count()) {
             let entry = &*entry;
             let name = &entry.name;
+            // The target may have changed since it was read, and a deletion cannot be undone.
             let is_stored = files.is_stored(job, entry)?;
             if anchors_diverged_timeline(job, entry, &present) {
                 continue;
@@ -197,10 +182,10 @@ fn remove_replaced(
 ) -> Result<(), ArchiveError> {
     // Reading the timelines costs requests, so first check whether anything would expire even
     // if all other clusters had been replaced long ago. The empty list stands for the most
-    // recently replaced cluster, which `replaced::expired` may protect.
+    // recently replaced cluster, which `removal::of_replaced` may protect.
     let replaced = vec![Vec::new(), catalogue.taken_by_others().cloned().collect()];
     let at_most = Succession { own: catalogue.taken().cloned().collect(), replaced };
-    let old = replaced::expired(keep, &at_most);
+    let old = removal::of_replaced(keep, &at_most, &BackupFiles::default());
     if old.is_empty() {
         return Ok(());
     }
@@ -215,9 +200,10 @@ fn remove_replaced(
     for log in old.iter().chain(catalogue.taken()).filter_map(|backup| backup.log.as_ref()) {
         location.skipped.remove(&log.timeline);
     }
-    let timelines = TargetTimelines::read(&location, Some(catalogue.clone()), stop)?;
+    let timelines =
+        TargetTimelines::read(&location.clone().knowing(Some(catalogue.clone())), stop)?;
     let succession = timelines.succession(catalogue.newest().map(|backup| backup.name.as_str()));
-    let mut expired = replaced::expired(keep, &replaced::only_stored(&*backend, succession)?);
+    let mut expired = replaced::expired(&*backend, keep, &succession)?;
     expired.retain(|backup| backup.log.iter().all(|log| !location.skipped.contains(&log.timeline)));
     for name in replaced::remove_logs(&store, Some(&store), catalogue, &expired)? {
         store.edit().remove(&name)?;
@@ -253,41 +239,19 @@ fn find_pruned(
 ) -> Result<(), BackupError> {
     let Some(newest) = catalogue.newest() else { return Ok(()) };
     // Use one listing for all backups, since there are many if the target is never pruned.
-    let Some(files) = job.target.backend.list("")? else { return Ok(()) };
-    let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
-    if !stored.contains(&newest.name) {
+    let Some(directory) = BackupDirectory::list(&*job.target.backend)? else { return Ok(()) };
+    if !directory.shows(newest) {
         return Ok(());
     }
-    let known = job.status.retention().and_then(RetentionInForce::known);
-    let expired =
-        known.and_then(|known| known.keep).map_or_default(|keep| keep.removals(catalogue));
-    let mut is_oldest = true;
-    for backup in catalogue.all_taken() {
-        if stored.contains(&backup.name) || job.target.find(&backup.name)? != Found::Absent {
-            is_oldest = false;
-            continue;
-        }
-        // If a backup was lost and not pruned, the log around it must stay so that its state
-        // can be rebuilt.
-        let is_retired = is_oldest || expired.kind(&backup) == Some(RemovalKind::Expired);
-        if !(is_retired && job.status.archive.refuses_removal(&backup.name)) {
-            removed.push(backup.name.clone());
+    let files = BackupFiles::read(catalogue.all_taken(), |backup| directory.by_name(backup))?;
+    let keep =
+        job.status.retention().and_then(RetentionInForce::known).and_then(|known| known.keep);
+    for (name, is_retired) in removal::pruned(keep, catalogue, &files) {
+        if !(is_retired && job.status.archive.refuses_removal(&name)) {
+            removed.push(name);
         }
     }
     Ok(())
-}
-
-fn absent(
-    job: Job<'_>,
-    names: impl IntoIterator<Item = String>,
-) -> Result<Vec<String>, BackupError> {
-    let mut absent = Vec::new();
-    for name in names {
-        if job.target.find(&name)? == Found::Absent {
-            absent.push(name);
-        }
-    }
-    Ok(absent)
 }
 
 /// Drops the records of other clusters' backups whose files are gone. Removes no file.
@@ -296,28 +260,17 @@ pub(in crate::recovery::backup) fn forget_others(
     keeper: &mut CatalogueKeeper,
     catalogue: &mut Catalogue,
 ) -> Result<(), BackupError> {
-    if catalogue.taken_by_others().next().is_none() || !is_target_visible(job, catalogue)? {
+    if catalogue.taken_by_others().next().is_none() {
         return Ok(());
     }
-    // A listing saves a lookup for each backup, where the target allows one.
-    let files = job.target.backend.list("").ok().flatten().unwrap_or_default();
-    let listed: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
-    let names = catalogue.taken_by_others().map(|backup| backup.name.clone());
-    let suspects = absent(job, names.filter(|name| !listed.contains(name)))?;
-    if suspects.is_empty() || !is_target_visible(job, catalogue)? {
-        return Ok(());
-    }
-    let missing = absent(job, suspects)?;
-    let (mut gone, present): (Vec<_>, Vec<_>) =
-        catalogue.taken_by_others().cloned().partition(|backup| missing.contains(&backup.name));
-    // Another cluster that still has a backup may be running, and then maintains its own
-    // records.
-    let replaced = job.host.replaced();
-    gone.retain(|backup| {
-        backup.is_before(&replaced)
-            || present.iter().all(|other| other.cluster() != backup.cluster())
-            || backup.is_left
-    });
+    let directory = BackupDirectory::list_if_possible(&*job.target.backend);
+    let files = BackupFiles::confirmed(
+        || catalogue.taken_by_others(),
+        |backup| Ok(directory.by_name(backup)?),
+        || is_target_visible(job, catalogue),
+    )?;
+    let gone =
+        files.map_or_default(|files| removal::forgettable(catalogue, &files, &job.host.replaced()));
     if gone.is_empty() {
         return Ok(());
     }

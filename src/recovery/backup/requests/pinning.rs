@@ -60,8 +60,7 @@ impl crate::recovery::backup::BackupHandle {
         for target in targets.iter() {
             // Ignore errors here: an unreachable target fails its own backup, and the others still
             // get theirs.
-            let backend =
-                target.location().0.address.open(BackendPurpose::Archive, &Stop::default());
+            let backend = target.location().address.open(BackendPurpose::Archive, &Stop::default());
             if backend.is_ok_and(|backend| name.exists_at(&*backend) == Ok(true)) {
                 return Err(PinRefusal::Taken { name: name.clone(), label: target.label() });
             }
@@ -90,7 +89,7 @@ impl crate::recovery::backup::BackupHandle {
     /// Deletes a pinned backup at each target.
     pub(crate) fn unpin(&self, name: &PinName) -> Result<OnDemandAnswer, PinRefusal> {
         let remove = |target: &TargetStatus| {
-            let was_there = remove_pin(&target.location().0, name, target.plan.is_append_only);
+            let was_there = remove_pin(&target.location(), name, target.plan.is_append_only);
             let result = was_there.map(|was_there| match (was_there, target.forget_pin(name)) {
                 (true, _) => ("deleted", Some(name)),
                 (false, true) => ("forgotten", Some(name)),

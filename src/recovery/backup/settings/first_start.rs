@@ -11,10 +11,9 @@ use std::path::Path;
 use crate::common::os::{self, fs};
 use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
-use crate::common::util::target_url::NAME_DEFAULT;
-use crate::recovery::backends::{BackendError, BackendPurpose, CATALOGUE, LOG, versions};
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::backup::shared::destination::TargetDestination;
+use crate::recovery::restore::reading::presence;
 use crate::recovery::restore::{TargetLocation, new_target_marker};
 
 /// The error for a target directory that may be on a disk which is not mounted.
@@ -54,7 +53,7 @@ pub(crate) fn is_first_start(
             return Ok(false);
         }
         // The restore itself reports a target that does not respond.
-        if !is_absent && is_empty(target, stop) != Ok(true) {
+        if !is_absent && presence::is_empty(target, stop) != Ok(true) {
             return Ok(false);
         }
         if let Some((dir, marker)) = dir.zip(marker)
@@ -66,22 +65,6 @@ pub(crate) fn is_first_start(
         }
     }
     result
-}
-
-fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> {
-    let Ok(backend) = target.address.open(BackendPurpose::Archive, stop) else { return Ok(false) };
-    let name = backend.name();
-    // A URL without a backup name must not overlook backups that are stored under another name in
-    // its directory.
-    let is_backup = |file: &str| {
-        file.contains(name)
-            || name == NAME_DEFAULT && (file.ends_with(CATALOGUE) || file.ends_with(".gz"))
-    };
-    Ok(backend.list("")?.is_some_and(|files| !files.iter().any(|file| is_backup(&file.name)))
-        && backend.list(&format!("{name}{LOG}/"))?.is_some_and(|files| files.is_empty())
-        && backend
-            .list_first(&versions::directory(&*backend), "", 1)?
-            .is_some_and(|files| files.is_empty()))
 }
 
 fn is_absent(dir: &Path) -> bool {

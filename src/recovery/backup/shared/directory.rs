@@ -6,25 +6,18 @@
 
 use std::path::{Component, Path};
 
-use serde_json::Value;
-
 use super::destination::{TargetDestination, real_path};
 use super::record::TargetError;
 use crate::common::fields::{ConfigError, forbid};
-use crate::common::util::streams;
-use crate::recovery::backends::{BackendConfig, BackendError, BackendKind, METADATA, optional};
+use crate::recovery::backends::{BackendConfig, BackendError, BackendKind};
 use crate::recovery::backup::settings::config::BackupPlan;
-use crate::recovery::backup::target::{BackupTarget, Found};
-use crate::recovery::restore::format::catalogue::Catalogue;
-use crate::recovery::restore::format::label;
+use crate::recovery::backup::target::BackupTarget;
+use crate::recovery::restore::reading::presence;
 
 /// The permitted file name extensions. Anyone who writes to the database controls some bytes of its
 /// backup. Under another name, such as `.profile`, a program on the host could execute them as
 /// commands.
 const ENDINGS: [&str; 8] = ["db", "sqlite", "sqlite3", "bak", "gz", "zst", "zstd", "age"];
-
-/// Enough for our own `METADATA.json`, which holds a path and two numbers.
-const METADATA_BYTES_MAX: u64 = 8 << 10;
 
 pub(super) fn check_names(destination: &TargetDestination) -> Result<(), TargetError> {
     let TargetDestination::Directory { dir, name } = destination else { return Ok(()) };
@@ -55,31 +48,14 @@ pub(in crate::recovery::backup) fn check_no_foreign_file(
     plan: &BackupPlan,
     target: &BackupTarget,
 ) -> Result<(), BackendError> {
-    let (backend, name) = (&target.backend, target.name());
+    let backend = &*target.backend;
     if !plan.is_from_cluster || backend.kind() != BackendKind::Folder {
         return Ok(());
     }
-    let foreign = |name| {
-        Err(BackendError::Permanent(format!(
-            "{} is not known as part of a backup, and a target of the cluster never replaces such \
-             a file: move it away, or choose another directory",
-            backend.locate(name)
-        )))
-    };
-    if let Some(file) = optional(backend.get(METADATA))? {
-        let text = streams::read_prefix(file, METADATA_BYTES_MAX)?;
-        let metadata: Value = serde_json::from_slice(&text).unwrap_or_default();
-        let is_ours = metadata["id"].is_string() && metadata["timestamp"].is_number();
-        // A power cut can leave our own file empty, or full of zeros.
-        if !is_ours && text.iter().any(|byte| *byte != 0) {
-            return foreign(METADATA);
-        }
-    }
-    if plan.timestamp || target.find(name)? == Found::Absent {
-        return Ok(());
-    }
-    let listed = optional(backend.read(&target.catalogue_name()))?.unwrap_or_default();
-    let is_backup = Catalogue::parse(&listed).is_ok_and(|catalogue| catalogue.is_known(name))
-        || backend.get(name).ok().and_then(label::read_label).is_some();
-    if is_backup { Ok(()) } else { foreign(name) }
+    let Some(name) = presence::foreign_file(backend, !plan.timestamp)? else { return Ok(()) };
+    Err(BackendError::Permanent(format!(
+        "{} is not known as part of a backup, and a target of the cluster never replaces such a \
+         file: move it away, or choose another directory",
+        backend.locate(name)
+    )))
 }

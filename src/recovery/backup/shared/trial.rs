@@ -30,6 +30,7 @@ use crate::recovery::backends::{
 use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::status::{BackupHandle, ReloadError};
 use crate::recovery::backup::target::Context;
+use crate::recovery::restore::reading::presence;
 use crate::replication::storage::copies;
 
 /// The timeout of the first step. It allows for a bucket's retries after a refused connection, and
@@ -234,7 +235,7 @@ fn try_one(
         return Ok(notices);
     }
     if plan.log.is_some() || plan.is_append_only {
-        target.backend.list(&target.catalogue_name())?;
+        presence::check_listing(&*target.backend)?;
     }
     notices.extend(try_write(&*target.backend, plan.is_append_only)?);
     Ok(notices)

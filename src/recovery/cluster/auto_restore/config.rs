@@ -16,7 +16,7 @@ use crate::common::os::fs;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::{BackendPurpose, command};
 use crate::recovery::backup::TargetSpec;
-use crate::recovery::restore::{BackupListing, Moment, TargetLocation, TimeError};
+use crate::recovery::restore::{Moment, OpenTarget, TargetLocation, TimeError};
 
 /// Default idle timeout of a source.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +66,7 @@ pub(in crate::recovery::cluster) struct AutoRestoreConfig {
 /// The database to restore.
 pub(super) enum RestoreGoal {
     /// The newest good backup.
-    NewestBackup(Vec<BackupListing>),
+    NewestBackup(Vec<OpenTarget>),
     /// A point in time in an archive. A time that appears to be in the future must not keep a node
     /// with data from starting, so its error is deferred until the time is needed.
     Moment(Vec<TargetLocation>, Result<Moment, TimeError>),
@@ -125,10 +125,10 @@ pub(in crate::recovery::cluster) fn parse(
     let goal = match &moments[..] {
         [] if has_log => to_moment(Ok(Moment::Latest)),
         [] => {
-            let listings = targets.into_iter().map(|(location, timeout)| {
-                BackupListing::new(location, timeout.unwrap_or(TIMEOUT), stop)
+            let sources = targets.into_iter().map(|(location, timeout)| {
+                OpenTarget::new(location, timeout.unwrap_or(TIMEOUT), stop)
             });
-            RestoreGoal::NewestBackup(listings.collect::<Result<_, _>>()?)
+            RestoreGoal::NewestBackup(sources.collect::<Result<_, _>>()?)
         }
         [(Some(time), _)] => to_moment(Moment::read(time)),
         [(_, Some(entry))] => to_moment(Ok(Moment::Before(*entry))),

@@ -44,8 +44,8 @@ use crate::recovery::backup::settings::first_start::MissingDirectory;
 use crate::recovery::backup::settings::first_start::is_first_start;
 use crate::recovery::backup::shared::access;
 use crate::recovery::restore::{
-    self, ArchiveError, ArchiveSet, BackupCandidates, BackupListing, FetchError, FetchedBackup,
-    Moment, SourceSettings, Step, TargetLocation, TimeError, TimelineOptions, UnreadTarget,
+    self, ArchiveError, ArchiveSet, BackupCandidates, FetchError, FetchedBackup, Moment,
+    OpenTarget, SourceSettings, Step, TargetLocation, TimeError, TimelineOptions, UnreadTarget,
 };
 use crate::replication::storage::copies;
 
@@ -266,12 +266,12 @@ impl Restore {
         let cache = restore::Downloads::new(&self.dir);
         TargetLocation::cache_all(&mut settings.locations, &cache);
         let (file, mut origin) = match goal {
-            RestoreGoal::NewestBackup(mut listings) => {
+            RestoreGoal::NewestBackup(mut sources) => {
                 TargetLocation::cache_all(
-                    listings.iter_mut().map(|listing| &mut listing.location),
+                    sources.iter_mut().map(|source| &mut source.location),
                     &cache,
                 );
-                self.fetch_newest(listings, options, continues_on_failure, &mut settings)?
+                self.fetch_newest(sources, options, continues_on_failure, &mut settings)?
             }
             RestoreGoal::Moment(mut locations, moment) => {
                 TargetLocation::cache_all(&mut locations, &cache);
@@ -287,27 +287,27 @@ impl Restore {
     /// lineage. The targets decide whether there is a log to replay.
     fn fetch_newest(
         &self,
-        listings: Vec<BackupListing>,
+        sources: Vec<OpenTarget>,
         mut options: TimelineOptions,
         continues_on_failure: bool,
         settings: &mut SettingsSource,
     ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
         let (stop, staged) = (settings.stop.clone(), self.dir.join(FETCHED));
         let mut has_archive = false;
-        for listing in &listings {
-            match listing.has_archive(&stop) {
+        for source in &sources {
+            match source.has_archive(&stop) {
                 Ok(found) => has_archive |= found,
-                Err(error) if options.unread.len() + 1 == listings.len() => {
+                Err(error) if options.unread.len() + 1 == sources.len() => {
                     return Err(error.into());
                 }
-                Err(error) => options.unread.push(UnreadTarget::new(&listing.location, &error)),
+                Err(error) => options.unread.push(UnreadTarget::new(&source.location, &error)),
             }
         }
         let replayed = has_archive.then(|| {
-            let locations = listings.iter().map(|listing| listing.location.clone()).collect();
+            let locations = sources.iter().map(|source| source.location.clone()).collect();
             self.rebuild(locations, options.clone(), Moment::Latest, settings)
         });
-        let mut candidates = BackupCandidates::new(listings, options, &stop);
+        let mut candidates = BackupCandidates::new(sources, options, &stop);
         let fetched = match replayed {
             None => {
                 log::info!("auto-restore: fetching {}", candidates.describe());

@@ -10,9 +10,9 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
-use crate::recovery::backup::removal::recorded_retention::{RecordedRetention, RetentionRecords};
 use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::shared::record::TargetError;
+use crate::recovery::restore::reading::retention::{RecordedRetention, RetentionRecords};
 use crate::recovery::restore::{OtherWriter, local_time, other_writer};
 use crate::recovery::source::Source;
 
@@ -29,7 +29,7 @@ impl TargetSpec {
             (self.plan(node.folder())?, &(node as &dyn Source).live_state().version);
         let (location, stop) =
             (plan.location().without_identity_files().folding(), &Stop::default());
-        let catalogue = location.store(stop).ok().and_then(|store| store.catalogue());
+        let catalogue = location.catalogue(stop);
         let catalogue = &catalogue.unwrap_or_default().for_timeline(position);
         let records = RetentionRecords { catalogue, position, location, stop };
         let RecordedRetention::Found(stored) = records.find() else { return Ok(()) };

@@ -25,15 +25,15 @@ use crate::recovery::restore::choosing::descent::{StoredState, TimelineStates};
 use crate::recovery::restore::error::FetchError;
 use crate::recovery::restore::format::catalogue::BackupRecord;
 use crate::recovery::restore::format::source_settings::SourceSettings;
-use crate::recovery::restore::reading::contents::TargetContents;
-use crate::recovery::restore::reading::listing::BackupListing;
+use crate::recovery::restore::reading::contents::{Logs, TargetContents};
 use crate::recovery::restore::reading::location::TargetLocation;
+use crate::recovery::restore::reading::open_target::OpenTarget;
 use crate::recovery::restore::reading::presence::{UnreadTarget, check_access};
 use crate::recovery::restore::reading::store::ArchiveError;
 
 /// The backups that remain to be tried.
 pub struct BackupCandidates {
-    listings: Vec<BackupListing>,
+    sources: Vec<OpenTarget>,
     options: TimelineOptions,
     stop: Stop,
     /// `None` until the targets are read.
@@ -60,11 +60,11 @@ pub(crate) struct FetchedBackup {
 }
 
 impl BackupCandidates {
-    /// Prepares to try the backups of `listings`, which are read only when needed.
-    pub fn new(listings: Vec<BackupListing>, options: TimelineOptions, stop: &Stop) -> Self {
+    /// Prepares to try the backups of `sources`, which are read only when needed.
+    pub fn new(sources: Vec<OpenTarget>, options: TimelineOptions, stop: &Stop) -> Self {
         let (stop, ancestry) = (stop.clone(), Lineage::default());
         Self {
-            listings,
+            sources,
             options,
             stop,
             contents: None,
@@ -81,27 +81,26 @@ impl BackupCandidates {
         mut options: TimelineOptions,
         stop: &Stop,
     ) -> Result<Self, ArchiveError> {
-        let mut listings = Vec::new();
+        let mut sources = Vec::new();
         for (number, location) in (1..).zip(locations) {
-            match BackupListing::for_location(location, stop) {
-                Ok(listing) => listings.push(listing),
-                Err(error) if listings.is_empty() && number == locations.len() => {
+            match OpenTarget::for_location(location, stop) {
+                Ok(source) => sources.push(source),
+                Err(error) if sources.is_empty() && number == locations.len() => {
                     return Err(error);
                 }
                 Err(error) => options.unread.push(UnreadTarget::new(location, &error)),
             }
         }
-        Ok(Self::new(listings, options, stop))
+        Ok(Self::new(sources, options, stop))
     }
 
     /// The location of the chosen backup for messages, or else the locations of the targets.
     pub(crate) fn describe(&self) -> String {
-        let plain =
-            self.listings.iter().map(|listing| listing.backend.locate(listing.backend.name()));
+        let plain = self.sources.iter().map(OpenTarget::place);
         let chosen = self
             .chosen
             .as_ref()
-            .map(|state| self.listings[state.target].backend.locate(&state.backup.name));
+            .map(|state| self.sources[state.target].backend.locate(&state.backup.name));
         chosen.unwrap_or_else(|| plain.collect::<Vec<_>>().join(" or "))
     }
 
@@ -110,19 +109,17 @@ impl BackupCandidates {
         if self.contents.is_some() {
             return Ok(());
         }
-        let mut contents = TargetContents::read(&mut self.listings, Vec::new(), &self.stop);
+        let mut contents = TargetContents::read(self.sources.clone(), Logs::Catalogued, &self.stop);
         let mut unread = Vec::new();
-        if self.listings.len() > 1 {
-            for (target, listing) in self.listings.iter().enumerate() {
-                let error = contents.check_read(target, listing).err();
-                unread.extend(error.map(|error| UnreadTarget::new(&listing.location, &error)));
+        if self.sources.len() > 1 {
+            for (target, source) in self.sources.iter().enumerate() {
+                let error = contents.check_read(target).err();
+                unread.extend(error.map(|error| UnreadTarget::new(&source.location, &error)));
             }
         }
-        if self.listings.len() == 1 || unread.len() == self.listings.len() {
+        if self.sources.len() == 1 || unread.len() == self.sources.len() {
             // No target could be used instead, so the error is the target's own.
-            if let Some((_, error)) = contents.failures.pop() {
-                return Err(error);
-            }
+            contents = contents.require(|_| true)?;
             unread.clear();
         }
         self.options.require_read(&unread)?;
@@ -137,29 +134,39 @@ impl BackupCandidates {
     ) -> Result<Option<StoredState>, FetchError> {
         self.chosen = None;
         self.read()?;
-        let contents = self.contents.as_mut().expect("it was just read");
-        while let Some(timeline) = contents.choose(&self.options)? {
+        while let Some(contents) = &self.contents
+            && let Some(timeline) = contents.choose(&self.options)?
+        {
             if let Some(best) = timeline.backups().find(|backup| !backup.has_failed) {
                 let is_named = self.options.abandons_others();
                 self.ancestry =
-                    ancestry::for_state(&contents.states, &timeline.name(), best, is_named);
+                    ancestry::for_state(contents.states(), &timeline.name(), best, is_named);
                 self.chosen = Some(best.clone());
                 break;
             }
             let used: Vec<StoredState> = timeline.0.into_iter().cloned().collect();
-            contents.states.retain(|state| !used.contains(state));
+            self.amend(|states| states.retain(|state| !used.contains(state)));
         }
         Ok(self.chosen.clone())
+    }
+
+    fn amend(&mut self, amend: impl FnOnce(&mut Vec<StoredState>)) {
+        self.contents = self.contents.take().map(|contents| contents.amended(amend));
+    }
+
+    /// Returns `None` if the file of this backup is missing.
+    fn open_backup(&self, state: &StoredState) -> Result<Option<BoxedReader>, FetchError> {
+        let contents = self.contents.as_ref().expect("a state comes from the contents");
+        contents.targets()[state.target].open_backup(&state.backup.name)
     }
 
     /// Opens the best backup that exists, and returns its stored bytes.
     pub fn open(&mut self) -> Result<Option<BoxedReader>, FetchError> {
         while let Some(best) = self.choose()? {
-            let listing = &self.listings[best.target];
-            if let Some(opened) = listing.open(&best.backup.name)? {
+            if let Some(opened) = self.open_backup(&best)? {
                 return Ok(Some(opened));
             }
-            if best.backup.name != listing.backend.name() {
+            if best.backup.name != self.sources[best.target].backend.name() {
                 log::warn!("{} is listed in the catalogue but missing", best.backup.name);
             }
             self.mark_failed();
@@ -178,20 +185,22 @@ impl BackupCandidates {
     fn checksum(&self) -> std::io::Result<Option<RecordedChecksum>> {
         let Some(StoredState { target, backup, .. }) = &self.chosen else { return Ok(None) };
         if backup.file.stored_sha256.is_none() && backup.sequence == 0 && backup.tag.is_empty() {
-            return RecordedChecksum::in_sidecar(&*self.listings[*target].backend, &backup.name);
+            return RecordedChecksum::in_sidecar(&*self.sources[*target].backend, &backup.name);
         }
         Ok(self.sha256().map(RecordedChecksum::from_catalogue))
     }
 
     /// Marks the chosen backup as failed. Returns whether anything remains to be tried.
     fn mark_failed(&mut self) -> bool {
-        let Some(contents) = &mut self.contents else { return false };
-        if let Some(chosen) = &self.chosen {
-            for state in contents.states.iter_mut().filter(|state| state.target == chosen.target) {
-                state.has_failed |= state.backup == chosen.backup;
-            }
+        if let Some(chosen) = self.chosen.clone() {
+            self.amend(|states| {
+                for state in states.iter_mut().filter(|state| state.target == chosen.target) {
+                    state.has_failed |= state.backup == chosen.backup;
+                }
+            });
         }
-        contents.states.iter().any(|state| !state.is_log && !state.has_failed)
+        let mut states = self.contents.iter().flat_map(TargetContents::states);
+        states.any(|state| !state.is_log && !state.has_failed)
     }
 
     /// Fetches the newest intact backup into `path`, in bounded memory. On failure `path` is not
@@ -224,15 +233,15 @@ impl BackupCandidates {
             } else {
                 None
             };
-            let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
+            let source = self.chosen.as_ref().map(|chosen| &self.sources[chosen.target]);
             let is_bucket =
-                listing.is_some_and(|listing| listing.backend.kind() == BackendKind::Bucket);
+                source.is_some_and(|source| source.backend.kind() == BackendKind::Bucket);
             // The newest backup may well be intact, and only its target has stopped responding.
             if fault.is_none() || fault == Some(UnusableCause::Reading) && is_bucket {
-                if let Some(listing) = listing
-                    && self.listings.len() > 1
+                if let Some(source) = source
+                    && self.sources.len() > 1
                 {
-                    self.options.require_read(&[UnreadTarget::new(&listing.location, &error)])?;
+                    self.options.require_read(&[UnreadTarget::new(&source.location, &error)])?;
                 }
                 return Err(first_error.unwrap_or(error));
             }
@@ -248,7 +257,7 @@ impl BackupCandidates {
 
     /// The error for a search that has found no backup.
     fn not_found_error(&self, locations: String) -> FetchError {
-        let answers = self.listings.iter().try_for_each(check_access);
+        let answers = self.sources.iter().try_for_each(check_access);
         match (answers, &self.options.timeline) {
             (Err(refusal), _) => refusal.into(),
             (Ok(()), Some(name)) => FetchError::NoTimeline(name.clone()),
@@ -262,28 +271,30 @@ impl BackupCandidates {
         path: &Path,
     ) -> Result<(BackupRecord, FetchedBackup), FetchError> {
         let best = self.choose()?.ok_or_else(|| self.not_found_error(self.describe()))?;
-        let opened = self.listings[best.target].open(&best.backup.name)?;
+        let opened = self.open_backup(&best)?;
         let opened = opened.ok_or_else(|| self.not_found_error(self.describe()))?;
         Ok((best.backup, self.check(opened, path)?))
     }
 
     /// Fetches the backup `state` into `path`, and no other one.
     pub(in crate::recovery::restore) fn fetch_exactly(
-        mut self,
         state: StoredState,
         contents: TargetContents,
         path: &Path,
+        stop: &Stop,
     ) -> Result<FetchedBackup, FetchError> {
-        let opened = self.listings[state.target].open(&state.backup.name)?;
-        (self.chosen, self.contents) = (Some(state), Some(contents));
-        let missing = || ArchiveError::Damaged(format!("{} is missing", self.describe()));
-        self.check(opened.ok_or_else(missing)?, path)
+        let opened = contents.targets()[state.target].open_backup(&state.backup.name)?;
+        let sources = contents.targets().iter().map(|target| target.source.clone()).collect();
+        let mut only = Self::new(sources, TimelineOptions::default(), stop);
+        (only.chosen, only.contents) = (Some(state), Some(contents));
+        let missing = || ArchiveError::Damaged(format!("{} is missing", only.describe()));
+        only.check(opened.ok_or_else(missing)?, path)
     }
 
     /// Unpacks the chosen backup into `path` and checks it.
     fn check(&self, stream: BoxedReader, path: &Path) -> Result<FetchedBackup, FetchError> {
         let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
-        let identities = self.listings[target].location.identities()?;
+        let identities = self.sources[target].location.identities()?;
         let checksum = self.checksum()?;
         let protected =
             self.protected_start().map(|start| RestoredFile::in_backup(start, &identities));
@@ -302,7 +313,7 @@ impl BackupCandidates {
     /// source is a protected file.
     fn protected_start(&self) -> Option<&Start> {
         let chosen = &self.chosen.as_ref()?.backup;
-        let all = self.contents.iter().flat_map(|contents| &contents.states);
+        let all = self.contents.iter().flat_map(TargetContents::states);
         let mut own =
             all.map(|state| &state.backup).filter(|other| other.cluster() == chosen.cluster());
         let is_protected = chosen.is_protected_file() || own.any(BackupRecord::is_protected_file);
@@ -331,7 +342,7 @@ impl BackupCandidates {
                 backup.name
             );
         }
-        let all = TimelineStates::all(&contents.states);
+        let all = TimelineStates::all(contents.states());
         let chosen =
             all.iter().find(|timeline| timeline.0.iter().any(|state| state.backup == *backup));
         if chosen.is_some_and(|chosen| {
@@ -347,7 +358,7 @@ impl BackupCandidates {
         };
         if backup.lineage.is_kept_from_start
             && backup.lineage.ancestors.is_empty()
-            && contents.states.iter().any(is_unknown)
+            && contents.states().iter().any(is_unknown)
         {
             log::warn!(
                 "this cluster began empty, and older files at the target do not say whose backups \

@@ -13,10 +13,9 @@ use std::collections::BTreeSet;
 use super::descent::{self, StoredState, TimelineStates};
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage, SOURCES_MAX, TermRange};
-use crate::recovery::restore::reading::closed::LogEnds;
-use crate::recovery::restore::reading::contents::TargetContents;
-use crate::recovery::restore::reading::listing::BackupListing;
+use crate::recovery::restore::reading::contents::{Extent, Logs, TargetContents};
 use crate::recovery::restore::reading::location::TargetLocation;
+use crate::recovery::restore::reading::open_target::OpenTarget;
 
 /// Maximum number of timelines that a restored database records as abandoned. Each of them has
 /// recorded its own predecessors.
@@ -40,14 +39,9 @@ pub(crate) fn ancestry(
     is_named: bool,
     stop: &Stop,
 ) -> Lineage {
-    let mut listings: Vec<_> = locations
-        .iter()
-        .filter_map(|location| BackupListing::for_location(location, stop).ok())
-        .collect();
-    let listed: Vec<_> =
-        listings.iter().map(|listing| LogEnds::list(&listing.location, stop)).collect();
-    let contents = TargetContents::with_logs(&mut listings, stop);
-    let states = &contents.states;
+    let extent = Extent { has_log_ends: true, ..Logs::Configured.into() };
+    let contents = TargetContents::read(OpenTarget::all(locations, stop), extent, stop);
+    let states = contents.states();
     let in_timeline = states.iter().filter(|state| state.timeline() == Some(timeline));
     let Some(end) = in_timeline.clone().find(|state| state.is_log) else {
         return Lineage::default();
@@ -61,7 +55,7 @@ pub(crate) fn ancestry(
         loaded.data_version.lineage.ancestors.clone_from(&base.data_version.lineage.ancestors);
     }
     let mut ancestry = for_state(states, timeline, &loaded, is_named);
-    ancestry.add_notes(contents.closing_notes(&ancestry.ancestors, &listed));
+    ancestry.add_notes(contents.closing_notes(&ancestry.ancestors));
     ancestry
 }
 

@@ -18,9 +18,9 @@ use super::planner::{
 use crate::common::util::stop::Stop;
 use crate::recovery::restore::building::rebuild::{BuiltState, Step, build_state, clear_dir};
 use crate::recovery::restore::error::FetchError;
-use crate::recovery::restore::reading::contents::{TargetContents, open_timelines};
-use crate::recovery::restore::reading::listing::BackupListing;
+use crate::recovery::restore::reading::contents::{Logs, TargetContents, open_timelines};
 use crate::recovery::restore::reading::location::TargetLocation;
+use crate::recovery::restore::reading::open_target::OpenTarget;
 use crate::recovery::restore::reading::presence::{UnreadTarget, read_target};
 use crate::recovery::restore::reading::reader::Archive;
 use crate::recovery::restore::reading::store::ArchiveError;
@@ -113,17 +113,16 @@ impl ArchiveSet {
     }
 
     /// Reads the backups at the targets in addition to the archives.
-    fn contents(&self) -> (Vec<BackupListing>, TargetContents) {
+    fn contents(&self) -> TargetContents {
         let open = |(location, all): (&TargetLocation, &Vec<Archive>)| {
-            Some((BackupListing::for_location(location, &self.stop).ok()?, all.clone()))
+            Some((OpenTarget::for_location(location, &self.stop).ok()?, all.clone()))
         };
-        let (mut listings, opened): (Vec<_>, _) =
-            self.locations.iter().zip(&self.targets).filter_map(open).unzip();
-        let contents = match self.options.timeline {
-            Some(_) => TargetContents::with_logs(&mut listings, &self.stop),
-            None => TargetContents::read(&mut listings, opened, &self.stop),
+        let (sources, opened) = self.locations.iter().zip(&self.targets).filter_map(open).unzip();
+        let logs = match self.options.timeline {
+            Some(_) => Logs::Configured,
+            None => Logs::Opened(opened),
         };
-        (listings, contents)
+        TargetContents::read(sources, logs, &self.stop)
     }
 
     /// Reads the targets, and returns the archive that the planner chooses for `moment`.
@@ -136,16 +135,16 @@ impl ArchiveSet {
         if self.named_by() == NamedBy::Nobody {
             self.options.require_read(&self.unread)?;
         }
-        let (listings, contents) =
-            if self.needs_catalogues(moment) { self.contents() } else { Default::default() };
+        let contents =
+            if self.needs_catalogues(moment) { self.contents() } else { TargetContents::default() };
         if moment == Moment::Latest
             && self.named_by() == NamedBy::Nobody
-            && !contents.states.is_empty()
+            && !contents.states().is_empty()
         {
             // These archives also include the backups that are missing from a stale index.
-            self.targets = contents.archives;
+            self.targets = contents.targets().iter().map(|at| at.archives.clone()).collect();
         }
-        let read = self.read_archives(moment, &contents.states);
+        let read = self.read_archives(moment, contents.states());
         match planner::plan_restore(&read.input) {
             Ok(plan) => {
                 let source = read.into_source(plan, warn);
@@ -153,7 +152,7 @@ impl ArchiveSet {
                     (self.locations.len() > 1, self.options.abandons_others());
                 Ok(Archive { has_other_targets, abandons_others, ..source })
             }
-            Err(refusal) => Err(read.explain(refusal, &listings, &self.options)),
+            Err(refusal) => Err(read.explain(refusal, &contents, &self.options)),
         }
     }
 
@@ -297,13 +296,14 @@ impl ReadArchives<'_> {
     fn explain(
         &self,
         refusal: PlanRefusal<'_>,
-        listings: &[BackupListing],
+        contents: &TargetContents,
         options: &TimelineOptions,
     ) -> FetchError {
         match refusal {
             PlanRefusal::Diverged(diverged) => diverged_error(&diverged, &self.archives, options),
             PlanRefusal::BackupIsLater { backup, log_end } => {
-                let file = listings[backup.target].backend.locate(&backup.backup.name);
+                let file =
+                    contents.targets()[backup.target].source.backend.locate(&backup.backup.name);
                 let timeline = &log_end.backup.name;
                 let end = Point { entry: log_end.backup.index, time: log_end.backup.taken_at };
                 FetchError::BackupIsLater(format!(

@@ -17,12 +17,10 @@ use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
-use crate::recovery::backends::{self, CATALOGUE};
-use crate::recovery::restore::format::catalogue::Catalogue;
 use crate::recovery::restore::format::index::is_run_of;
-use crate::recovery::restore::reading::closed::{LogEnds, closed_logs};
-use crate::recovery::restore::reading::contents::TargetContents;
-use crate::recovery::restore::reading::listing::BackupListing;
+use crate::recovery::restore::reading::catalogue_file;
+use crate::recovery::restore::reading::closed::closed_logs;
+use crate::recovery::restore::reading::contents::{Extent, Logs, TargetContents};
 use crate::recovery::restore::reading::location::TargetLocation;
 use crate::recovery::restore::reading::reader::Archive;
 use crate::recovery::restore::reading::store::{ArchiveError, ArchiveStore};
@@ -69,9 +67,9 @@ pub(crate) struct ForeignActivity {
 impl ForeignActivity {
     /// Returns `None` if the target cannot report it. `own` is the caller's timeline.
     pub(crate) fn read(store: &ArchiveStore, own: &str) -> Result<Option<Self>, ArchiveError> {
-        let catalogue = format!("{}{CATALOGUE}", store.backend().name());
-        let file = backends::optional(store.backend().stat(&catalogue)).ok().flatten();
-        let Some(catalogue_version) = file.and_then(|file| file.version) else { return Ok(None) };
+        let Ok(Some(catalogue_version)) = catalogue_file::version(store.backend()) else {
+            return Ok(None);
+        };
         let timelines = store.timelines()?;
         let ends = if timelines == [own] { Some(BTreeMap::new()) } else { store.run_ends()? };
         Ok(ends.map(|mut log_ends| {
@@ -97,15 +95,14 @@ impl LiveState {
     }
 }
 
-/// Returns `None` if a plain restore would yield the live state. `known` is the catalogue, if it is
-/// stored on the nodes. `live` is called after the target has been read, so that the target cannot
-/// hold a later write of this cluster.
+/// Returns `None` if a plain restore would yield the live state. `live` is called after the target
+/// has been read, so that the target cannot hold a later write of this cluster.
 pub(crate) fn find_divergence(
-    target: (TargetLocation, Option<Catalogue>),
+    location: TargetLocation,
     live: &dyn Fn() -> LiveState,
     stop: &Stop,
 ) -> Result<Option<TimelineDivergence>, ArchiveError> {
-    compare(target, live, Archive::all, stop)
+    compare(location, live, || Logs::Configured, stop)
 }
 
 /// Like [`find_divergence`], for a writer that may have stored nothing yet. A target without an
@@ -115,71 +112,61 @@ pub(crate) fn find_divergence_at_start(
     live: &dyn Fn() -> LiveState,
     stop: &Stop,
 ) -> Result<Option<TimelineDivergence>, ArchiveError> {
-    compare((location, None), live, Archive::existing, stop)
+    compare(location, live, || Logs::ConfiguredIfAny, stop)
 }
 
-/// Opens the timelines at a target.
-type OpenArchives = fn(&ArchiveStore, Option<&str>, &Stop) -> Result<Vec<Archive>, ArchiveError>;
-
 fn compare(
-    (location, known): (TargetLocation, Option<Catalogue>),
+    location: TargetLocation,
     live: &dyn Fn() -> LiveState,
-    open: OpenArchives,
+    logs: fn() -> Logs,
     stop: &Stop,
 ) -> Result<Option<TimelineDivergence>, ArchiveError> {
     let mut location = location.folding();
-    let catalogue = known.clone().or_else(|| location.store(stop).ok()?.catalogue());
-    let mut closed = closed_logs(&location, &catalogue.unwrap_or_default(), stop);
+    let mut closed = closed_logs(&location, &location.catalogue(stop).unwrap_or_default(), stop);
     closed.remove(&live().timeline.unwrap_or_default());
     location.skipped.clone_from(&closed);
-    let (contents, state) = read(&location, known.clone(), &closed, live, open, stop)?;
+    let (contents, state) = (TargetContents::whole(&location, logs(), stop)?, live());
+    let contents = with_true_ends(contents, &state, &closed)?;
     if (closed.is_empty() || contents.is_decided()) && evaluate(&contents, &state).is_none() {
         return Ok(None);
     }
     // Read again without skipping any log. This also corrects for a backup that was stored during
     // the first read.
     location.skipped.clear();
-    let listed = LogEnds::list(&location, stop);
-    let (mut contents, state) = read(&location, known, &closed, live, open, stop)?;
+    let extent = Extent { has_log_ends: true, ..logs().into() };
+    let (contents, state) = (TargetContents::whole(&location, extent, stop)?, live());
+    let contents = with_true_ends(contents, &state, &closed)?;
     let Some(mut divergence) = evaluate(&contents, &state) else { return Ok(None) };
     // The claims cover the entries that could not be read too.
-    contents.states.iter_mut().for_each(|end| end.may_be_later = false);
-    divergence.claims.add_notes(contents.closing_notes(&divergence.claims.ancestors, &[listed]));
+    let contents =
+        contents.amended(|states| states.iter_mut().for_each(|end| end.may_be_later = false));
+    divergence.claims.add_notes(contents.closing_notes(&divergence.claims.ancestors));
     Ok(Some(divergence))
 }
 
-/// Reads the states at the target, and then the live state, which replaces the end of the leader's
-/// own log. In another log that cannot be decrypted, the last request counts as a write, unless
-/// that log is `closed` or a restore or takeover has received it.
-fn read(
-    location: &TargetLocation,
-    known: Option<Catalogue>,
+/// Replaces the end of the leader's own log by the live state. In another log that cannot be
+/// decrypted, the last request counts as a write, unless that log is `closed` or a restore or
+/// takeover has received it.
+fn with_true_ends(
+    contents: TargetContents,
+    live: &LiveState,
     closed: &BTreeSet<String>,
-    live: &dyn Fn() -> LiveState,
-    open: OpenArchives,
-    stop: &Stop,
-) -> Result<(TargetContents, LiveState), ArchiveError> {
-    let listing =
-        BackupListing { node_catalogue: known, ..BackupListing::for_location(location, stop)? };
-    let archives =
-        if location.has_no_log { Vec::new() } else { open(&location.store(stop)?, None, stop)? };
-    let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
-    if let Some((_, error)) = contents.failures.pop() {
-        return Err(ArchiveError::Target(error.to_string()));
-    }
-    let (live, mut states) = (live(), contents.states.clone());
-    for end in states.iter_mut().filter(|state| state.is_log) {
+) -> Result<TargetContents, ArchiveError> {
+    let mut ends = Vec::new();
+    for (at, end) in contents.states().iter().enumerate().filter(|(_, state)| state.is_log) {
         if live.timeline.as_ref() == Some(&end.backup.name) {
-            (end.data_version, end.may_be_later) = (live.version.clone(), false);
+            let data_version = live.version.clone();
+            ends.push((at, StoredState { data_version, may_be_later: false, ..end.clone() }));
         } else if end.may_be_later && !closed.contains(&end.backup.name) {
             let index = contents.archive_of(end).map_or(Ok(0), last_request)?;
             if index > end.data_version.changed.index && !is_inherited(&contents, end, index) {
                 let DataVersion { cluster, changed, lineage, .. } = &end.data_version;
-                end.data_version = DataVersion::at(cluster, EntryId { index, ..*changed }, lineage);
+                let data_version = DataVersion::at(cluster, EntryId { index, ..*changed }, lineage);
+                ends.push((at, StoredState { data_version, ..end.clone() }));
             }
         }
     }
-    Ok((TargetContents { states, ..contents }, live))
+    Ok(contents.amended(|states| ends.into_iter().for_each(|(at, end)| states[at] = end)))
 }
 
 /// The last entry of the last log file that contains a request. Other entries change no data.
@@ -204,11 +191,13 @@ fn is_inherited(contents: &TargetContents, end: &StoredState, entry: u64) -> boo
     let version = &end.data_version;
     let mut range = version.term_range();
     range.last = entry;
-    let mut takeovers =
-        contents.archives.iter().flatten().filter_map(|archive| archive.index.takeover.as_ref());
+    let mut takeovers = contents.archives().filter_map(|archive| archive.index.takeover.as_ref());
     takeovers.any(|takeover| {
         takeover.parent.as_ref() == Some(&end.backup.name) && takeover.last.1 >= entry
-    }) || contents.states.iter().any(|state| state.data_version.has_loaded(&version.cluster, range))
+    }) || contents
+        .states()
+        .iter()
+        .any(|state| state.data_version.has_loaded(&version.cluster, range))
 }
 
 /// The state that a restore of this timeline would yield.
@@ -219,8 +208,8 @@ fn restored<'s>(timeline: &TimelineStates<'s>) -> &'s StoredState {
 /// Ranks the timelines as a restore would. Returns `None` if that restore would yield the live
 /// state.
 fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDivergence> {
-    let top = descent::top_ranked(&contents.states);
-    let (own, others): (Vec<_>, Vec<_>) = TimelineStates::all(&contents.states)
+    let top = descent::top_ranked(contents.states());
+    let (own, others): (Vec<_>, Vec<_>) = TimelineStates::all(contents.states())
         .into_iter()
         .partition(|timeline| live.is_own(restored(timeline)));
     if let [only] = &top[..] && live.holds(restored(only))
@@ -251,7 +240,7 @@ fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDiver
             .filter(|state| !(live.holds(state) || state.is_log && state.may_be_later))
             .map(|state| state.data_version.changed.term)
             .max(),
-        end: describe_end(other, &Vec::from_iter(contents.archives.iter().flatten())),
+        end: describe_end(other, &Vec::from_iter(contents.archives())),
         claims,
         alive_at: own
             .iter()

@@ -3,6 +3,8 @@
 //! | file | purpose |
 //! |---|---|
 //! | `descent` | which of these states descends from which; no I/O |
+//! | `newest` | the newest timeline, and the old logs that a restore closes; no I/O |
+//! | `settings` | whose stored settings a restore applies |
 //! | `choices` | asking the user to choose among diverged timelines |
 //! | `named` | which timeline a name means, once other timelines have followed it |
 //! | `strangers` | how another cluster at a target is related to a live one |
@@ -19,7 +21,9 @@ pub(crate) mod descent;
 pub(super) mod divergence;
 pub(super) mod moment;
 pub(super) mod named;
+mod newest;
 pub(super) mod planner;
+mod settings;
 pub(super) mod strangers;
 pub(super) mod succession;
 pub(super) mod zones;

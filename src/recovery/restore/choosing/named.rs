@@ -30,7 +30,7 @@ impl TimelineOptions {
     ) -> Result<Self, FetchError> {
         let mut narrowed = locations.to_vec();
         for location in &mut narrowed {
-            let catalogue = location.store(stop).ok().and_then(|store| store.catalogue());
+            let catalogue = location.catalogue(stop);
             location.skipped = closed_logs(location, &catalogue.unwrap_or_default(), stop);
         }
         if narrowed.iter().any(|location| !location.skipped.is_empty()) {
@@ -38,7 +38,7 @@ impl TimelineOptions {
             // If a log is skipped, only the choice that is recorded in a lineage shows which
             // timeline continues the named one.
             let is_recorded = self.timeline.as_deref().map(Ancestor::choice).is_none_or(|choice| {
-                descent::top_ranked(&contents.states)
+                descent::top_ranked(contents.states())
                     .iter()
                     .all(|top| top.head().ancestors().any(|ancestor| *ancestor == choice))
             });
@@ -88,11 +88,11 @@ impl TimelineOptions {
         contents: &TargetContents,
     ) -> Result<Self, FetchError> {
         let (Some(name), false) = (&self.timeline, self.is_exact) else { return Ok(self.clone()) };
-        let (states, exact) = (&contents.states, Self { is_exact: true, ..self.clone() });
+        let (states, exact) = (contents.states(), Self { is_exact: true, ..self.clone() });
         let named_head = TimelineStates::named(name, states).map(|timeline| timeline.head());
         let (candidates, top) =
             (descent::continuations(name, self.is_start, states), descent::top_ranked(states));
-        let archives: Vec<_> = contents.archives.iter().flatten().collect();
+        let archives: Vec<_> = contents.archives().collect();
         let question = match &candidates[..] {
             [] => return Ok(exact),
             [only] if top.iter().all(|timeline| timeline.head() != only.head()) => format!(

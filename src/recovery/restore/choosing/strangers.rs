@@ -48,12 +48,13 @@ pub(crate) fn other_writer(location: TargetLocation, live: &LiveState) -> Option
     if catalogue.is_some_and(|all| all.records.iter().any(|record| record.cluster() == own)) {
         return None;
     }
-    let mut states = TargetContents::at(&[location], &stop).states;
-    states.retain(|state| !state.data_version.cluster.is_empty());
+    let contents = TargetContents::at(&[location], &stop)
+        .amended(|states| states.retain(|state| !state.data_version.cluster.is_empty()));
+    let states = contents.states();
     if states.iter().any(|state| state.data_version.cluster == *own) {
         return None;
     }
-    let newest = descent::top_ranked(&states).into_iter().flat_map(|timeline| timeline.0);
+    let newest = descent::top_ranked(states).into_iter().flat_map(|timeline| timeline.0);
     Some(OtherWriter {
         last_write: newest.map(|state| state.backup.taken_at).max()?,
         is_claimed: states.iter().any(|state| live.claims(state)),

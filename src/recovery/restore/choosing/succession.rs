@@ -8,15 +8,14 @@
 
 use super::descent::{self, StoredState, TimelineStates};
 use crate::common::util::stop::Stop;
-use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
-use crate::recovery::restore::reading::contents::TargetContents;
-use crate::recovery::restore::reading::listing::BackupListing;
+use crate::recovery::restore::format::catalogue::BackupRecord;
+use crate::recovery::restore::reading::contents::{Logs, TargetContents};
 use crate::recovery::restore::reading::location::TargetLocation;
 use crate::recovery::restore::reading::reader::Archive;
 use crate::recovery::restore::reading::store::ArchiveError;
 
 /// All states at one target.
-pub(crate) struct TargetTimelines(Vec<StoredState>);
+pub(crate) struct TargetTimelines(TargetContents);
 
 /// The catalogued backups of a timeline, and of the timelines that it has replaced.
 #[derive(Default)]
@@ -29,36 +28,32 @@ pub(crate) struct Succession {
 
 impl TargetTimelines {
     /// Reads the target. Fails unless every log can be opened, because a log may have writes that
-    /// no backup has. `known` is the catalogue, if it is stored on the nodes.
-    pub(crate) fn read(
-        location: &TargetLocation,
-        known: Option<Catalogue>,
-        stop: &Stop,
-    ) -> Result<Self, ArchiveError> {
-        let listing =
-            BackupListing { node_catalogue: known, ..BackupListing::for_location(location, stop)? };
-        let store = location.store(stop)?;
-        let has_log = !store.timelines()?.is_empty();
-        let archives = if has_log { Archive::all(&store, None, stop)? } else { Vec::new() };
-        let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
-        if let Some((_, error)) = contents.failures.pop() {
-            return Err(ArchiveError::Target(error.to_string()));
-        }
-        let ends = contents.states.iter_mut().filter(|state| state.is_log);
-        for (end, archive) in ends.zip(contents.archives.iter().flatten()) {
-            if end.may_be_later {
-                let file = store.summary(&archive.index, archive.index.file_count() - 1)?;
-                end.backup.index = file.map_or(u64::MAX, |file| file.last);
+    /// no backup has.
+    pub(crate) fn read(location: &TargetLocation, stop: &Stop) -> Result<Self, ArchiveError> {
+        let contents = TargetContents::whole(location, Logs::Listed, stop)?;
+        // Any entry of a log that cannot be decrypted may be a write.
+        let mut last_entries = Vec::new();
+        for (at, end) in contents.states().iter().enumerate() {
+            if end.is_log
+                && end.may_be_later
+                && let Some(Archive { store, index, .. }) = contents.archive_of(end)
+            {
+                let file = store.summary(index, index.file_count() - 1)?;
+                last_entries.push((at, file.map_or(u64::MAX, |file| file.last)));
             }
         }
-        Ok(Self(contents.states))
+        Ok(Self(contents.amended(|states| {
+            for (at, last) in last_entries {
+                states[at].backup.index = last;
+            }
+        })))
     }
 
     /// Returns the succession of the timeline that contains the named `backup`, or else of the
     /// newest timeline.
     pub(crate) fn succession(&self, backup: Option<&str>) -> Succession {
-        let mut rest = TimelineStates::all(&self.0);
-        let newest = descent::newest(&self.0, false).ok().flatten();
+        let mut rest = TimelineStates::all(self.0.states());
+        let newest = descent::newest(self.0.states(), false).ok().flatten();
         let backup = backup.or(newest.map(|timeline| timeline.head().backup.name.as_str()));
         let has_backup = |timeline: &TimelineStates<'_>| {
             timeline.0.iter().any(|state| Some(&*state.backup.name) == backup)
@@ -80,12 +75,12 @@ impl TargetTimelines {
 
     /// Returns the backups that only the named timeline has. Fails for the newest timeline.
     pub(crate) fn backups_of(&self, name: &str) -> Result<Vec<BackupRecord>, ArchiveError> {
-        let all = TimelineStates::all(&self.0);
+        let all = TimelineStates::all(self.0.states());
         let Some(timeline) = all.iter().find(|timeline| timeline.name() == name) else {
             let text = format!("the target has no timeline {name}: quorlite backups lists them");
             return Err(ArchiveError::Usage(text));
         };
-        if descent::top_ranked(&self.0).iter().all(|top| top.head() == timeline.head()) {
+        if descent::top_ranked(self.0.states()).iter().all(|top| top.head() == timeline.head()) {
             return Err(ArchiveError::Usage(format!(
                 "{name} is the newest timeline, so it is not removed. Restore another by its name \
                  first"
@@ -93,7 +88,7 @@ impl TargetTimelines {
         }
         let others = all.iter().map(TimelineStates::name).filter(|other| other != name);
         let shared: Vec<_> = others
-            .filter_map(|name| TimelineStates::named(&name, &self.0))
+            .filter_map(|name| TimelineStates::named(&name, self.0.states()))
             .flat_map(|timeline| timeline.0)
             .collect();
         let exclusive = timeline.backups().filter(|backup| !shared.contains(backup));

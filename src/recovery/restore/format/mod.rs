@@ -21,7 +21,7 @@ pub(crate) mod index;
 pub(crate) mod label;
 pub(crate) mod log_file;
 pub(crate) mod loss;
-pub(super) mod pin_name;
+pub(crate) mod pin_name;
 pub(super) mod settings_file;
 pub(crate) mod sidecar;
 pub(crate) mod sightings;

@@ -2,7 +2,7 @@
 //! not part of the database.
 //!
 //! Each cluster has a separate file, so a new cluster cannot overwrite the settings of a lost one.
-//! `StoredSettings::find` chooses the right file for a restore.
+//! `choosing::settings` chooses the right file for a restore.
 //!
 //! The file begins with a line of JSON that holds no secret, and a line with its CRC-32C. Every
 //! reader can therefore tell whether the data needs a login. At an encrypted target, the complete
@@ -11,24 +11,19 @@
 //! Note that age does not authenticate the sender: anyone who can write to the target and knows the
 //! public key can create such a file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::index::is_name;
 use super::source_settings::SourceSettings;
 use crate::common::auth::AnonymousAccess;
 use crate::common::encrypt::{self, DecryptionError};
 use crate::common::settings::{NamedValues, STATE_BYTES_MAX, Setting};
 use crate::common::util::advice::{Advice, advice};
-use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::migrate;
-use crate::recovery::backends::{self, BackendError, BackendKind, BackendPurpose, LOG};
-use crate::recovery::restore::choosing::descent::{StoredState, TimelineStates};
-use crate::recovery::restore::reading::contents::TargetContents;
 use crate::recovery::restore::reading::location::TargetLocation;
 use crate::recovery::restore::reading::store::{ArchiveError, ArchiveStore};
 
@@ -38,7 +33,7 @@ pub(crate) const SETTINGS_FORMAT: u64 = 2;
 const ENCRYPTED_FORMAT: u64 = 1;
 
 /// Limit on the file. It is enough for the cluster state plus a large users file.
-const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
+pub(in crate::recovery::restore) const BYTES_MAX: u64 = 16 * STATE_BYTES_MAX as u64;
 
 /// The message for a new cluster after a restore that has found no settings.
 pub(crate) const NO_SETTINGS: &str = "users, named settings, -fk and backup targets were not \
@@ -130,48 +125,15 @@ impl StoredSettings {
         Ok(crc32c::crc32c(&bytes))
     }
 
-    /// The checksum of a cluster's file, if it exists. This needs no decryption key.
-    pub(crate) fn checksum(store: &ArchiveStore, cluster: &str) -> Option<u32> {
-        let file = store.open(&store.path(&file_name(cluster))).ok()??;
-        Some(crc32c::crc32c(&streams::read_prefix(file, BYTES_MAX).ok()?))
-    }
-
     /// The cluster whose data a restore with this `ancestry` loads.
     pub(crate) fn cluster_of(ancestry: &Lineage) -> Option<&str> {
         let Ancestor::TermRange(cluster, _) = ancestry.ancestors.first()? else { return None };
         Some(cluster)
     }
 
-    /// Reads the newest settings of a cluster. An error at one target is returned only if no other
-    /// target has settings.
-    pub(crate) fn read(
-        locations: &[TargetLocation],
-        cluster: &str,
-        stop: &Stop,
-    ) -> Result<Option<Self>, ArchiveError> {
-        if !is_name(cluster) {
-            return Ok(None);
-        }
-        let (mut candidates, mut failures) = (Vec::new(), Vec::new());
-        for location in locations {
-            match Self::read_at(location, cluster, stop) {
-                Ok(settings) => candidates.extend(settings),
-                Err(error) => failures.push(error),
-            }
-        }
-        if candidates.is_empty() {
-            return failures.pop().map_or(Ok(None), Err);
-        }
-        for error in failures {
-            log::warn!("one target is left out, and may have newer settings: {error}");
-        }
-        candidates.sort_by_key(|settings| (settings.entry, settings.unix_ms));
-        Ok(candidates.into_iter().reduce(Self::followed_by))
-    }
-
     /// Returns the `later` settings. If their target is unencrypted, or their key is missing while
     /// the cluster is the same, the secrets are taken from `self`.
-    fn followed_by(self, later: Self) -> Self {
+    pub(in crate::recovery::restore) fn followed_by(self, later: Self) -> Self {
         let lacks_secrets = match later.secrets {
             StoredSecrets::Absent => self.secrets != StoredSecrets::Absent,
             StoredSecrets::Locked(_) => {
@@ -187,103 +149,16 @@ impl StoredSettings {
         Self { foreign_keys, anonymous, values, ..self }
     }
 
-    /// The `safeguards` that a cluster has stored at the target.
-    pub(crate) fn safeguards_at(
-        location: &TargetLocation,
+    /// Decodes the file of `cluster`, with the keys of `location`. `path` is for messages.
+    pub(in crate::recovery::restore) fn decode(
+        bytes: &[u8],
         cluster: &str,
-        stop: &Stop,
-    ) -> Result<Option<Value>, ArchiveError> {
-        let settings = Self::read(&[location.without_identity_files()], cluster, stop)?;
-        Ok(settings.and_then(|settings| settings.safeguards))
-    }
-
-    /// Finds the settings for a restore with this `ancestry`. Unless the timeline `is_named` by the
-    /// user, the settings of the clusters that have replaced it are preferred, because restoring an
-    /// old point in time must not bring back a user whom one of them has removed.
-    pub(crate) fn find(
-        locations: &[TargetLocation],
-        ancestry: &Lineage,
-        is_named: bool,
-        stop: &Stop,
-    ) -> Result<Option<Self>, ArchiveError> {
-        let cluster = Self::cluster_of(ancestry).unwrap_or_default();
-        let mut newest = Self::read(locations, cluster, stop)?;
-        // A cluster that ended just after its first backup has stored no settings, so try the
-        // clusters that it was restored from.
-        for (source, _) in ancestry.ancestors.iter().filter_map(Ancestor::as_source) {
-            if newest.is_none() && source != cluster {
-                // Without the permission to list, a missing file is reported as denied.
-                newest = Self::read(locations, source, stop)
-                    .or_else(|error| if error.is_locked() { Ok(None) } else { Err(error) })?;
-            }
-        }
-        if newest.is_none() && !is_name(cluster) {
-            return Self::strictest_login(locations, stop);
-        }
-        if is_named || !is_name(cluster) {
-            return Ok(newest);
-        }
-        let first = newest.as_ref().map_or(cluster, |settings| &settings.cluster).to_owned();
-        for successor in successors(locations, &first, stop) {
-            let Some(mut later) = Self::read(locations, &successor, stop)? else { continue };
-            let earlier = newest.unwrap_or_default();
-            // The successor may have been restored without the settings, so keep the earlier users
-            // and their protection.
-            later.anonymous = later.anonymous.min(earlier.anonymous);
-            if later.secrets == StoredSecrets::Read {
-                for (name, user) in &earlier.users {
-                    later.users.entry(name.clone()).or_insert_with(|| user.clone());
-                }
-            }
-            newest = Some(earlier.followed_by(later));
-        }
-        Ok(newest)
-    }
-
-    /// The settings for a backup that does not record its cluster, such as a pin whose record is
-    /// lost. It may be from any cluster with backups at the targets, so it needs a login if one of
-    /// them did. No users or other settings are guessed.
-    fn strictest_login(
-        locations: &[TargetLocation],
-        stop: &Stop,
-    ) -> Result<Option<Self>, ArchiveError> {
-        let catalogues = locations.iter().filter_map(|location| {
-            location.without_identity_files().folding().store(stop).ok()?.catalogue()
-        });
-        let records = catalogues.flat_map(|catalogue| catalogue.records);
-        let clusters: BTreeSet<_> = records.map(|record| record.cluster().to_owned()).collect();
-        let mut anonymous = AnonymousAccess::All;
-        for cluster in clusters {
-            let settings = Self::read(locations, &cluster, stop)?;
-            anonymous = anonymous.min(settings.unwrap_or_default().anonymous);
-        }
-        Ok((anonymous != AnonymousAccess::All).then(|| Self { anonymous, ..Self::default() }))
-    }
-
-    fn read_at(
         location: &TargetLocation,
-        cluster: &str,
-        stop: &Stop,
+        path: &str,
     ) -> Result<Option<Self>, ArchiveError> {
-        // Commands that cannot serve an archive have stored no settings.
-        let Ok(backend) = location.address.open(BackendPurpose::Archive, stop) else {
-            return Ok(None);
-        };
-        if backend.kind() == BackendKind::Command && !has_archive(location, stop) {
-            return Ok(None);
-        }
-        let name = format!("{}{LOG}/{}", backend.name(), file_name(cluster));
-        let file = match backends::optional(backend.get(&name)) {
-            // Without the permission to list, a bucket also denies access to a missing file.
-            Err(BackendError::Denied(_)) if !location.has_keys() => None,
-            Err(BackendError::Denied(reason)) => return Err(ArchiveError::Locked(reason)),
-            file => file?,
-        };
-        let (Some(file), path) = (file, backend.locate(&name)) else { return Ok(None) };
-        let bytes = streams::read_prefix(file, BYTES_MAX).map_err(BackendError::from)?;
         let damaged = || ArchiveError::Damaged(format!("{path} is damaged, or of a later release"));
-        let (public, encrypted) = Self::split(&bytes).ok_or_else(damaged)?;
-        let decrypted = (!encrypted.is_empty()).then(|| Self::decrypt(location, encrypted, &path));
+        let (public, encrypted) = Self::split(bytes).ok_or_else(damaged)?;
+        let decrypted = (!encrypted.is_empty()).then(|| Self::decrypt(location, encrypted, path));
         let settings = match (decrypted, public) {
             (None, public) => public,
             (Some(Ok(all)), _) => all,
@@ -390,38 +265,8 @@ fn line_checksum(line: &[u8]) -> String {
     format!("{:08x}", crc32c::crc32c(line))
 }
 
-fn file_name(cluster: &str) -> String {
+pub(in crate::recovery::restore) fn file_name(cluster: &str) -> String {
     format!("{cluster}.settings")
-}
-
-fn has_archive(location: &TargetLocation, stop: &Stop) -> bool {
-    let has_timelines = |store: ArchiveStore| store.timelines().is_ok_and(|all| !all.is_empty());
-    !location.has_no_log && location.store(stop).is_ok_and(has_timelines)
-}
-
-/// Returns the states at the targets, or an empty list unless a catalogue has a backup of another
-/// cluster than `cluster`.
-fn states_if_shared(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<StoredState> {
-    let mut catalogues =
-        locations.iter().filter_map(|location| location.store(stop).ok()?.catalogue());
-    if !catalogues.any(|all| all.records.iter().any(|record| record.cluster() != cluster)) {
-        return Vec::new();
-    }
-    TargetContents::at(locations, stop).states
-}
-
-/// Returns the clusters that have replaced `cluster`, oldest first.
-fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<String> {
-    let states = states_if_shared(locations, cluster, stop);
-    let all = TimelineStates::all(&states);
-    let (mut own, mut later): (Vec<_>, Vec<_>) =
-        all.iter().partition(|timeline| timeline.head().data_version.cluster == cluster);
-    // Any cluster outranks an empty one.
-    own.retain(|timeline| timeline.head().data_version.changed.index > 0);
-    later.retain(|timeline| own.iter().any(|own| timeline.outranks(own)));
-    later
-        .sort_by_cached_key(|timeline| all.iter().filter(|other| timeline.outranks(other)).count());
-    later.iter().map(|timeline| timeline.head().data_version.cluster.clone()).collect()
 }
 
 impl SourceSettings {

@@ -12,17 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest as _, Sha256};
 
-use super::contents::TargetContents;
 use super::location::TargetLocation;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Ancestor;
-use crate::recovery::restore::choosing::descent::{self, StoredState};
 use crate::recovery::restore::format::catalogue::Catalogue;
 use crate::recovery::restore::format::index::is_run_of;
-
-/// Maximum number of logs that one claim closes. A boot closes one for each target, and the lineage
-/// that stores the notes has a limited length.
-const CLOSED_MAX: usize = 8;
 
 /// The number of the last file of each run (one leader's series of log files) at a target.
 pub(in crate::recovery::restore) struct LogEnds(BTreeMap<String, u32>);
@@ -30,10 +24,7 @@ pub(in crate::recovery::restore) struct LogEnds(BTreeMap<String, u32>);
 impl LogEnds {
     /// Lists the target. Call this before reading the logs, so that a file that arrives in between
     /// changes the digest.
-    pub(in crate::recovery::restore) fn list(
-        location: &TargetLocation,
-        stop: &Stop,
-    ) -> Option<Self> {
+    pub(super) fn list(location: &TargetLocation, stop: &Stop) -> Option<Self> {
         if location.has_no_log {
             return None;
         }
@@ -41,7 +32,7 @@ impl LogEnds {
     }
 
     /// Returns 40 bits of a hash over the name and the last file number of each run of `timeline`.
-    fn digest(&self, timeline: &str) -> u64 {
+    pub(in crate::recovery::restore) fn digest(&self, timeline: &str) -> u64 {
         let mut digest = Sha256::new();
         for (run, last) in self.0.iter().filter(|(run, _)| is_run_of(run, timeline)) {
             digest.update(format!("{run} {last}\n"));
@@ -77,40 +68,4 @@ pub(crate) fn closed_logs(
         return BTreeSet::new();
     }
     LogEnds::list(location, stop).map_or_default(|ends| ends.closed(catalogue))
-}
-
-impl TargetContents {
-    /// Returns the notes that close the logs which `claims` cover. `listed` has one item for each
-    /// target.
-    pub(in crate::recovery::restore) fn closing_notes(
-        &self,
-        claims: &[Ancestor],
-        listed: &[Option<LogEnds>],
-    ) -> Vec<Ancestor> {
-        let ends = self
-            .states
-            .iter()
-            .rev()
-            .filter(|state| state.is_log && !state.may_be_later && state.is_claimed_by(claims));
-        ends.filter_map(|end| self.closing_note(end, listed.get(end.target)?.as_ref()?))
-            .take(CLOSED_MAX)
-            .collect()
-    }
-
-    fn closing_note(&self, end: &StoredState, listed: &LogEnds) -> Option<Ancestor> {
-        let index = &self.archive_of(end)?.index;
-        // Up to release 0.3.0, the name of a run did not identify its timeline.
-        let is_listed = index.runs.last().is_none_or(|run| index.owns_run(&run.name));
-        is_listed.then(|| Ancestor::log_end(&index.timeline, listed.digest(&index.timeline)))
-    }
-
-    /// Whether the newest timeline is certain, so that the skipped logs cannot change the result.
-    pub(in crate::recovery::restore) fn is_decided(&self) -> bool {
-        let present = self.states.iter().filter(|state| !state.is_missing);
-        let notes = present.flat_map(StoredState::ancestors).filter_map(Ancestor::as_log_end);
-        let closed: BTreeSet<&str> = notes.map(|(name, _)| name).collect();
-        let mut skipped = self.states.iter().filter(|state| state.has_skipped_log());
-        skipped.all(|state| state.timeline().is_some_and(|name| closed.contains(name)))
-            && matches!(&descent::top_ranked(&self.states)[..], [only] if only.logs().next().is_some() && !only.head().has_skipped_log())
-    }
 }

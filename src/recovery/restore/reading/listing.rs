@@ -8,21 +8,15 @@
 //! 3. The backup's *label*: a copy of its catalogue record in its compression header.
 //! 4. The timestamp in its file name.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use super::location::TargetLocation;
+use super::catalogue_file;
 use super::lost_index::warn_once;
+use super::open_target::OpenTarget;
 use super::reader::Archive;
-use super::store::ArchiveError;
-use crate::common::fields::ConfigError;
 use crate::common::os;
-use crate::common::util::stop::Stop;
 use crate::engine::files::verdict::DataVersion;
-use crate::recovery::backends::{
-    self, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, IDLE_TIMEOUT,
-    ListedFile, StorageBackend, versions,
-};
+use crate::recovery::backends::{BackendError, BackendKind, ListedFile, versions};
 use crate::recovery::restore::choosing::descent::StoredState;
 use crate::recovery::restore::error::FetchError;
 use crate::recovery::restore::format::catalogue::{
@@ -36,71 +30,20 @@ const LABELS_MAX: usize = 32;
 /// A file, with the time and the number that are in its name.
 type DatedFile<'f> = ((i64, u32), &'f ListedFile);
 
-/// A target that is open for listing and reading its backups.
-pub struct BackupListing {
-    pub(crate) location: TargetLocation,
-    pub(in crate::recovery::restore) backend: Box<dyn StorageBackend>,
-    /// Whether the target is a command that shows only a single backup: its catalogue was stored on
-    /// the nodes, and no timestamped backups were found.
-    pub(in crate::recovery::restore) is_single: bool,
-    /// The catalogue, if it is stored on the nodes.
-    pub(in crate::recovery::restore) node_catalogue: Option<Catalogue>,
-    /// The listed size of each backup for which another size is recorded. Set by [`Self::backups`].
-    pub(in crate::recovery::restore) resized: BTreeMap<String, u64>,
-    /// The recorded retention of the cluster with the newest backup. Set by [`Self::backups`].
-    pub(in crate::recovery::restore) retention: Option<serde_json::Value>,
-}
-
-impl BackupListing {
-    /// Opens a target that is configured for restoring. `timeout` limits how long a download may
-    /// stall.
-    pub fn new(
-        location: TargetLocation,
-        timeout: Duration,
-        stop: &Stop,
-    ) -> Result<Self, ConfigError> {
-        let backend = location.address.open(BackendPurpose::Restore(timeout), stop)?;
-        Ok(Self {
-            location,
-            backend,
-            is_single: false,
-            node_catalogue: None,
-            resized: BTreeMap::new(),
-            retention: None,
-        })
-    }
-
-    /// Opens a target that is configured for writing backups. Its `command`, if it has one, stores
-    /// files and therefore must not be run.
-    pub(crate) fn for_location(
-        location: &TargetLocation,
-        stop: &Stop,
-    ) -> Result<Self, ArchiveError> {
-        let readable = location.address.open(BackendPurpose::Archive, stop);
-        let listing = readable.and_then(|_| Self::new(location.clone(), IDLE_TIMEOUT, stop));
-        listing.map_err(|error| ArchiveError::Usage(format!("cannot use the target: {error}")))
-    }
-
-    pub(in crate::recovery::restore) fn open(
-        &self,
-        name: &str,
-    ) -> Result<Option<BoxedReader>, FetchError> {
-        match backends::optional(self.location.downloads.get(&*self.backend, name))? {
-            None if self.is_single => Err(FetchError::NothingFetched(name.to_owned())),
-            opened => Ok(opened),
-        }
+impl OpenTarget {
+    /// Whether the target is a command whose catalogue is stored on the nodes.
+    pub(super) fn is_plain_command(&self) -> bool {
+        self.backend.kind() == BackendKind::Command && !versions::has_versions(&*self.backend)
     }
 
     /// Reads the catalogue. A denied read is treated like a missing catalogue, because the
     /// credentials may only allow reading the backup.
-    pub(super) fn catalogue(&mut self) -> Result<Catalogue, FetchError> {
-        let is_command = self.backend.kind() == BackendKind::Command;
-        self.is_single = is_command && !versions::has_versions(&*self.backend);
-        let name = self.backend.name().to_owned();
-        let file = format!("{name}{CATALOGUE}");
-        if self.is_single {
-            return Ok(self.node_catalogue.clone().unwrap_or_default());
+    pub(super) fn catalogue(&self, is_plain_command: bool) -> Result<Catalogue, FetchError> {
+        let known = || self.location.known_catalogue.as_deref().cloned().unwrap_or_default();
+        if is_plain_command {
+            return Ok(known());
         }
+        let (name, file) = (self.backend.name().to_owned(), catalogue_file::name(&*self.backend));
         match self.location.downloads.read_compact(&*self.backend, &file) {
             Ok(bytes) => {
                 Catalogue::read_summed(&bytes, self.location.downloads.folds).or_else(|error| {
@@ -112,9 +55,7 @@ impl BackupListing {
                     Ok(Catalogue::default())
                 })
             }
-            Err(BackendError::Missing(_) | BackendError::Denied(_)) => {
-                Ok(self.node_catalogue.clone().unwrap_or_default())
-            }
+            Err(BackendError::Missing(_) | BackendError::Denied(_)) => Ok(known()),
             Err(error) => Err(error.into()),
         }
     }
@@ -134,20 +75,19 @@ impl BackupListing {
         }
     }
 
-    /// Returns the states of all backups: those in the catalogue or an index, and those that only a
-    /// listing shows. The file with the plain configured name is always included. `has_others`
-    /// means that there are other targets, against which this one is ranked.
+    /// Returns the states of all backups: those in the catalogue or an index, and those that only
+    /// the listed `files` show. The file with the plain configured name is always included, and the
+    /// flag says whether there is any other. `has_others` means that there are other targets,
+    /// against which this one is ranked.
     pub(super) fn backups(
-        &mut self,
+        &self,
         target: usize,
-        (catalogue, archives): (&Catalogue, &[Archive]),
+        (catalogue, archives, files): (&Catalogue, &[Archive], &[ListedFile]),
         has_others: bool,
-    ) -> Vec<StoredState> {
-        let newest = catalogue.newest().map(BackupRecord::cluster);
-        self.retention = newest.and_then(|cluster| catalogue.retention.get(cluster)).cloned();
-        let (plain, files) = (self.backend.name().to_owned(), self.list());
-        let sizes: BTreeMap<&str, _> = files.iter().map(|file| (&*file.name, file.bytes)).collect();
-        let is_shown = |name: &str| sizes.is_empty() || sizes.contains_key(name);
+    ) -> (Vec<StoredState>, bool) {
+        let plain = self.backend.name().to_owned();
+        let shown: BTreeSet<&str> = files.iter().map(|file| &*file.name).collect();
+        let is_shown = |name: &str| shown.is_empty() || shown.contains(name);
         let (mut backups, folded) = (catalogue.files(), catalogue.folded_names());
         backups.retain(|backup| backup.is_taken || is_shown(&backup.name));
         let is_new =
@@ -178,7 +118,7 @@ impl BackupListing {
                 None => unlabelled.push((time, file)),
             }
         }
-        self.is_single &= backups.is_empty() && unlabelled.is_empty();
+        let has_several = !backups.is_empty() || !unlabelled.is_empty();
         let may_exist = is_shown(&plain);
         let is_compared = has_others || !backups.is_empty();
         if may_exist
@@ -191,7 +131,7 @@ impl BackupListing {
         let mut all: Vec<StoredState> =
             backups.into_iter().map(|backup| StoredState::new(target, backup)).collect();
         let now = os::unix_milliseconds();
-        let guessed = states_from_names(target, &all, (&files, unlabelled), (&plain, now));
+        let guessed = states_from_names(target, &all, (files, unlabelled), (&plain, now));
         all.extend(guessed);
         if !has_plain {
             let mut last = StoredState::new(
@@ -212,8 +152,8 @@ impl BackupListing {
             }
             all.push(last);
         }
-        self.compare_with_files(&mut all, &sizes);
-        all
+        all.iter_mut().for_each(|state| state.is_missing = !is_shown(&state.backup.name));
+        (all, has_several)
     }
 
     /// Adds `claims` and `alive_at` from the label. The ranking needs them, and an index lacks them.
@@ -223,50 +163,11 @@ impl BackupListing {
         BackupRecord { standing, ..backup }
     }
 
-    /// Notes which backups are missing or have changed their size. `sizes` is empty if the target
-    /// cannot be listed.
-    fn compare_with_files(&mut self, all: &mut [StoredState], sizes: &BTreeMap<&str, Option<u64>>) {
-        for state in all {
-            let (name, stored_bytes) = (&state.backup.name, &state.backup.file.stored_bytes);
-            state.is_missing = !sizes.is_empty() && !sizes.contains_key(name.as_str());
-            if let Some(&Some(bytes)) = sizes.get(name.as_str())
-                && ![0, bytes].contains(stored_bytes)
-            {
-                self.resized.insert(name.clone(), bytes);
-            }
-        }
-    }
-
-    /// Whether the backend confirms that the file exists.
-    pub(in crate::recovery::restore) fn shows(&self, name: &str) -> bool {
-        self.backend.stat(name).is_ok()
-    }
-
-    /// The size of a file, if the backend reports it without a download.
-    pub(in crate::recovery::restore) fn size(&self, name: &str) -> Option<u64> {
-        if self.backend.kind() != BackendKind::Folder {
-            return self.resized.get(name).copied();
-        }
-        self.backend.stat(name).ok()?.bytes
-    }
-
     /// Reads the label of a backup.
     fn label(&self, name: &str) -> Option<BackupRecord> {
         let (keys, file) = (self.location.identities().ok()?, self.backend.get(name).ok()?);
         let backup = read_label(keys.open(file).ok()?)?;
         Some(BackupRecord { name: name.to_owned(), is_taken: true, ..backup })
-    }
-
-    /// Lists the files in the directory of the backups. The result is empty if the backend cannot
-    /// list them.
-    pub(in crate::recovery::restore) fn list(&self) -> Vec<ListedFile> {
-        match self.backend.list("") {
-            Ok(files) => return files.unwrap_or_default(),
-            // The credentials need not allow listing.
-            Err(BackendError::Denied(reason)) => log::debug!("{reason}"),
-            Err(error) => log::warn!("cannot look for backups that no catalogue lists: {error}"),
-        }
-        Vec::new()
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::downloads::Downloads;
 use super::store::{ArchiveError, ArchiveStore};
@@ -12,6 +13,7 @@ use crate::common::fields::{ConfigError, Fields};
 use crate::common::os::fs;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::{BackendConfig, CATALOGUE, LOG, METADATA};
+use crate::recovery::restore::format::catalogue::Catalogue;
 
 /// Maximum number of targets. Each costs memory and a copy of the database on the disk, and workers
 /// while it hangs.
@@ -33,6 +35,8 @@ pub struct TargetLocation {
     pub(super) downloads: Downloads,
     /// The timelines that are not opened, because they cannot be the newest; see `closed`.
     pub(crate) skipped: BTreeSet<String>,
+    /// The catalogue, if the nodes keep it or the target may not have it.
+    pub(super) known_catalogue: Option<Arc<Catalogue>>,
 }
 
 impl TargetLocation {
@@ -61,6 +65,7 @@ impl TargetLocation {
             given_identities,
             downloads,
             skipped,
+            known_catalogue: None,
         }
     }
 
@@ -74,6 +79,16 @@ impl TargetLocation {
     /// Makes this target keep its downloads in `cache`, which it shares with no other target.
     pub(crate) fn caching(self, cache: Downloads) -> Self {
         Self { downloads: cache, ..self }
+    }
+
+    /// Makes readers use this catalogue if the target has none.
+    pub(crate) fn knowing(self, catalogue: Option<Catalogue>) -> Self {
+        Self { known_catalogue: catalogue.map(Arc::new), ..self }
+    }
+
+    /// The catalogue that is known, or else the one at the target if it can be read.
+    pub(crate) fn catalogue(&self, stop: &Stop) -> Option<Catalogue> {
+        self.known_catalogue.as_deref().cloned().or_else(|| self.store(stop).ok()?.catalogue())
     }
 
     /// Whether the target is a command, whose listings have no times.

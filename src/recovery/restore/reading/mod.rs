@@ -1,32 +1,51 @@
-//! Finds out what a target holds, and reads its files.
+//! The only place that reads a target. Others use a backend just to store, delete or download a file.
+//!
+//! What is read becomes an immutable value, from which pure functions decide. `TargetContents` holds
+//! the backups, archives, timelines, pins and recorded retention of a set of targets. A leader writes
+//! the catalogue itself and pays for each request, so its jobs read single parts of that value.
+//!
+//! | value | who decides from it |
+//! |---|---|
+//! | `TargetContents` | `choosing`, for restores and verification; `inventory` |
+//! | `BackupFiles` | `core::removal`, for retention and `prune`; `core::losses`, for the daily check |
+//! | `StoredPin` | `core::losses`, for the check of the pins |
+//! | `RecordedRetention` | `backup::removal::recorded_retention` |
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `location`, `store` | the targets of a configuration; access to an archive's files |
-//! | `listing` | the backups at a target, including those missing from its catalogue |
-//! | `stored_files` | which files of an archive exist at the target |
+//! | `contents` | reading targets into `TargetContents` |
+//! | `location`, `open_target` | the targets of a configuration; one with an open backend |
+//! | `catalogue_file`, `listing` | the catalogue; the backups, including those that it lacks |
+//! | `backup_files` | whether the files are the recorded backups |
+//! | `stored_pins`, `retention`, `settings` | the pins, the recorded retention, a cluster's settings |
+//! | `store`, `stored_files` | access to an archive's files; which of them exist |
 //! | `timelines`, `lost_index` | which timelines exist; rebuilding a lost index |
 //! | `coverage` | the end of an archive, and the spans of time that it can restore |
-//! | `contents` | the backups and the ends of the archives at all targets |
 //! | `closed` | the old logs that need not be read |
 //! | `downloads` | the cache of one command's downloads |
 //! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `time_search` | the entries of an archive; the entry for a point in time |
 //! | `fleet` | finding all databases below a prefix, from listings alone |
-//! | `presence` | what a target holds, and whether it was read |
+//! | `presence` | whether a target was read, is new, or has files that are not ours |
 
+pub(crate) mod backup_files;
+pub(in crate::recovery) mod catalogue_file;
 pub(super) mod closed;
 pub(super) mod contents;
 pub(super) mod coverage;
 pub(super) mod downloads;
 pub(super) mod fleet;
-pub(crate) mod listing;
+mod listing;
 pub(super) mod location;
 pub(super) mod lost_index;
-pub(super) mod presence;
+pub(super) mod open_target;
+pub(in crate::recovery) mod presence;
 pub(in crate::recovery) mod reader;
+pub(in crate::recovery) mod retention;
+mod settings;
 pub(crate) mod store;
 pub(super) mod stored_files;
+pub(in crate::recovery) mod stored_pins;
 pub(super) mod takeover;
 pub(super) mod time_search;
 pub(super) mod timelines;

@@ -11,23 +11,34 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::contents::{TargetContents, open_timelines};
-use super::listing::BackupListing;
+use serde_json::Value;
+
+use super::backup_files::{Found, find};
+use super::catalogue_file;
+use super::contents::{Logs, StoredTarget, TargetContents, open_timelines};
 use super::location::TargetLocation;
+use super::open_target::OpenTarget;
 use super::reader::Archive;
 use super::store::{ArchiveError, TIMELINES};
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
+use crate::common::util::streams;
+use crate::common::util::target_url::NAME_DEFAULT;
 use crate::recovery::backends::{
-    BackendConfig, BackendError, BackendKind, CATALOGUE, LOG, optional,
+    BackendConfig, BackendError, BackendKind, BackendPurpose, CATALOGUE, LOG, METADATA,
+    StorageBackend, optional, versions,
 };
 use crate::recovery::restore::choosing::choices::TimelineOptions;
 use crate::recovery::restore::error::FetchError;
 use crate::recovery::restore::format::catalogue::Catalogue;
+use crate::recovery::restore::format::label::read_label;
 
 /// The file that declares a directory to be a new target.
 const NEW: &str = ".quorlite-new";
+
+/// Enough for our own `METADATA.json`, which holds a path and two numbers.
+const METADATA_BYTES_MAX: u64 = 8 << 10;
 
 /// A target that may have writes which a restore has not seen.
 #[derive(Clone, Debug, derive_more::Display)]
@@ -80,30 +91,75 @@ pub(in crate::recovery::restore) fn read_target(
     location: &TargetLocation,
     stop: &Stop,
 ) -> Result<Vec<Archive>, ArchiveError> {
-    let mut listings = [BackupListing::for_location(location, stop)?];
-    if listings[0].has_archive(stop)? {
+    let source = OpenTarget::for_location(location, stop)?;
+    if source.has_archive(stop)? {
         return open_timelines(location, None, stop);
     }
     if !location.has_no_log {
-        check_access(&listings[0])?;
+        check_access(&source)?;
     }
-    let contents = TargetContents::read(&mut listings, Vec::new(), stop);
-    contents.check_read(0, &listings[0]).map(|()| Vec::new())
+    TargetContents::read(vec![source], Logs::Catalogued, stop).check_read(0).map(|()| Vec::new())
 }
 
 /// Fails unless a bucket allows each of the requests by which backups are found. Readers ignore
 /// denied requests, because the credentials may allow only some operations, so a caller that has
 /// found nothing must run this check before it reports the target as empty.
-pub(in crate::recovery::restore) fn check_access(
-    listing: &BackupListing,
-) -> Result<(), BackendError> {
-    let backend = &*listing.backend;
+pub(in crate::recovery::restore) fn check_access(source: &OpenTarget) -> Result<(), BackendError> {
+    let backend = &*source.backend;
     if backend.kind() == BackendKind::Bucket {
-        optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))?;
+        optional(catalogue_file::fetch(backend))?;
         backend.list_first("", "", 1)?;
         optional(backend.stat(backend.name()))?;
     }
     Ok(())
+}
+
+/// Fails unless the credentials allow the listing that a log or an append-only target needs.
+pub(crate) fn check_listing(backend: &dyn StorageBackend) -> Result<(), BackendError> {
+    backend.list(&catalogue_file::name(backend)).map(drop)
+}
+
+/// Whether listings show that the target has no backup and no archive.
+pub(crate) fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> {
+    let Ok(backend) = target.address.open(BackendPurpose::Archive, stop) else { return Ok(false) };
+    let name = backend.name();
+    // A URL without a backup name must not overlook backups that are stored under another name in
+    // its directory.
+    let is_backup = |file: &str| {
+        file.contains(name)
+            || name == NAME_DEFAULT && (file.ends_with(CATALOGUE) || file.ends_with(".gz"))
+    };
+    Ok(backend.list("")?.is_some_and(|files| !files.iter().any(|file| is_backup(&file.name)))
+        && backend.list(&format!("{name}{LOG}/"))?.is_some_and(|files| files.is_empty())
+        && backend
+            .list_first(&versions::directory(&*backend), "", 1)?
+            .is_some_and(|files| files.is_empty()))
+}
+
+/// Returns a file in a directory that a backup would replace, although it is not ours.
+/// `uses_plain_name` means that backups have no timestamp in their names.
+pub(crate) fn foreign_file(
+    backend: &dyn StorageBackend,
+    uses_plain_name: bool,
+) -> Result<Option<&str>, BackendError> {
+    if let Some(file) = optional(backend.get(METADATA))? {
+        let text = streams::read_prefix(file, METADATA_BYTES_MAX)?;
+        let metadata: Value = serde_json::from_slice(&text).unwrap_or_default();
+        let is_ours = metadata["id"].is_string() && metadata["timestamp"].is_number();
+        // A power cut can leave our own file empty, or full of zeros.
+        if !is_ours && text.iter().any(|byte| *byte != 0) {
+            return Ok(Some(METADATA));
+        }
+    }
+    let name = backend.name();
+    if !uses_plain_name || find(backend, name)? == Found::Absent {
+        return Ok(None);
+    }
+    let catalogue = optional(catalogue_file::fetch(backend))?;
+    let catalogue = catalogue.and_then(|bytes| Catalogue::read(&bytes, false).ok());
+    let is_backup = catalogue.is_some_and(|catalogue| catalogue.is_known(name))
+        || backend.get(name).ok().and_then(read_label).is_some();
+    Ok((!is_backup).then_some(name))
 }
 
 impl TargetContents {
@@ -111,32 +167,32 @@ impl TargetContents {
     pub(in crate::recovery::restore) fn check_read(
         &self,
         target: usize,
-        listing: &BackupListing,
     ) -> Result<(), ArchiveError> {
-        if let Some((_, error)) = self.failures.iter().find(|(at, _)| *at == target) {
+        let stored @ StoredTarget { source, .. } = &self.targets()[target];
+        if let Some(error) = &stored.failure {
             return Err(ArchiveError::Target(error.to_string()));
         }
-        let name = listing.backend.name();
+        let name = source.backend.name();
         // The backup with the plain configured name is only assumed, and has no time.
         let has_backup =
-            self.states.iter().any(|state| state.target == target && state.backup.taken_at > 0)
-                || match listing.backend.kind() {
-                    BackendKind::Command => matches!(listing.open(name), Ok(Some(_))),
-                    BackendKind::Folder | BackendKind::Bucket => listing.shows(name),
+            self.states().iter().any(|state| state.target == target && state.backup.taken_at > 0)
+                || match source.backend.kind() {
+                    BackendKind::Command => matches!(stored.open_backup(name), Ok(Some(_))),
+                    BackendKind::Folder | BackendKind::Bucket => source.shows(name),
                 };
-        let marker = new_target_marker(&listing.location.address);
+        let marker = new_target_marker(&source.location.address);
         if has_backup || marker.is_some_and(|marker| fs::is_present(&marker)) {
             return Ok(());
         }
-        check_access(listing)?;
-        let place = listing.backend.locate(name);
+        check_access(source)?;
+        let place = source.place();
         Err(ArchiveError::Damaged(format!(
             "there is no backup at {place}. If it is a disk, mount it"
         )))
     }
 }
 
-impl BackupListing {
+impl OpenTarget {
     /// Whether the target holds an archive, or its newest backup is the base of one.
     pub(crate) fn has_archive(&self, stop: &Stop) -> Result<bool, ArchiveError> {
         // The search for a backup reports a missing directory.

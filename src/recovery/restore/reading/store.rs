@@ -14,6 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::catalogue_file;
 use super::downloads::Downloads;
 use crate::common::encrypt::{DecryptionError, EncryptionKeys};
 use crate::common::fields::ConfigError;
@@ -21,7 +22,7 @@ use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::recovery::backends::{
-    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, LOG,
+    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, LOG,
     StorageBackend, versions,
 };
 use crate::recovery::restore::format::catalogue::Catalogue;
@@ -190,6 +191,16 @@ impl ArchiveStore {
         Ok(text.lines().filter(|line| is_name(line)).map(str::to_owned).collect())
     }
 
+    /// Whether the list of timelines exists, even if it is empty.
+    pub(crate) fn has_timeline_list(&self) -> Result<bool, ArchiveError> {
+        Ok(self.open(&self.path(TIMELINES))?.is_some())
+    }
+
+    /// The ETag or the like of a file, without quotes, if the target reports one.
+    pub(crate) fn tag(&self, path: &str) -> Option<String> {
+        Some(self.storage.version(path).ok()??.trim_matches('"').to_owned())
+    }
+
     /// The time of the last sign of life by its writer's clock, in milliseconds since 1970.
     pub(crate) fn sign_of_life(&self) -> Result<Option<i64>, ArchiveError> {
         let bytes = self.read(ALIVE)?.unwrap_or_default();
@@ -220,7 +231,7 @@ impl ArchiveStore {
 
     /// The catalogue, if it is at the target and can be read.
     pub(crate) fn catalogue(&self) -> Option<Catalogue> {
-        let name = format!("{}{CATALOGUE}", self.storage.name());
+        let name = catalogue_file::name(&*self.storage);
         let bytes = self.downloads.read_compact(&*self.storage, &name).ok()?;
         Catalogue::read_summed(&bytes, self.downloads.folds).ok()
     }
