@@ -80,7 +80,7 @@ pub(crate) fn in_earlier_timeline(
 }
 
 /// Returns the names that the catalogue must record, and the pins among them that are lost. A name
-/// is forgotten only if a user has `unpinned` it and its files are gone.
+/// is forgotten only if it `is_unpinned` and its files are gone.
 pub(crate) fn of_pins(
     pins: &[StoredPin],
     is_unpinned: impl Fn(&PinName) -> bool,

@@ -1,4 +1,5 @@
-//! Decides when the work at a backup target happens, as pure state machines.
+//! Decides when the work at a backup target happens, and what follows from its findings, as pure
+//! state machines and functions.
 //!
 //! Like the Raft core, nothing here reads a clock, touches a file or knows a thread. A [`Core`]
 //! receives an [`Event`] together with the present facts and time, and returns [`Action`]s.

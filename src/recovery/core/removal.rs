@@ -20,7 +20,7 @@ const SIGN_OF_LIFE_MAX: Duration = Duration::from_hours(24);
 pub(crate) struct RemovalPlan {
     /// The names of the backups that somebody else has removed.
     pub(crate) missing: Vec<String>,
-    /// The catalogue without those, in which exactly the changed backups are broken.
+    /// The catalogue without those, in which `is_broken` marks exactly the changed backups.
     pub(crate) present: Catalogue,
     pub(crate) removals: Removals,
 }
@@ -32,7 +32,7 @@ pub(crate) struct PrunableBackups {
     pub(crate) redundant: BTreeSet<String>,
 }
 
-/// Returns `None` if nothing may change.
+/// Plans the removal of the own backups. Returns `None` if the target has fewer than two of them.
 pub(crate) fn plan(
     keep: RetentionPolicy,
     catalogue: &Catalogue,
@@ -54,8 +54,9 @@ pub(crate) fn plan(
     Some(RemovalPlan { missing, removals: keep.removals(&present), present })
 }
 
-/// Returns the backups that are gone from an append-only target, each with whether it was retired.
-/// Otherwise it was lost, and the log around it must stay so that its state can be rebuilt.
+/// Returns the backups that are gone from an append-only target, each with whether it was *retired*:
+/// it was among the oldest, or had expired. Otherwise it was lost, and the log around it must stay
+/// so that its state can be rebuilt.
 pub(crate) fn pruned(
     keep: Option<RetentionPolicy>,
     catalogue: &Catalogue,

@@ -15,6 +15,7 @@ use crate::recovery::core::losses;
 use crate::recovery::core::state::TargetEvent;
 use crate::recovery::core::state::stored::StoredEvent;
 use crate::recovery::restore::PinName;
+use crate::recovery::restore::format::catalogue::Catalogue;
 use crate::recovery::restore::reading::stored_pins::{PinFiles, StoredPin};
 
 /// Updates the catalogue, and reports the lost pins. `added` is a pin that was just stored. After a
@@ -24,7 +25,8 @@ pub(in crate::recovery::backup) fn check_pins(
     keeper: &mut CatalogueKeeper,
     added: Option<&PinName>,
 ) {
-    let (pins, lost) = match find_lost_pins(job, keeper, added) {
+    let Some(catalogue) = keeper.cached().cloned() else { return };
+    let (pins, lost) = match find_lost_pins(job, keeper, catalogue, added) {
         Ok(found) => found,
         Err(error) => return log::info!("cannot check the pinned backups: {error}"),
     };
@@ -40,9 +42,9 @@ pub(in crate::recovery::backup) fn check_pins(
 fn find_lost_pins(
     job: Job<'_>,
     keeper: &mut CatalogueKeeper,
+    mut catalogue: Catalogue,
     added: Option<&PinName>,
 ) -> Result<(Vec<StoredPin>, Vec<PinName>), BackupError> {
-    let Some(mut catalogue) = keeper.cached().cloned() else { return Ok(Default::default()) };
     let unpinned = job.status.read(|state| state.stored.unpinned.clone());
     let known = catalogue.pins.iter().chain(added).cloned().collect();
     let pins = StoredPin::look_up(&*job.target.backend, known)?;

@@ -287,16 +287,14 @@ fn find_completed_upload(
     catalogue: &Catalogue,
     begun: &BackupRecord,
 ) -> Result<Option<BackupRecord>, BackupError> {
-    let Some(stored) = backup_files::as_stored(&*job.target.backend, begun)? else {
-        return Ok(None);
-    };
     let records = catalogue.taken().chain(&catalogue.others);
-    // Another cluster's begun entry has no version, so the file may be that cluster's.
     let mut same_name = records.filter(|entry| entry.name == begun.name).peekable();
     let needs_digest = same_name.peek().is_some() || begun.file.stored_sha256.is_some();
-    let is_new = |entry: &BackupRecord| {
-        entry.file.version.is_some() && entry.file.version != stored.file.version
+    // Another cluster's begun entry has no version, so the file may be that cluster's.
+    let is_new = |version: &String| {
+        same_name.all(|entry| entry.file.version.as_ref().is_some_and(|known| known != version))
     };
-    let has_digest = !needs_digest || stored.file.stored_sha256 == begun.file.stored_sha256;
-    Ok((same_name.all(is_new) && has_digest).then_some(stored))
+    let stored = backup_files::as_stored(&*job.target.backend, begun, is_new)?;
+    Ok(stored
+        .filter(|stored| !needs_digest || stored.file.stored_sha256 == begun.file.stored_sha256))
 }

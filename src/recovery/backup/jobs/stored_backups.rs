@@ -2,8 +2,8 @@
 //! backups) describes.
 //!
 //! `reading::backup_files` makes the comparison. This module adds what the leader's checks have
-//! found, reports the results, and records them in the catalogue, so that no later leader reads a
-//! file again.
+//! found, reports the results, and records them in the catalogue. A later leader then need not download
+//! a file again whose ETag or time has changed.
 
 use super::job::Job;
 use super::reconcile::CatalogueKeeper;

@@ -9,6 +9,7 @@
 //! records.
 
 use std::cell::RefCell;
+use std::convert::Infallible;
 
 use super::recorded_retention::removal_policy;
 use super::replaced;
@@ -25,7 +26,7 @@ use crate::recovery::core::removal::{self, RemovalPlan};
 use crate::recovery::core::safeguards::RetentionInForce;
 use crate::recovery::core::state::archive::ArchiveState;
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
-use crate::recovery::restore::reading::backup_files::{BackupDirectory, BackupFiles};
+use crate::recovery::restore::reading::backup_files::{BackupDirectory, BackupFiles, FileState};
 use crate::recovery::restore::{self, ArchiveError, ArchiveStore, Succession, TargetTimelines};
 
 #[derive(Default)]
@@ -203,6 +204,7 @@ fn remove_replaced(
     let timelines =
         TargetTimelines::read(&location.clone().knowing(Some(catalogue.clone())), stop)?;
     let succession = timelines.succession(catalogue.newest().map(|backup| backup.name.as_str()));
+    drop(timelines);
     let mut expired = replaced::expired(&*backend, keep, &succession)?;
     expired.retain(|backup| backup.log.iter().all(|log| !location.skipped.contains(&log.timeline)));
     for name in replaced::remove_logs(&store, Some(&store), catalogue, &expired)? {
@@ -243,7 +245,14 @@ fn find_pruned(
     if !directory.shows(newest) {
         return Ok(());
     }
-    let files = BackupFiles::read(catalogue.all_taken(), |backup| directory.by_name(backup))?;
+    // The lookups before a failure still count, or a long list might never get shorter.
+    let mut outcome = Ok(());
+    let Ok(files) = BackupFiles::read(catalogue.all_taken(), |backup| {
+        let state = outcome.clone().and_then(|()| directory.by_name(backup));
+        Ok::<_, Infallible>(
+            state.map_err(|error| outcome = Err(error)).unwrap_or(FileState::Intact),
+        )
+    });
     let keep =
         job.status.retention().and_then(RetentionInForce::known).and_then(|known| known.keep);
     for (name, is_retired) in removal::pruned(keep, catalogue, &files) {
@@ -251,7 +260,7 @@ fn find_pruned(
             removed.push(name);
         }
     }
-    Ok(())
+    Ok(outcome?)
 }
 
 /// Drops the records of other clusters' backups whose files are gone. Removes no file.
@@ -260,7 +269,7 @@ pub(in crate::recovery::backup) fn forget_others(
     keeper: &mut CatalogueKeeper,
     catalogue: &mut Catalogue,
 ) -> Result<(), BackupError> {
-    if catalogue.taken_by_others().next().is_none() {
+    if catalogue.taken_by_others().next().is_none() || !is_target_visible(job, catalogue)? {
         return Ok(());
     }
     let directory = BackupDirectory::list_if_possible(&*job.target.backend);

@@ -55,8 +55,8 @@ impl BackupFiles {
     }
 
     /// Like [`Self::read`], for a decision that cannot be taken back. An unavailable target, such
-    /// as an unmounted disk, can appear empty. A fault therefore counts only if it is seen again
-    /// between two moments at which the target `is_visible`. Returns `None` if it is not.
+    /// as an unmounted disk, can appear empty. A file therefore counts as absent only if it is
+    /// missed twice, and the target `is_visible` after each time. Returns `None` if it is not.
     pub(crate) fn confirmed<I, E>(
         backups: impl Fn() -> I,
         mut inspect: impl FnMut(&BackupRecord) -> Result<FileState, E>,
@@ -73,7 +73,10 @@ impl BackupFiles {
             return Ok(Some(first));
         }
         let suspects = backups().filter(|backup| !first.is_intact(backup.borrow()));
-        let second = Self::read(suspects, inspect)?;
+        let second = Self::read(suspects, |backup| {
+            let state = inspect(backup)?;
+            Ok(if state == FileState::Absent { first.state(backup) } else { state })
+        })?;
         Ok(is_visible()?.then_some(second))
     }
 
@@ -127,7 +130,7 @@ impl<'b> BackupDirectory<'b> {
         self.sizes.contains_key(&backup.name)
     }
 
-    /// Tells only whether the file is certainly absent.
+    /// Returns `Absent` if that is certain, and otherwise `Intact`, even for a changed file.
     pub(crate) fn by_name(&self, backup: &BackupRecord) -> Result<FileState, BackendError> {
         let is_absent = !self.shows(backup) && find(self.backend, &backup.name)? == Found::Absent;
         Ok(if is_absent { FileState::Absent } else { FileState::Intact })
@@ -164,17 +167,20 @@ pub(crate) fn version(
 }
 
 /// Completes the record of an upload that may have ended before a crash. Returns `None` if the
-/// target has no such file, or cannot identify it.
+/// target has no such file in a version that `is_new`. An older file is not opened, so that an
+/// unreadable one cannot prevent its own replacement.
 pub(crate) fn as_stored(
     backend: &dyn StorageBackend,
     begun: &BackupRecord,
+    is_new: impl FnOnce(&String) -> bool,
 ) -> Result<Option<BackupRecord>, BackendError> {
     let Found::Bytes(bytes) = find(backend, &begun.name)? else { return Ok(None) };
-    let Some(version) = version(backend, &begun.name)? else { return Ok(None) };
+    let Some(version) = version(backend, &begun.name)?.filter(is_new) else { return Ok(None) };
     Ok(Some(begun.clone().taken(bytes, backend.digest(&begun.name)?, Some(version))))
 }
 
-/// A file is intact if it has a valid name, and the recorded size if the target reports sizes.
+/// A file is intact if it has a valid name and exists, with the recorded size if the target reports
+/// sizes.
 pub(crate) fn by_size(
     backend: &dyn StorageBackend,
     backup: &BackupRecord,
@@ -277,26 +283,48 @@ mod tests {
     use std::cell::RefCell;
     use std::convert::Infallible;
 
-    use super::*;
+    use serde_json::json;
 
-    /// Reads two backups from a disk that is mounted at each `true`. It has only the second one.
+    use super::*;
+    use crate::common::fields::Fields;
+    use crate::recovery::backends::{BackendConfig, BackendPurpose};
+
+    /// Reads three backups from a disk that is mounted at each `true`, and returns the absent ones.
     fn confirm(mounted: &[bool]) -> Option<Vec<String>> {
         let record = |name: &str| BackupRecord { name: name.into(), ..BackupRecord::default() };
-        let (backups, moments) = ([record("gone"), record("kept")], RefCell::new(mounted.iter()));
+        let (backups, moments) =
+            (["gone", "changed", "kept"].map(record), RefCell::new(mounted.iter()));
         let is_mounted = || Ok::<_, Infallible>(*moments.borrow_mut().next().unwrap());
         let inspect = |backup: &BackupRecord| {
-            let is_there = is_mounted()? && backup.name == "kept";
-            Ok(if is_there { FileState::Intact } else { FileState::Absent })
+            Ok(match (is_mounted()?, &*backup.name) {
+                (true, "kept") => FileState::Intact,
+                (true, "changed") => FileState::Changed,
+                _ => FileState::Absent,
+            })
         };
         let Ok(files) = BackupFiles::confirmed(|| backups.iter(), inspect, is_mounted);
         files.map(|files| files.absent().map(str::to_owned).collect())
     }
 
     #[test]
+    fn an_unreadable_older_file_does_not_hold_up_an_unfinished_upload() {
+        // A directory has a size and a version, and even root cannot read it.
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("db")).unwrap();
+        let sub = Fields::new("in sub", json!({"dir": dir.path(), "name": "db"})).unwrap();
+        let backend = BackendConfig::new("file", sub)
+            .open(BackendPurpose::Archive, &Stop::default())
+            .unwrap();
+        let begun = BackupRecord { name: "db".into(), ..BackupRecord::default() };
+        assert!(as_stored(&*backend, &begun, |_| true).is_err());
+        assert_eq!(as_stored(&*backend, &begun, |_| false), Ok(None));
+    }
+
+    #[test]
     fn one_outage_at_any_moment_makes_no_file_count_as_absent() {
-        for from in 0..7 {
-            for to in from..7 {
-                let mounted = Vec::from_iter((0..7).map(|at| !(from..to).contains(&at)));
+        for from in 0..8 {
+            for to in from..=8 {
+                let mounted = Vec::from_iter((0..8).map(|at| !(from..to).contains(&at)));
                 let absent = confirm(&mounted);
                 assert!(absent.iter().all(|names| *names == ["gone"]), "{mounted:?}: {absent:?}");
                 assert!(from < to || absent.is_some());

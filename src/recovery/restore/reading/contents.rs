@@ -76,7 +76,8 @@ pub(in crate::recovery::restore) struct Extent {
 pub(in crate::recovery::restore) enum Logs {
     #[default]
     Catalogued,
-    /// All that exist, unless the target is configured without a log. It is a fault if none does.
+    /// All that exist, unless the target is configured without a log. If there is none,
+    /// [`TargetContents::whole`] fails.
     Configured,
     /// Like `Configured`, for a target that may be new.
     ConfiguredIfAny,
@@ -158,6 +159,9 @@ impl TargetContents {
             let (mut target, catalogue) =
                 StoredTarget::open(source, (archives, log_failure), log_ends, stop);
             let backups = target.read_backups(position, catalogue, &extent, has_others);
+            if extent.has_details {
+                target.explain_missing_log(&backups, stop);
+            }
             contents.states.extend(target.read_ends(position, &backups));
             contents.states.extend(backups);
             contents.targets.push(target);
@@ -193,7 +197,8 @@ impl TargetContents {
         needed.find_map(|(_, target)| target.failure.take()).map_or(Ok(self), Err)
     }
 
-    /// Returns the contents with what a caller knows beyond the targets, such as a failed download.
+    /// Derives new contents, whose states reflect what only the caller knows: that a download has
+    /// failed, or which states concern it.
     pub(in crate::recovery::restore) fn amended(
         mut self,
         amend: impl FnOnce(&mut Vec<StoredState>),
@@ -276,6 +281,14 @@ impl StoredTarget {
         }
         self.folded = (!catalogue.folded.is_empty()).then_some(catalogue);
         backups
+    }
+
+    /// Finds out why there is no archive, although the label of a backup mentions one.
+    fn explain_missing_log(&mut self, backups: &[StoredState], stop: &Stop) {
+        let is_untried = self.archives.is_empty() && self.log_failure.is_none();
+        if is_untried && backups.iter().any(|state| state.backup.log.is_some()) {
+            self.log_failure = open_timelines(&self.source.location, None, stop).err();
+        }
     }
 
     /// Returns the last state of each archive.

@@ -77,7 +77,7 @@ impl OpenTarget {
 
     /// Returns the states of all backups: those in the catalogue or an index, and those that only
     /// the listed `files` show. The file with the plain configured name is always included, and the
-    /// flag says whether there is any other. `has_others` means that there are other targets,
+    /// second result says whether there is any other. `has_others` means that there are other targets,
     /// against which this one is ranked.
     pub(super) fn backups(
         &self,

@@ -35,7 +35,7 @@ pub struct TargetLocation {
     pub(super) downloads: Downloads,
     /// The timelines that are not opened, because they cannot be the newest; see `closed`.
     pub(crate) skipped: BTreeSet<String>,
-    /// The catalogue, if the nodes keep it or the target may not have it.
+    /// The catalogue, if the reader has it already. The nodes keep that of a command.
     pub(super) known_catalogue: Option<Arc<Catalogue>>,
 }
 
@@ -81,7 +81,7 @@ impl TargetLocation {
         Self { downloads: cache, ..self }
     }
 
-    /// Makes readers use this catalogue if the target has none.
+    /// Supplies the catalogue, for a target that may not have it.
     pub(crate) fn knowing(self, catalogue: Option<Catalogue>) -> Self {
         Self { known_catalogue: catalogue.map(Arc::new), ..self }
     }

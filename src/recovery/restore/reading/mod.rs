@@ -1,8 +1,12 @@
-//! The only place that reads a target. Others use a backend just to store, delete or download a file.
+//! The only place that lists or looks up the files of a target, and parses its lists. Other code asks
+//! this module, and uses a backend itself only to store, delete or download a file, and for the
+//! lifecycle rules of a bucket.
 //!
 //! What is read becomes an immutable value, from which pure functions decide. `TargetContents` holds
-//! the backups, archives, timelines, pins and recorded retention of a set of targets. A leader writes
-//! the catalogue itself and pays for each request, so its jobs read single parts of that value.
+//! the backups, archives, timelines, pins and recorded retention of a set of targets. A leader
+//! already has the catalogue, and a bucket bills every request, so its jobs read only the smaller
+//! values that they need. A log can be too large for any value, so `ArchiveStore` reads its files on
+//! demand.
 //!
 //! | value | who decides from it |
 //! |---|---|

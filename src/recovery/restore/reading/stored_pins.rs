@@ -40,8 +40,8 @@ pub(crate) struct StoredPin {
 }
 
 impl StoredPin {
-    /// Looks up the `known` pins, and those whose backups a listing shows. That adds the pins of an
-    /// earlier release, and those of a lost catalogue.
+    /// Looks up the `known` pins, and those whose backups a listing shows. The listing adds the pins
+    /// of an earlier release, and those of a lost catalogue.
     pub(crate) fn look_up(
         backend: &dyn StorageBackend,
         mut known: BTreeSet<PinName>,
