@@ -25,6 +25,7 @@ use crate::recovery::restore::format::file_fingerprint::{FileFingerprint, Finger
 use crate::recovery::restore::format::index::{ArchiveIndex, BaseBackup, LogRun};
 use crate::recovery::restore::format::log_file::FileDefect;
 use crate::recovery::restore::format::loss::ArchiveLoss;
+use crate::recovery::restore::reading::backup_files::is_cold;
 use crate::recovery::restore::reading::store::{ArchiveDamage, ArchiveError, ArchiveStore};
 
 /// One check of the archive as it was when the check began. The leader keeps writing meanwhile.
@@ -156,7 +157,7 @@ impl LogCheck {
         let newest = self.index.bases.last().map_or(0, BaseBackup::entry);
         let mut cold = None;
         for (last, path) in self.cold_files.iter().rev().take_while(|(last, _)| *last > newest) {
-            if self.store.is_cold_path(path)? {
+            if is_cold(self.store.backend(), path)? {
                 cold = Some((self.index.timeline.clone(), *last));
                 break;
             }

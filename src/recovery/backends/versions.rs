@@ -180,6 +180,18 @@ pub(crate) fn has_versions(backend: &dyn StorageBackend) -> bool {
         .is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
 }
 
+/// The paths of all numbered versions of the list `name`.
+pub(crate) fn paths_of(
+    backend: &dyn StorageBackend,
+    name: &str,
+) -> Result<Vec<String>, BackendError> {
+    if !has_versions(backend) {
+        return Ok(Vec::new());
+    }
+    let files = backend.list(&format!("{}{name}.", directory(backend)))?;
+    Ok(files.into_iter().flatten().map(|file| file.name).collect())
+}
+
 /// Returns the names of the versions and plain files that had been superseded by the time `as_of`,
 /// except for version 1 of each list.
 pub(crate) fn outdated(

@@ -10,7 +10,7 @@ use super::format::log_file::{self, EnvelopeContent, LogFileSummary};
 use super::reading::store::{ALIVE, ArchiveError, ArchiveStore, TIMELINES, index_name, seal_index};
 use crate::common::os;
 use crate::common::util::streams;
-use crate::recovery::backends::{FileRole, PutRequest};
+use crate::recovery::backends::{FileRole, PutRequest, versions};
 
 pub(crate) struct ArchiveEditor<'s>(&'s ArchiveStore);
 
@@ -108,7 +108,7 @@ impl ArchiveEditor<'_> {
     /// versions.
     pub(crate) fn remove_list(&self, name: &str) -> Result<(), ArchiveError> {
         let mut paths = vec![self.0.path(name)];
-        paths.extend(self.0.versions_of(name)?);
+        paths.extend(versions::paths_of(self.0.backend(), name)?);
         self.remove_all(&paths)
     }
 

@@ -9,6 +9,6 @@
 //! | `prune` | removing backups from another machine |
 
 pub(super) mod prune;
-pub(super) mod recorded_retention;
+pub(in crate::recovery) mod recorded_retention;
 pub(super) mod replaced;
 pub(super) mod retention;

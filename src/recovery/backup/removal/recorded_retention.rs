@@ -16,16 +16,95 @@
 
 use std::collections::BTreeSet;
 
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use crate::common::util::stop::Stop;
+use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::recovery::backup::checks::Problem;
 use crate::recovery::backup::jobs::job::Job;
 use crate::recovery::backup::settings::config::BackupPlan;
 use crate::recovery::core::policy::RetentionPolicy;
 use crate::recovery::core::safeguards::{RetentionInForce, Safeguards};
 use crate::recovery::core::state::TargetEvent;
+use crate::recovery::restore::TargetLocation;
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
-use crate::recovery::restore::reading::retention::{RecordedRetention, RetentionRecords};
+use crate::recovery::restore::reading::retention;
+
+/// What a target records about the retention of a cluster.
+pub(in crate::recovery) enum RecordedRetention {
+    Found(Safeguards),
+    /// The target has no backups.
+    NewTarget,
+    Missing,
+    Unreadable,
+}
+
+/// Reads the records at a target for the cluster in the state `position`.
+pub(in crate::recovery) struct RetentionRecords<'a> {
+    pub(in crate::recovery) catalogue: &'a Catalogue,
+    pub(in crate::recovery) position: &'a DataVersion,
+    pub(in crate::recovery) location: TargetLocation,
+    pub(in crate::recovery) stop: &'a Stop,
+}
+
+impl RetentionRecords<'_> {
+    /// The other clusters whose retention this one inherits.
+    fn predecessors(&self) -> BTreeSet<&str> {
+        let mut clusters = BTreeSet::new();
+        for backup in self.catalogue.taken_by_others().rev() {
+            clusters.insert(backup.cluster());
+            if self.position.verdict_on(&backup.data_version()) == CopyVerdict::Ancestor {
+                break;
+            }
+        }
+        clusters
+    }
+
+    fn of_cluster(&self, cluster: &str) -> RecordedRetention {
+        let record = retention::recorded(&self.location, self.catalogue, cluster, self.stop);
+        match record.map(|record| record.map(Safeguards::deserialize)) {
+            Ok(Some(Ok(safeguards))) => RecordedRetention::Found(safeguards),
+            Ok(None) => RecordedRetention::Missing,
+            Ok(Some(Err(_))) | Err(_) => RecordedRetention::Unreadable,
+        }
+    }
+
+    pub(in crate::recovery) fn find(&self) -> RecordedRetention {
+        let (own, others) = (self.of_cluster(&self.position.cluster), self.predecessors());
+        let has_own_backup = self.catalogue.newest().is_some();
+        match own {
+            RecordedRetention::Found(_) => return own,
+            // Credentials that cannot list are denied access to a file that does not exist yet.
+            RecordedRetention::Unreadable if has_own_backup => return own,
+            _ if others.is_empty()
+                && !has_own_backup
+                && !retention::has_archived_backups(&self.location, self.stop) =>
+            {
+                return RecordedRetention::NewTarget;
+            }
+            _ => {}
+        }
+        let mut longest = None::<Safeguards>;
+        for cluster in others {
+            let record = self.of_cluster(cluster);
+            let RecordedRetention::Found(found) = record else { return record };
+            longest = Some(longest.map_or(found, |so_far| so_far.longest(&found)));
+        }
+        longest.map_or(RecordedRetention::Missing, RecordedRetention::Found)
+    }
+
+    /// Whether the catalogue records the target as append-only.
+    fn is_append_only(&self) -> bool {
+        let recorded = |cluster: &str| {
+            let record = self.catalogue.retention.get(cluster)?;
+            Some(RetentionInForce::from_record(record).known()?.append_only == Some(true))
+        };
+        recorded(&self.position.cluster).unwrap_or_else(|| {
+            self.predecessors().into_iter().any(|old| recorded(old) == Some(true))
+        })
+    }
+}
 
 /// Describes a record of the catalogue for the user.
 pub(crate) fn describe_retention(record: &Value) -> String {

@@ -10,9 +10,9 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
+use crate::recovery::backup::removal::recorded_retention::{RecordedRetention, RetentionRecords};
 use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::shared::record::TargetError;
-use crate::recovery::restore::reading::retention::{RecordedRetention, RetentionRecords};
 use crate::recovery::restore::{OtherWriter, local_time, other_writer};
 use crate::recovery::source::Source;
 

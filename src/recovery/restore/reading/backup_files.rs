@@ -155,6 +155,11 @@ pub(crate) fn find(backend: &dyn StorageBackend, name: &str) -> Result<Found, Ba
     }
 }
 
+/// Whether the file exists, and the service refuses to read it from cold storage.
+pub(crate) fn is_cold(backend: &dyn StorageBackend, name: &str) -> Result<bool, BackendError> {
+    Ok(optional(backend.stat(name))?.is_some_and(|file| file.is_cold))
+}
+
 /// Identifies the stored version of a file. Returns `None` if the backend does not report one.
 pub(crate) fn version(
     backend: &dyn StorageBackend,

@@ -13,7 +13,6 @@
 //! | `TargetContents` | `choosing`, for restores and verification; `inventory` |
 //! | `BackupFiles` | `core::removal`, for retention and `prune`; `core::losses`, for the daily check |
 //! | `StoredPin` | `core::losses`, for the check of the pins |
-//! | `RecordedRetention` | `backup::removal::recorded_retention` |
 //!
 //! | file | purpose |
 //! |---|---|

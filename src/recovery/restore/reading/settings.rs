@@ -1,7 +1,5 @@
 //! Reads the settings that clusters have stored at targets; see `format::settings_file`.
 
-use serde_json::Value;
-
 use super::location::TargetLocation;
 use super::store::{ArchiveError, ArchiveStore};
 use crate::common::util::stop::Stop;
@@ -42,16 +40,6 @@ impl StoredSettings {
         }
         candidates.sort_by_key(|settings| (settings.entry, settings.unix_ms));
         Ok(candidates.into_iter().reduce(Self::followed_by))
-    }
-
-    /// The `safeguards` that a cluster has stored at the target.
-    pub(crate) fn safeguards_at(
-        location: &TargetLocation,
-        cluster: &str,
-        stop: &Stop,
-    ) -> Result<Option<Value>, ArchiveError> {
-        let settings = Self::read(&[location.without_identity_files()], cluster, stop)?;
-        Ok(settings.and_then(|settings| settings.safeguards))
     }
 
     fn read_at(

@@ -9,10 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::backup_files::is_cold;
 use super::store::{ArchiveError, ArchiveLookup, ArchiveStore};
-use crate::recovery::backends::{
-    BackendError, BackendKind, ListedFile, optional, series, versions,
-};
+use crate::recovery::backends::{BackendError, BackendKind, ListedFile, series, versions};
 use crate::recovery::restore::format::index::{
     ArchiveIndex, LogRun, MERGED, SMALL_FILES_MAX, is_name,
 };
@@ -91,12 +90,7 @@ impl ArchiveStore {
 
     /// Like [`Self::is_cold`], for the log file with this name.
     pub(crate) fn is_cold_file(&self, name: &str) -> bool {
-        self.is_bucket() && self.is_cold_path(&self.path(name)) == Ok(true)
-    }
-
-    /// Whether the file at this path exists, and the service refuses to read it from cold storage.
-    pub(crate) fn is_cold_path(&self, path: &str) -> Result<bool, ArchiveError> {
-        Ok(optional(self.storage.stat(path))?.is_some_and(|file| file.is_cold))
+        self.is_bucket() && is_cold(&*self.storage, &self.path(name)) == Ok(true)
     }
 
     /// The files whose names begin with `prefix` and sort after `after`; `None` if the target cannot
@@ -107,15 +101,6 @@ impl ArchiveStore {
         after: &str,
     ) -> Result<Option<Vec<ListedFile>>, ArchiveError> {
         listed(self.storage.list_after(&self.path(prefix), &self.path(after)))
-    }
-
-    /// The paths of the numbered versions that an append-only target has of the list `name`.
-    pub(crate) fn versions_of(&self, name: &str) -> Result<Vec<String>, ArchiveError> {
-        if !self.has_versions() {
-            return Ok(Vec::new());
-        }
-        let prefix = format!("{}{name}.", versions::directory(&*self.storage));
-        Ok(self.storage.list(&prefix)?.into_iter().flatten().map(|file| file.name).collect())
     }
 
     /// The entries whose detached body (a separate file with the entry's content) exists; `None` if
