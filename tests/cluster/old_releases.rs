@@ -90,8 +90,12 @@ fn a_killed_cluster_of_0_1_0_keeps_the_rows_of_its_majority() {
     }
     [1, 2].into_iter().for_each(|number| cluster.spawn(number));
     assert_eq!(cluster.leader(), 1);
-    let refused = cluster.node(1).request("POST", "/db/execute", br#"["DELETE FROM t"]"#);
-    assert!(refused.text().contains("nothing was written: after an upgrade"), "{}", refused.text());
+    // On a busy machine, the two nodes may be in another election.
+    let refused = eventually("a leader answers", CONVERGE_MAX, || {
+        let reply = cluster.node(1).request("POST", "/db/execute", br#"["DELETE FROM t"]"#);
+        Some(reply.text()).filter(|text| !text.contains("leader not found"))
+    });
+    assert!(refused.contains("nothing was written: after an upgrade"), "{refused}");
 
     cluster.spawn(3);
     eventually("a write succeeds", Duration::from_mins(3), || {

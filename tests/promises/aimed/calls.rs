@@ -72,7 +72,13 @@ impl NodeInUse {
         for path in ["/users", "/settings", "/backups/targets"] {
             let reply = self.server.get(path);
             assert_eq!(reply.status(), 200, "{path}: {}", reply.text());
-            add(path.rsplit('/').next().unwrap(), reply.text());
+            let mut settings = reply.json();
+            // The disk is no setting. It is measured, a moment after each change of the targets.
+            let targets = settings.get_mut("targets").and_then(Value::as_array_mut);
+            for target in targets.into_iter().flatten() {
+                target.as_object_mut().unwrap().remove("disk");
+            }
+            add(path.rsplit('/').next().unwrap(), settings.to_string());
         }
         for (id, node) in self.server.get("/nodes?nonvoters").json().as_object().unwrap() {
             add("members", format!("{id} {}", node["voter"]));
