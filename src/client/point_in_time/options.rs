@@ -18,6 +18,7 @@ use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal::show_logged_warnings;
 use crate::common::os;
+use crate::common::util::advice::Advice;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
 use crate::recovery::backup::TargetSpec;
@@ -41,9 +42,12 @@ pub(in crate::client) struct PointInTimeOptions {
 }
 
 impl PointInTimeOptions {
-    /// The options of a plain `--from`.
-    pub(in crate::client) fn newest_at(target: &Path) -> Self {
-        Self { origin: ArchiveOptions::with_from(Some(target)), ..Self::default() }
+    /// The options of a plain `--from`, for a command that has no options to choose a state. If the
+    /// user must choose, they are added to the `advised` command instead.
+    pub(in crate::client) fn newest_at(target: &Path, advised: Advice) -> Self {
+        let mut origin = ArchiveOptions::with_from(Some(target));
+        origin.advised = Some(advised);
+        Self { origin, ..Self::default() }
     }
 
     /// Whether `--from` alone means a full backup, because its targets have no log.

@@ -51,6 +51,9 @@ pub(in crate::client) struct ArchiveOptions {
     /// Do not read the target with this label, although it may have later writes; may be repeated
     #[arg(long = "skip-target", value_name = "LABEL")]
     skipped: Vec<String>,
+    /// The command to which advice adds these options, if the running command does not have them.
+    #[arg(skip)]
+    pub(super) advised: Option<Advice>,
 }
 
 impl ArchiveOptions {
@@ -140,7 +143,7 @@ impl ArchiveOptions {
             timeline: self.timeline.clone(),
             is_exact: self.exact,
             unread,
-            command: command_line(),
+            command: self.advised.as_ref().map_or_else(command_line, Advice::to_string),
             ..TimelineOptions::default()
         };
         Ok((locations, options))

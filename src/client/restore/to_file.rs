@@ -17,15 +17,19 @@ use crate::client::point_in_time::{OutputFile, PointInTimeOptions};
 use crate::client::session::Session;
 use crate::client::terminal::warn;
 use crate::common::os::{self, fs::File};
+use crate::common::util::advice::Advice;
 
 impl RestoreCommand {
-    /// Restores the newest state at `target` in the place of a lost file.
+    /// Restores the newest state at `target` in the place of a lost file. `advised` is the command
+    /// that does the same, and has the options for a choice.
     pub(in crate::client) fn restore_missing(
         target: &Path,
         file: &Path,
+        advised: Advice,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let command = Self { past: PointInTimeOptions::newest_at(target), ..Self::default() };
+        let command =
+            Self { past: PointInTimeOptions::newest_at(target, advised), ..Self::default() };
         command.restore_to_file(file, Some(OnExisting::Refuse), session)
     }
 

@@ -160,7 +160,8 @@ impl ProtectCommand {
         if is_new.map_err(|error| Failure::unreachable(error.to_string()))? {
             return Ok(());
         }
-        match RestoreCommand::restore_missing(target, &self.file, session) {
+        match RestoreCommand::restore_missing(target, &self.file, options.restore_advice(), session)
+        {
             // Damage that only the integrity check finds may have been uploaded since the last check.
             // Indexes are not rebuilt, because an index may be the only trace of a table's lost rows.
             Err(damage) if damage.status == Status::BadFile => {

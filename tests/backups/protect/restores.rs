@@ -2,6 +2,7 @@
 //!
 //! These are quick tests.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::Path;
@@ -314,4 +315,28 @@ fn no_entry_point_loads_a_protected_file_into_an_open_node() {
     let server = Server::fresh();
     quorlite(&server, &["restore", &copy, "--allow-anonymous"]).run().expect();
     assert_eq!(server.value("SELECT v FROM t"), "confidential");
+}
+
+#[test]
+fn each_command_for_diverged_timelines_restores_the_missing_file() {
+    let (original, mut drill) = (Machine::new(SCHEMA), Machine::new(""));
+    let service = original.start(&[]);
+    original.await_protected();
+    drill.url.clone_from(&original.url);
+    fs::remove_file(drill.path("app.db")).unwrap();
+    drill.once(&["--restore-if-missing"]).expect();
+    drill.write("DELETE FROM t WHERE id = 1");
+    drill.once(&[]).expect();
+    original.write("DELETE FROM t WHERE id = 2");
+    service.stop();
+    let expected = BTreeSet::from([original.contents(), drill.contents()]);
+
+    drill.lose();
+    let refusal = drill.once(&["--restore-if-missing"]).stderr;
+    let commands = refusal.lines().filter_map(|line| line.trim().strip_prefix("quorlite "));
+    let restore = |command: &str| {
+        drill.run(&Vec::from_iter(command.split(' ').map(|word| word.trim_matches('\'')))).expect();
+        drill.contents()
+    };
+    assert!(commands.map(restore).collect::<BTreeSet<_>>() == expected, "{refusal}");
 }
