@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::backups::bucket::{BUCKET, Bucket, Fault, ID, SECRET, error};
 use crate::backups::gcs::Mock;
+use crate::backups::protect::{Machine, SCHEMA};
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::eventually;
 use crate::support::memory::least_budget;
@@ -104,6 +105,35 @@ fn a_node_starts_empty_only_if_its_own_bucket_shows_no_backup() {
     bucket.proxy.clear_faults();
     write_two_rows(&node_with(&url, &url).start());
     assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
+}
+
+#[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn a_credential_process_gives_the_keys_once_for_many_requests() {
+    let (bucket, node, mut machine) = (Bucket::start(), Server::fresh(), Machine::new(SCHEMA));
+    machine.url = format!("s3://{BUCKET}/app?endpoint=http://{}", bucket.proxy.address);
+    let (keys, calls) = (machine.path("keys.json"), machine.path("calls"));
+    let config = format!(
+        "[default] # a role\ncredential_process = echo >>'{}'; cat '{}'\n",
+        calls.display(),
+        keys.display()
+    );
+    fs::create_dir(machine.path(".aws")).unwrap();
+    fs::write(machine.path(".aws/config"), config).unwrap();
+    let issue = |expiry: &str| {
+        let output = json!({"Version": 1, "AccessKeyId": ID, "SecretAccessKey": SECRET, "Expiration": expiry});
+        fs::write(&keys, output.to_string()).unwrap();
+    };
+    issue("2999-01-01T00:00:00Z");
+    machine.once(&[]).expect();
+    assert_eq!(fs::read_to_string(&calls).unwrap(), "\n");
+    assert_eq!(machine.restored(&[]), machine.contents());
+
+    // A cluster would store the keys, and could not renew them.
+    let config = machine.path(".aws/config").display().to_string();
+    let variables = [("AWS_ACCESS_KEY_ID", ""), ("AWS_CONFIG_FILE", &config)];
+    let refusal = client(&node, &variables, &format!("backups add {}2", machine.url), 2);
+    assert!(refusal.contains("when they expire"), "{refusal}");
 }
 
 /// The URL of a directory target in the node's temporary directory.

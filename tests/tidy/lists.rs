@@ -292,6 +292,7 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "clap",
     "clap_complete",
     "clap_mangen",
+    "configparser",
     "crc32c",
     "croner",
     "crossbeam-channel",

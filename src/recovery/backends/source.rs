@@ -45,7 +45,7 @@ pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigEr
         !sub[name].is_null()
     };
     if kind == "s3" {
-        let profile = AwsProfile::load(&set);
+        let profile = AwsProfile::new(&set);
         fill("region", profile.region());
         // Check the URL's own endpoint first, so that it works even if the profile is broken.
         if fill("endpoint", None) || fill("endpoint", profile.endpoint()?) {

@@ -30,6 +30,7 @@ use super::backend::{
 };
 use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::util::stop::Stop;
+use crate::common::util::streams;
 use crate::recovery::backends::Link;
 
 pub(crate) use self::program::CommandError;
@@ -318,6 +319,13 @@ pub(crate) fn feed(
     stop: &Stop,
 ) -> Result<(), CommandError> {
     pipes::feed(&ExternalCommand { words: words.to_vec(), timeout, stop: stop.clone() }, &[], input)
+}
+
+/// Runs `text` in a shell, and returns up to `bytes_max` of its output. It must exit with status 0.
+pub(super) fn shell_output(text: &str, timeout: Duration, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let words = ["sh", "-c", text].map(str::to_owned).into();
+    let command = ExternalCommand { words, timeout, stop: Stop::default() };
+    streams::read_prefix(pipes::start(&command, &[])?, bytes_max)
 }
 
 #[cfg(test)]

@@ -11,7 +11,9 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `settings` | the configuration; finding credentials in the environment |
+//! | `settings` | the configuration |
+//! | `credentials`, `credential_process` | finding keys in the environment; renewing temporary ones |
+//! | `aws_file` | the syntax of AWS's files |
 //! | `profile` | the region and the endpoint in AWS's variables and configuration file |
 //! | `service` | the operations on objects |
 //! | `upload` | conditional and multipart uploads; copying inside the bucket |
@@ -19,7 +21,10 @@
 //! | `lifecycle` | how the bucket's lifecycle rules affect our files |
 //! | `xml` | XML parsing |
 
+mod aws_file;
 mod client;
+mod credential_process;
+mod credentials;
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
 mod lifecycle;
@@ -32,6 +37,7 @@ mod upload;
 mod xml;
 
 pub(super) use client::S3Client;
+pub(crate) use credentials::long_term_s3_keys;
 pub(super) use profile::AwsProfile;
 pub(super) use service::is_cold_class;
-pub(crate) use settings::{S3_REGION_DEFAULT, long_term_s3_keys, s3_region_in_environment};
+pub(crate) use settings::{S3_REGION_DEFAULT, s3_region_in_environment};

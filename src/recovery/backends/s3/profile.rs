@@ -8,42 +8,27 @@
 //! `ignore_configured_endpoint_urls` turns off only the `services` section. Earlier releases used
 //! the other three sources despite that setting, and an upgrade must not redirect an existing
 //! target to Amazon.
-//!
-//! The INI parser `configparser` rejects the whole file because of one malformed line, even in
-//! another profile. When it ignores indentation, it also mixes up the endpoints of different
-//! services.
 
-use std::collections::BTreeMap;
-use std::path::Path;
-
-use super::settings::ini_value;
+use super::aws_file::{AwsFile, AwsSection};
 use crate::common::fields::ConfigError;
 use crate::common::fields::expand::EnvLookup;
-use crate::common::text;
 
-/// The selected profile. A file that cannot be read counts as empty.
+/// The selected profile.
 pub(crate) struct AwsProfile<'e> {
     variable: EnvLookup<'e>,
-    /// The path of the AWS configuration file, for messages.
-    file: String,
-    /// The contents of that file.
-    text: String,
     name: String,
 }
 
 impl<'e> AwsProfile<'e> {
     /// `variable` must return `None` for an empty variable.
-    pub(crate) fn load(variable: EnvLookup<'e>) -> Self {
-        let file = variable("AWS_CONFIG_FILE").or_else(|| Some(variable("HOME")? + "/.aws/config"));
-        let file = file.unwrap_or_default();
-        let text = text::read(Path::new(&file)).unwrap_or_default();
-        let name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-        Self { variable, file, text, name }
+    pub(crate) fn new(variable: EnvLookup<'e>) -> Self {
+        Self { variable, name: profile_name(variable) }
     }
 
+    /// A malformed file gives no region. It is reported if it must also give the endpoint.
     pub(crate) fn region(&self) -> Option<String> {
-        let variables = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-        variables.into_iter().find_map(self.variable).or_else(|| self.setting("region"))
+        let in_file = || self.setting(&AwsFile::config(self.variable).ok()?, "region").ok()?;
+        ["AWS_REGION", "AWS_DEFAULT_REGION"].into_iter().find_map(self.variable).or_else(in_file)
     }
 
     /// Returns `None` for Amazon's own endpoint.
@@ -52,74 +37,54 @@ impl<'e> AwsProfile<'e> {
         if let Some(endpoint) = variables.into_iter().find_map(self.variable) {
             return Ok(Some(endpoint));
         }
-        match (self.service_endpoint(), self.setting("endpoint_url")) {
+        let file = AwsFile::config(self.variable)?;
+        match (self.service_endpoint(&file), file.in_profile(&self.name, own_endpoint)?) {
             (Ok(None) | Err(_), Some(endpoint)) => Ok(Some(endpoint)),
             (result, _) => result,
         }
     }
 
-    fn setting(&self, key: &str) -> Option<String> {
-        ini_value(&self.text, &format!("profile {}", self.name), key)
-            .or_else(|| ini_value(&self.text, &self.name, key))
+    fn setting(&self, file: &AwsFile, key: &str) -> Result<Option<String>, ConfigError> {
+        file.in_profile(&self.name, |section| section.value(key))
     }
 
     /// The S3 endpoint in the profile's `services` section. Fails if the profile refers to a
     /// section that is missing or malformed, because a typing error must not send backups to
     /// Amazon.
-    fn service_endpoint(&self) -> Result<Option<String>, ConfigError> {
+    fn service_endpoint(&self, file: &AwsFile) -> Result<Option<String>, ConfigError> {
         let is_ignored = (self.variable)("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS")
-            .or_else(|| self.setting("ignore_configured_endpoint_urls"))
+            .or(self.setting(file, "ignore_configured_endpoint_urls")?)
             .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        if is_ignored {
-            return Ok(None);
-        }
-        let Some(services) = self.setting("services") else {
+        let Some(services) = self.setting(file, "services")?.filter(|_| !is_ignored) else {
             return Ok(None);
         };
         let broken = |problem: &str| {
             ConfigError::Rule(format!(
                 "the profile {} in {} uses the section [services {services}], {problem}. Correct \
                  the file, or give the URL an endpoint",
-                self.name, self.file
+                self.name,
+                file.path.display()
             ))
         };
-        let mut lines = self.text.lines();
-        if !lines.any(|line| services_name(line) == Some(&services)) {
-            return Err(broken("which does not exist"));
-        }
-        let section = lines.take_while(|line| !line.trim_start().starts_with('['));
-        let Some(settings) = s3_settings(section) else { return Ok(None) };
-        if settings.is_empty() {
+        let section = file.section_of_kind("services", &services);
+        let section = section.ok_or_else(|| broken("which does not exist"))?;
+        if section.has_empty("s3") {
             return Err(broken("in which no setting is indented below s3"));
         }
-        let endpoint = settings.get("endpoint_url").filter(|value| !value.is_empty());
-        Ok(endpoint.map(|value| (*value).to_owned()))
+        section.nested("s3", ENDPOINT)
     }
 }
 
-/// The name in a line such as `[services NAME]`.
-fn services_name(line: &str) -> Option<&str> {
-    let (header, _comment) = line.trim().strip_prefix('[')?.split_once(']')?;
-    let (kind, name) = header.trim().split_once(char::is_whitespace)?;
-    (kind == "services").then(|| name.trim().trim_matches(['"', '\'']))
+const ENDPOINT: &str = "endpoint_url";
+
+pub(super) fn profile_name(variable: EnvLookup<'_>) -> String {
+    variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned())
 }
 
-/// Extracts the `s3` settings from the lines of a `services` section. The settings of a service are
-/// indented below its name.
-fn s3_settings<'t>(lines: impl Iterator<Item = &'t str>) -> Option<BTreeMap<&'t str, &'t str>> {
-    let (mut service_indent, mut service) = (usize::MAX, String::new());
-    let mut services = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for line in lines.filter(|line| !line.trim_start().starts_with(['#', ';'])) {
-        let Some((key, value)) = line.split_once(['=', ':']) else { continue };
-        let indent = key.len() - key.trim_start().len();
-        if indent <= service_indent {
-            (service_indent, service) = (indent, key.trim().to_ascii_lowercase());
-            services.insert(service.clone(), BTreeMap::new());
-        } else {
-            services.get_mut(&service)?.insert(key.trim(), value.trim());
-        }
-    }
-    services.remove("s3")
+/// Several providers tell their users to indent the endpoint below `s3` or `s3api`.
+fn own_endpoint(profile: &AwsSection<'_>) -> Result<Option<String>, ConfigError> {
+    let nested = profile.nested("s3", ENDPOINT)?.or(profile.nested("s3api", ENDPOINT)?);
+    Ok(nested.or(profile.value(ENDPOINT)?))
 }
 
 #[cfg(test)]
@@ -133,10 +98,12 @@ endpoint_url = http://profile
 [profile other]
 services = queues
 endpoint_url = http://profile
-[malformed
 [profile nested]
 s3 =
   endpoint_url = http://nested
+[profile swallowing]
+output = json
+  endpoint_url = http://swallowed
 [profile ignoring]
 services = local
 ignore_configured_endpoint_urls = true
@@ -163,11 +130,13 @@ s3_control =
 ";
 
     fn endpoint(variables: &[(&str, &str)]) -> Result<Option<String>, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, CONFIG).unwrap();
+        let variables = [variables, &[("AWS_CONFIG_FILE", file.path().to_str().unwrap())]].concat();
         let variable = |name: &str| {
             variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        let profile = AwsProfile { text: CONFIG.to_owned(), ..AwsProfile::load(&variable) };
-        profile.endpoint().map_err(|error| error.to_string())
+        AwsProfile::new(&variable).endpoint().map_err(|error| error.to_string())
     }
 
     #[test]
@@ -191,6 +160,7 @@ s3_control =
             endpoint(&[profile]).unwrap_err().contains("[services locl], which does not exist")
         );
         assert!(endpoint(&[("AWS_PROFILE", "unindented")]).unwrap_err().contains("indented"));
+        assert!(endpoint(&[("AWS_PROFILE", "swallowing")]).unwrap_err().contains("indented"));
         assert!(endpoint(&[profile, ("AWS_ENDPOINT_URL_S3", "http://variable")]).is_ok());
     }
 }
