@@ -1,9 +1,10 @@
 //! Gets S3 keys from a profile's `credential_process`, a command that prints them as JSON. That is
 //! how roles and single sign-on work without an AWS SDK.
 //!
-//! All targets of a program share the keys, and the first request after half of their lifetime renews
-//! them. If that fails, the old keys stay in use until they expire.
+//! All targets of a program share the keys. The first request after half of their lifetime renews
+//! them in the background, so a command that fails or hangs stops no upload until they expire.
 
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use crate::common::os;
 use crate::recovery::backends::bucket::{BucketError, BucketErrorKind};
 use crate::recovery::backends::command;
 
-/// How long the command may print nothing. Every request waits for it.
-const TIMEOUT: Duration = Duration::from_mins(1);
+/// How long the command may print nothing. Without valid keys, every request waits for it.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A session token has a few kilobytes.
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
@@ -23,10 +24,13 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// Keys are renewed at least this often, so that a rotation takes effect.
 const RENEW_MS_MAX: i64 = 15 * 60_000;
 
-/// The longest pause after a failed renewal.
-const RETRY_MS_MAX: i64 = 30_000;
+/// The pause between two attempts to renew valid keys. It is longer than `TIMEOUT`.
+const RETRY_MS: i64 = 40_000;
 
-/// The lock is held while the command runs, so that it runs once for all waiting requests.
+/// Keys stop being used at most this long before they expire, because a request takes time.
+const MARGIN_MS_MAX: i64 = 30_000;
+
+/// Without valid keys, the lock is held while the command runs, so that it runs once for all requests.
 static CACHE: Mutex<Option<CachedKeys>> = Mutex::new(None);
 
 /// All times are in milliseconds since 1970.
@@ -39,8 +43,9 @@ pub(super) struct IssuedKeys {
 struct CachedKeys {
     command: String,
     issued: IssuedKeys,
-    /// The times at which the command need not run. A clock that is set back leaves them too.
-    fresh: std::ops::Range<i64>,
+    /// A clock that is set back leaves these times too.
+    usable: Range<i64>,
+    renew_at: i64,
 }
 
 #[derive(Deserialize)]
@@ -53,47 +58,68 @@ struct Output {
     expiration: Option<String>,
 }
 
-pub(super) fn keys(command: &str) -> Result<IssuedKeys, BucketError> {
-    let run = || {
-        let output = command::shell_output(command, TIMEOUT, OUTPUT_BYTES_MAX);
-        parse(&output.map_err(|error| error.to_string())?).map_err(str::to_owned)
-    };
-    // The command may depend on the network.
-    let failed =
-        |reason| format!("the credential_process of the AWS profile gave no keys: {reason}");
-    cached_or_renewed(&mut os::lock(&CACHE), command, os::unix_milliseconds, run)
-        .map_err(|reason| BucketError::new(BucketErrorKind::Transient, failed(reason)))
+impl CachedKeys {
+    fn new(command: &str, issued: IssuedKeys, now: i64) -> Result<Self, &'static str> {
+        let expiry = issued.expires_at.unwrap_or(i64::MAX);
+        let lifetime = expiry.saturating_sub(now);
+        if lifetime <= 0 {
+            return Err("those that it printed have expired, unless this machine's clock is wrong");
+        }
+        let usable = now..expiry - MARGIN_MS_MAX.min(lifetime / 10);
+        let renew_at = now + RENEW_MS_MAX.min(lifetime / 2);
+        Ok(Self { command: command.to_owned(), issued, usable, renew_at })
+    }
+
+    /// Returns the keys if they can be used, and whether the caller must start their renewal.
+    fn borrow_at(&mut self, command: &str, now: i64) -> Option<(IssuedKeys, bool)> {
+        if self.command != command || !self.usable.contains(&now) {
+            return None;
+        }
+        let is_due = now >= self.renew_at;
+        if is_due {
+            self.renew_at = now + RETRY_MS;
+        }
+        Some((self.issued.clone(), is_due))
+    }
 }
 
-fn cached_or_renewed(
-    cache: &mut Option<CachedKeys>,
-    command: &str,
-    clock: impl Fn() -> i64,
-    run: impl FnOnce() -> Result<IssuedKeys, String>,
-) -> Result<IssuedKeys, String> {
-    cache.take_if(|cached| cached.command != command);
-    if let Some(cached) = cache.as_ref().filter(|cached| cached.fresh.contains(&clock())) {
-        return Ok(cached.issued.clone());
-    }
-    let (renewed, now) = (run(), clock());
-    let lifetime = |issued: &IssuedKeys| issued.expires_at.unwrap_or(i64::MAX).saturating_sub(now);
-    let renewed = renewed.and_then(|issued| match lifetime(&issued) {
-        1.. => Ok(issued),
-        _ => Err("those that it printed have expired, unless this machine's clock is wrong".into()),
-    });
-    let (issued, pause_max) = match (renewed, cache.take()) {
-        (Ok(issued), _) => (issued, RENEW_MS_MAX),
-        (Err(reason), Some(old)) if lifetime(&old.issued) > 0 => {
-            log::warn!(
-                "the credential_process gave no keys, so the old ones stay in use: {reason}"
-            );
-            (old.issued, RETRY_MS_MAX)
-        }
-        (Err(reason), _) => return Err(reason),
+pub(super) fn keys(command: &str) -> Result<IssuedKeys, BucketError> {
+    let (mut cache, now) = (os::lock(&CACHE), os::unix_milliseconds());
+    let Some((issued, is_due)) = cache.as_mut().and_then(|cached| cached.borrow_at(command, now))
+    else {
+        // The command may depend on the network, and readers take a lasting failure to mean that
+        // the target does not offer what they asked for.
+        let renewed =
+            run(command).map_err(|text| BucketError::new(BucketErrorKind::Transient, text));
+        return Ok(cache.insert(renewed?).issued.clone());
     };
-    let fresh = now..now.saturating_add(pause_max.min(lifetime(&issued) / 2));
-    *cache = Some(CachedKeys { command: command.to_owned(), issued: issued.clone(), fresh });
+    if is_due {
+        let command = command.to_owned();
+        // If the thread cannot start, a later request tries again.
+        drop(os::spawn("s3-keys", move || {
+            if let Ok(renewed) = run(&command) {
+                *os::lock(&CACHE) = Some(renewed);
+            }
+        }));
+    }
     Ok(issued)
+}
+
+/// A failure is logged at once, because a request may try for minutes before it reports one.
+fn run(command: &str) -> Result<CachedKeys, String> {
+    // What the command says may hold a key, for example after `set -x`.
+    let silent = format!("exec 2>/dev/null\n{command}");
+    let cached = match command::shell_output(&silent, TIMEOUT, OUTPUT_BYTES_MAX) {
+        Ok(output) => parse(&output)
+            .and_then(|issued| CachedKeys::new(command, issued, os::unix_milliseconds()))
+            .map_err(str::to_owned),
+        Err(error) => Err(format!("{error}. Run it by hand to see why")),
+    };
+    cached
+        .map_err(|reason| {
+            format!("the credential_process of the AWS profile gave no keys: {reason}")
+        })
+        .inspect_err(|text| log::warn!("{text}"))
 }
 
 /// No error quotes the output, which may hold a key.
@@ -115,40 +141,40 @@ fn parse(output: &[u8]) -> Result<IssuedKeys, &'static str> {
 mod tests {
     use super::*;
 
-    const MINUTE: i64 = 60_000;
-
     #[test]
-    fn keys_are_renewed_early_and_outlast_a_failed_renewal_until_they_expire() {
-        let mut cache = None;
-        // Each row has the minute, the expiry of the keys that the command would print, and that of
-        // the keys that are then used.
-        for (minute, printed, used) in [
-            (0, Some(20), Some(20)),
-            (9, Some(29), Some(20)),
-            (10, Some(30), Some(30)),
-            (25, None, Some(30)),
-            (25, Some(45), Some(30)),
-            (29, Some(28), Some(30)),
-            (30, None, None),
-            (31, Some(30), None),
-            (32, Some(600), Some(600)),
-            (46, Some(700), Some(600)),
-            (47, Some(700), Some(700)),
-            (5, Some(60), Some(60)),
-        ] {
+    fn keys_are_renewed_early_and_used_until_shortly_before_they_expire() {
+        let cache = |expiry: Option<i64>| {
             let keys = S3Credentials { id: "a".into(), secret: "b".into(), token: None };
-            let issued = printed.map(|at| IssuedKeys { keys, expires_at: Some(at * MINUTE) });
-            let run = || issued.ok_or_else(String::new);
-            let result = cached_or_renewed(&mut cache, "command", || minute * MINUTE, run);
-            assert_eq!(result.ok().and_then(|keys| keys.expires_at), used.map(|at| at * MINUTE));
-        }
-        assert!(
-            cached_or_renewed(&mut cache, "other", || 6 * MINUTE, || Err(String::new())).is_err()
+            CachedKeys::new(
+                "command",
+                IssuedKeys { keys, expires_at: expiry.map(|at| at * 1000) },
+                0,
+            )
+        };
+        // For each second: `None` if the keys are not used, or else whether a renewal starts.
+        let uses = |expiry, seconds: &[i64]| {
+            let mut cached = cache(expiry).unwrap();
+            assert!(cached.borrow_at("other", 0).is_none());
+            Vec::from_iter(seconds.iter().map(|at| Some(cached.borrow_at("command", at * 1000)?.1)))
+        };
+        let (kept, renewed) = (Some(false), Some(true));
+        assert_eq!(uses(Some(20), &[9, 10, 17, 18, -1]), [kept, renewed, kept, None, None]);
+        assert_eq!(
+            uses(Some(3600), &[899, 900, 939, 940, 3569, 3570]),
+            [kept, renewed, kept, renewed, renewed, None]
         );
+        assert_eq!(uses(None, &[899, 1 << 40]), [kept, renewed]);
+        assert!(cache(Some(0)).is_err());
     }
 
     #[test]
-    fn the_output_is_checked_and_never_quoted() {
+    fn a_failure_does_not_repeat_what_the_command_has_said() {
+        let error = run("echo hush; echo hush >&2; exit 3").err().unwrap();
+        assert!(error.contains("exit status 3") && !error.contains("hush"), "{error}");
+    }
+
+    #[test]
+    fn the_output_is_checked() {
         let output =
             |rest: &str| format!(r#"{{"AccessKeyId": "a", "SecretAccessKey": "b", {rest}}}"#);
         let whole =

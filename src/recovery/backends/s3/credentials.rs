@@ -89,7 +89,7 @@ fn find(variable: EnvLookup<'_>) -> Result<Result<KeySource, String>, ConfigErro
         };
         let hint = match needs_process {
             Some(setting) => format!(
-                "for its {setting}, use another profile with the line: credential_process = aws \
+                "for its {setting}, use another profile with this line for AWS CLI 2: credential_process = aws \
                  configure export-credentials --profile {profile}"
             ),
             None => "instance and container roles need a credential_process in the profile".to_owned(),
@@ -105,6 +105,10 @@ fn find(variable: EnvLookup<'_>) -> Result<Result<KeySource, String>, ConfigErro
 fn keys_in(section: &AwsSection<'_>) -> Result<Option<KeySource>, ConfigError> {
     let (id, secret) =
         (section.value("aws_access_key_id")?, section.value("aws_secret_access_key")?);
+    // Other keys may belong to another account.
+    let rule =
+        "the AWS profile has only one of aws_access_key_id and aws_secret_access_key: correct it";
+    forbid(id.is_some() != secret.is_some(), rule)?;
     let token = section.value("aws_session_token")?;
     Ok(id.zip(secret).map(|(id, secret)| KeySource::Keys(S3Credentials { id, secret, token })))
 }
@@ -130,7 +134,7 @@ mod tests {
                 let file = (name == "AWS_SHARED_CREDENTIALS_FILE").then(|| path.clone());
                 known.map(|(_, value)| (*value).to_owned()).or(file)
             };
-            find(&variable).unwrap()
+            find(&variable).unwrap_or_else(|error| Err(error.to_string()))
         };
         let error = find_with(&[("AWS_ACCESS_KEY_ID", "only")]).unwrap_err();
         assert!(error.contains("AWS_SECRET_ACCESS_KEY") && error.contains(&path), "{error}");
@@ -147,14 +151,15 @@ mod tests {
         };
         assert_eq!(find_with(&[]), Ok(keys("one", "a=b", None)));
         assert_eq!(find_with(&[("AWS_PROFILE", "other")]), Ok(keys("two", "c", Some("t"))));
-        assert!(find_with(&[("AWS_PROFILE", "half")]).unwrap_err().contains("profile half"));
+        assert!(find_with(&[("AWS_PROFILE", "half")]).unwrap_err().contains("only one of"));
+        assert!(find_with(&[("AWS_PROFILE", "none")]).unwrap_err().contains("profile none"));
         let set = [("AWS_ACCESS_KEY_ID", "e"), ("AWS_SECRET_ACCESS_KEY", "f")];
         assert_eq!(find_with(&set), Ok(keys("e", "f", None)));
 
         let config = dir.path().join("config");
         let both = "aws_access_key_id = g\naws_secret_access_key = h";
         let text = format!(
-            "[default]\ncredential_process = no\n[profile half]\ncredential_process = a 'b;c'\n{both}\n\
+            "[default]\ncredential_process = no\n[profile run]\ncredential_process = a 'b;c'\n{both}\n\
              [profile plain]\n{both}\n[profile role]\nrole_arn = arn"
         );
         fs::write(&config, text).unwrap();
@@ -162,7 +167,7 @@ mod tests {
             find_with(&[("AWS_CONFIG_FILE", config.to_str().unwrap()), ("AWS_PROFILE", name)])
         };
         assert_eq!(of("default"), Ok(keys("one", "a=b", None)));
-        assert_eq!(of("half"), Ok(KeySource::Process("a 'b;c'".to_owned())));
+        assert_eq!(of("run"), Ok(KeySource::Process("a 'b;c'".to_owned())));
         assert_eq!(of("plain"), Ok(keys("g", "h", None)));
         assert!(of("role").unwrap_err().ends_with("export-credentials --profile role"));
     }

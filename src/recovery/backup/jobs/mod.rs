@@ -6,7 +6,7 @@
 //! | `chain` | when a plan without an interval or schedule takes a full backup |
 //! | `run` | the steps of one backup |
 //! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
-//! | `reconcile` | keeping the catalogue consistent with the files at the target |
+//! | `reconcile` | keeping the catalogue consistent with the files; deleting unfinished uploads |
 //! | `stored_backups` | deciding whether a stored backup is intact |
 
 pub(super) mod chain;
