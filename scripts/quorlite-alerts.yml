@@ -45,7 +45,7 @@ groups:
       - alert: QuorliteBackupStale
         expr: >-
           quorlite_backup_target_verified_age_seconds > 93600
-          and on (job, instance) quorlite_raft_is_leader == 1
+          unless on (job, instance) quorlite_raft_is_leader == 0
         for: 10m
         labels:
           severity: critical
@@ -115,5 +115,5 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            The cluster has unresolved problems ({{ $value }}). For each one and its fix, run:
+            There are unresolved problems ({{ $value }}). For each one and its fix, run:
             quorlite doctor

@@ -91,6 +91,7 @@ pub(crate) use monitoring::differences::watch_differences;
 pub(crate) use monitoring::health::LEADER_LINE;
 pub(crate) use monitoring::metrics::samples;
 pub(crate) use monitoring::own_report::answer_overview;
+pub(crate) use monitoring::prometheus;
 pub(crate) use offline::query_file;
 pub(crate) use queue::UnwrittenBatch;
 pub use queue::{QueueSettings, QueueThread};

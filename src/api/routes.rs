@@ -277,7 +277,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Delete, Exact("/accepted"), SETTINGS, Management, Logged, accepted::withdraw, None, Some(JSON)).forwarded(),
     route(Get, Exact("/licenses"), All(&[Status]), Monitoring, Quiet, metrics::licenses, None, Some(PLAIN)),
     route(Get, Exact("/debug/vars"), All(&[Status]), Monitoring, Quiet, metrics::vars, None, Some(JSON)),
-    route(Get, Exact("/metrics"), All(&[Status]), Monitoring, Quiet, metrics::metrics, None, Some(metrics::PROMETHEUS)),
+    route(Get, Exact("/metrics"), All(&[Status]), Monitoring, Quiet, metrics::metrics, None, Some(super::prometheus::CONTENT_TYPE)),
     route(Get, Prefix("/debug/pprof"), All(&[Status]), Monitoring, Quiet, no_profiles, None, None),
     route(Get, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),
     route(Head, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),

@@ -12,7 +12,8 @@
 //! | module            | purpose                                                     |
 //! |-------------------|-------------------------------------------------------------|
 //! | `command_line`    | the parser, the help and the `man` page                     |
-//! | `targets`         | the commands `backups`, `protect`, `verify` and `prune`     |
+//! | `targets`         | the commands `backups`, `verify` and `prune`                |
+//! | `protect`         | continuous backups of files that other programs write       |
 //! | `signals`         | Ctrl-C and other signals                                    |
 //! | `temporary`       | temporary files and directories                             |
 //! | `session`         | the context of a command                                    |
@@ -50,6 +51,7 @@ mod mirror;
 mod node;
 mod output;
 mod point_in_time;
+mod protect;
 mod restore;
 mod revert;
 mod runner;

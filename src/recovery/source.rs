@@ -116,6 +116,9 @@ pub(crate) trait WatchedFile {
     /// When the file was last seen, and whether its timeline began with an unwritten restored file.
     fn sighting(&self) -> Option<(Sighting, bool)>;
 
+    /// Whether a temporary copy may wait for a later attempt, which is too costly for many files.
+    fn may_keep_copy(&self) -> bool;
+
     /// How the source has come to this entry from the one before.
     fn approach(&self, entry: u64) -> Approach;
 }
@@ -129,6 +132,7 @@ pub(crate) enum BackupSource {
 }
 
 /// A copy of a protected file that has passed the integrity check.
+#[derive(Clone)]
 pub(crate) struct CheckedCopy {
     pub(crate) file: CheckedFile,
     pub(crate) tag: String,

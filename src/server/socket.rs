@@ -4,9 +4,7 @@
 //! `-http-socket-user`, a client that sends no credentials acts as that user: the handler adds a
 //! *voucher*, an internal `Authorization` value that stands for the user.
 
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
-use std::os::unix::net::UnixStream;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,6 +15,7 @@ use crate::common::auth::{ClusterUser, Credentials, EVERYBODY, Users};
 use crate::common::config::{Config, SocketFlags};
 use crate::common::http::{self, Handler, Reply, Request};
 use crate::common::os::fs::{self, Permissions};
+use crate::common::os::socket_file::{exists, remove_stale};
 use crate::common::util::advice::advice;
 use crate::engine::files::mark::Mark;
 
@@ -64,7 +63,6 @@ impl UnixSocketServer {
         user.iter().try_for_each(|name| check_user(name, users, &config.folder))?;
         let failed = &failed_to(format!("listen on {}", path.display()));
         remove_stale(path).map_err(failed)?;
-        // The umask keeps other users out until the mode is set.
         let listener = http::Listener::bind_unix(path, limits).map_err(failed)?;
         fs::set_permissions(path, Permissions::from_mode(*mode)).map_err(failed)?;
         let server = listener.start(
@@ -112,23 +110,4 @@ fn check_user(name: &str, users: Option<&Arc<Users>>, data_dir: &Path) -> Result
         )));
     }
     Ok(())
-}
-
-/// Whether a socket exists at `path`. Fails if another kind of file does.
-fn exists(path: &Path) -> io::Result<bool> {
-    let Ok(metadata) = fs::symlink_metadata(path) else { return Ok(false) };
-    let other = || io::Error::other("it exists and is not a socket: choose another path");
-    if metadata.file_type().is_socket() { Ok(true) } else { Err(other()) }
-}
-
-/// Removes the socket of a node that was killed, and nothing else.
-fn remove_stale(path: &Path) -> io::Result<()> {
-    if !exists(path)? {
-        return Ok(());
-    }
-    match UnixStream::connect(path) {
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path),
-        Err(error) => Err(error),
-        Ok(_) => Err(io::Error::other("another program listens there: choose another path")),
-    }
 }

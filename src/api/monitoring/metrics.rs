@@ -7,13 +7,13 @@
 //!
 //! The alert rules in `scripts/quorlite-alerts.yml` depend on the metric names.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
 use super::overview::examine_for_scrape;
+use super::prometheus::{label, push_counts, push_findings, push_gauge, push_header};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -25,9 +25,6 @@ use crate::common::stats::latency::{self, LatencySnapshot, RequestClass};
 use crate::common::stats::{self, Sample};
 use crate::common::util::packed::PackedText;
 use crate::node::{Cluster, Status};
-
-/// Content type of the Prometheus text format.
-pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The licences of this program and of its dependencies, as collected by
 /// `scripts/packaging/licenses`.
@@ -158,47 +155,19 @@ pub(in crate::api) fn metrics(call: &mut RouteCall<'_, '_>) -> RouteResult {
     for (name, help, values) in
         call.api.backups().into_iter().flat_map(|all| all.metrics().target_gauges())
     {
-        push_header(&mut text, &format!("quorlite_{name}"), help, "gauge");
-        for (label, value) in values {
-            let label = escape_label(&label);
-            text += &format!("quorlite_{name}{{target=\"{label}\"}} {value}\n");
-        }
+        let series = values.into_iter().map(|(target, value)| (label("target", &target), value));
+        push_gauge(&mut text, name, help, series);
     }
     Ok(reply::bytes(text.into_bytes()))
 }
 
-fn escape_label(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
-fn push_header(text: &mut String, name: &str, help: &str, kind: &str) {
-    *text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
-}
-
-/// Writes a gauge that counts how often each set of labels occurs.
-fn push_counts(text: &mut String, name: &str, help: &str, series: impl Iterator<Item = String>) {
-    let mut counts = BTreeMap::<String, u64>::new();
-    for labels in series {
-        *counts.entry(labels).or_default() += 1;
-    }
-    push_header(text, name, help, "gauge");
-    text.extend(counts.iter().map(|(labels, count)| format!("{name}{{{labels}}} {count}\n")));
-}
-
-fn push_findings(text: &mut String, findings: &[ListedFinding]) {
-    let series = findings.iter().map(|ListedFinding { kind, level, .. }| {
-        format!("kind=\"{}\",level=\"{}\"", kind.row().name, level.name())
-    });
-    push_counts(text, "quorlite_findings", "Findings of /doctor, by kind and level.", series);
-}
-
 fn push_member_problems(text: &mut String, judgement: &DoctorReport) {
     let series = judgement.members.iter().flat_map(|(id, check)| {
-        let member = escape_label(id);
+        let member = label("member", id);
         let kinds = check.problems.iter().map(|problem| problem.kind.row().name);
-        kinds.map(move |kind| format!("kind=\"{kind}\",member=\"{member}\""))
+        kinds.map(move |kind| format!("kind=\"{kind}\",{member}"))
     });
-    push_counts(text, "quorlite_member_problems", "Problems that concern one member.", series);
+    push_counts(text, "member_problems", "Problems that concern one member.", series);
 }
 
 fn push_latencies(text: &mut String) {
@@ -309,27 +278,8 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
     ]
 }
 
-/// Returns the automatic backup gauges. Unknown ages are omitted, so alerts can test for absence.
 fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
-    let Some(gauges) = api.backups().map(|all| all.metrics().gauges()) else {
-        return Vec::new();
-    };
-    let failures = u64::from(gauges.failures);
-    let mut all = vec![
-        ("uploader_kept", "Automatic backups that are kept.", gauges.kept as u64),
-        ("uploader_failures", "Failures since the last successful automatic backup.", failures),
-    ];
-    let ages = [
-        ("uploader_age_seconds", "Age of the newest automatic backup.", gauges.age),
-        (
-            "uploader_verified_age_seconds",
-            "Time since the database last matched the newest verified backup.",
-            gauges.verified_age,
-        ),
-    ];
-    all.extend(ages.into_iter().filter_map(|(name, help, age)| Some((name, help, age?.as_secs()))));
-    all.extend(api.settings.backups.iter().flat_map(|all| all.metrics().archive_gauges()));
-    all
+    api.backups().map_or_default(|all| all.metrics().summary_gauges())
 }
 
 pub(in crate::api) fn licenses(_: &mut RouteCall<'_, '_>) -> RouteResult {

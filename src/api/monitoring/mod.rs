@@ -8,4 +8,5 @@ pub(super) mod health;
 pub(super) mod metrics;
 pub(super) mod overview;
 pub(super) mod own_report;
+pub(crate) mod prometheus;
 pub(super) mod status;

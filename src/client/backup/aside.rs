@@ -8,6 +8,7 @@ use std::path::Path;
 use crate::client::signals::interrupt::TempPath;
 use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
+use crate::engine::files::own_names;
 use crate::engine::files::wal::with_suffix;
 use crate::replication::storage::copies;
 
@@ -47,7 +48,7 @@ pub(in crate::client) fn write_like(
     to: &Path,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let path = with_suffix(original, "-copying");
+    let path = with_suffix(original, own_names::COPYING);
     let (temp_path, mut copy) = create_like(original, &path)?;
     fill(&mut copy)?;
     durable::sync(&copy, &path)?;

@@ -25,6 +25,7 @@ use crate::client::terminal::Terminal;
 use crate::common::encrypt::is_encrypted;
 use crate::common::os::fs::{self, File, Metadata};
 use crate::engine::check::upload;
+use crate::engine::files::own_names;
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::engine::write::mirror::with_suffix;
 
@@ -100,11 +101,11 @@ impl PreserveReason {
     /// Returns the suffix for the new name.
     fn file_suffix(self) -> &'static str {
         match self {
-            PreserveReason::OtherCluster => "of-another-cluster",
-            PreserveReason::Ahead => "with-lost-writes",
-            PreserveReason::Changed => "changed",
-            PreserveReason::Replaced => "before-restore",
-            PreserveReason::Unknown | PreserveReason::OlderSidecar => "of-unknown-origin",
+            PreserveReason::OtherCluster => own_names::OF_ANOTHER_CLUSTER,
+            PreserveReason::Ahead => own_names::WITH_LOST_WRITES,
+            PreserveReason::Changed => own_names::CHANGED,
+            PreserveReason::Replaced => own_names::BEFORE_RESTORE,
+            PreserveReason::Unknown | PreserveReason::OlderSidecar => own_names::OF_UNKNOWN_ORIGIN,
         }
     }
 }

@@ -20,8 +20,10 @@ use crate::client::history::HistoryCommand;
 use crate::client::settings::SettingsCommand;
 use crate::client::settings::secrets::{HashPassword, Keygen};
 use crate::client::settings::users::UsersCommand;
-use crate::client::targets::{backups, protect, verify};
-use crate::client::{backup, bench, connection, diff, lock, mirror, node, restore, revert, sql};
+use crate::client::targets::{backups, verify};
+use crate::client::{
+    backup, bench, connection, diff, lock, mirror, node, protect, restore, revert, sql,
+};
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
 
@@ -151,7 +153,7 @@ commands! {
     HashPassword(HashPassword),
     /// Schedule backups to a directory or a bucket, list them, or take them now
     Backups(backups::BackupsCommand),
-    /// Continuously back up a SQLite file that another program writes
+    /// Continuously back up SQLite files that other programs write
     Protect(protect::ProtectCommand),
     /// Verify that a backup file, or the scheduled backups, can be restored
     Verify(verify::VerifyCommand),
@@ -222,7 +224,11 @@ impl Completions {
 
 /// Returns the `clap` definition of the whole command line.
 pub(crate) fn definition() -> clap::Command {
-    help::with_overview(Command::augment_subcommands(Arguments::command()))
+    let program = Command::augment_subcommands(Arguments::command());
+    let shared = Vec::from_iter(program.get_arguments().filter(|arg| arg.is_global_set()).cloned());
+    help::with_overview(
+        program.mut_subcommand("protect", |command| protect::with_own_help(command, shared)),
+    )
 }
 
 /// Returns a definition that lacks the commands whose names are not among `words`. It accepts the

@@ -9,7 +9,6 @@
 
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -24,6 +23,7 @@ use super::client::is_socket;
 use super::liveness::{LivenessProbe, SILENCE_MAX};
 use crate::common::disk::durable;
 use crate::common::os;
+use crate::common::os::socket_file;
 use crate::common::outbound::CoalescingSocket;
 
 /// The state of the request in flight.
@@ -73,7 +73,7 @@ impl<C: Connector> Connector for UnixConnector<C> {
             Some(path) if is_socket(details.uri) => path,
             Some(_) | None => return Ok(self.1.connect(details, chained)?.map(Either::A)),
         };
-        let stream = UnixStream::connect(path).map_err(|error| durable::at(path, &error))?;
+        let stream = socket_file::connect(path).map_err(|error| durable::at(path, &error))?;
         Ok(Some(Either::B(CoalescingSocket::new(OwnedFd::from(stream).into(), details.config))))
     }
 }

@@ -30,7 +30,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 #[command(next_help_heading = "Connection")]
 #[group(id = "connection")]
 pub(in crate::client) struct ConnectionArguments {
-    /// The node's name, address or URL, with or without :PORT, or the path of its -http-socket [default: 127.0.0.1]
+    /// The node's name, address or URL, with or without :PORT, or the path of a socket [default: 127.0.0.1]
     #[arg(short = 'H', long, global = true, value_name = "HOST", value_hint = clap::ValueHint::Hostname)]
     pub(super) host: Option<String>,
     /// The node's port [default: 4001]
@@ -244,7 +244,8 @@ impl ConnectionSettings {
             repeated = given.clone().with_whole_address();
         }
         let host = given.host.as_deref().unwrap_or(HOST);
-        let socket = is_path(host).then(|| PathBuf::from(host));
+        let socket =
+            is_path(host).then(|| crate::client::protect::control::socket_for(host.as_ref()));
         let (node, password_scope) = match parse_host(host) {
             // `sources` has already dropped any password that is not meant for this socket.
             _ if socket.is_some() => (SOCKET.to_owned(), PasswordScope::Any),

@@ -36,6 +36,7 @@ use crate::common::disk::durable;
 use crate::common::os;
 use crate::common::os::fs;
 use crate::engine::export::delta::{self, Patched};
+use crate::engine::files::own_names;
 use crate::engine::write::mirror as file;
 use crate::engine::write::mirror::{ContentRecord, MirrorError, with_suffix};
 
@@ -242,7 +243,7 @@ impl MirrorState<'_> {
     /// another program wrote to the file before it could be opened, so that it needs a comparison.
     fn recreate(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
-        let path = with_suffix(self.file, "-mirror-new");
+        let path = with_suffix(self.file, own_names::NEW_MIRROR);
         let (temp_path, mut new) = aside::create_like(self.file, &path).map_err(local)?;
         let (state, delta) = self.request_whole(session)?;
         let truncated = |error| self.failure(&MirrorError::Cut(error));

@@ -271,6 +271,16 @@ impl StatusCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let status = session.client.fetch("status")?;
         let wants_values = self.json || self.format.is_some() || !self.keys.is_empty();
+        if let Some(files) = status["protect"]["files"].as_object() {
+            if wants_values || !session.output.is_terminal() {
+                self.write_values(&status, session)?;
+            } else {
+                write_files(files, &mut session.output)?;
+            }
+            session.output.flush()?;
+            let is_ok = status["protect"]["ok"] == true;
+            return is_ok.ok_or_else(|| Failure::not_ready("not everything is protected"));
+        }
         if session.output.is_terminal()
             && !wants_values
             && let Some(status) = NodeStatus::from_json(&status)
@@ -283,14 +293,18 @@ impl StatusCommand {
                 "{summary}\nAll risks:  {doctor}\nAll values: {all}"
             )?);
         }
+        self.write_values(&status, session)
+    }
+
+    fn write_values(&self, status: &Value, session: &mut Session) -> Result<(), Failure> {
         let mut chosen = Vec::new();
         for key in &self.keys {
-            let value = find(&status, key);
+            let value = find(status, key);
             let text = || Failure::refused(format!("the status of this node has no {key}"));
             chosen.push((key.as_str(), value.ok_or_else(text)?));
         }
         if self.keys.is_empty() {
-            chosen.push(("", &status));
+            chosen.push(("", status));
         }
         let output = &mut session.output;
         for (key, value) in chosen {
@@ -304,6 +318,20 @@ impl StatusCommand {
         }
         Ok(())
     }
+}
+
+/// Writes a line for each file of a running `protect`, and for each of its problems.
+fn write_files(
+    files: &serde_json::Map<String, Value>,
+    output: &mut dyn Write,
+) -> Result<(), Failure> {
+    for (name, file) in files {
+        writeln!(output, "{:10} {name}", raw(&file["state"]))?;
+        for problem in file["problems"].as_array().into_iter().flatten() {
+            writeln!(output, "  {}", raw(problem))?;
+        }
+    }
+    Ok(())
 }
 
 /// Looks up a dotted path of keys and zero-based array indexes. Keys may contain dots.

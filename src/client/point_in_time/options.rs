@@ -42,12 +42,26 @@ pub(in crate::client) struct PointInTimeOptions {
 }
 
 impl PointInTimeOptions {
-    /// The options of a plain `--from`, for a command that has no options to choose a state. If the
-    /// user must choose, they are added to the `advised` command instead.
-    pub(in crate::client) fn newest_at(target: &Path, advised: Advice) -> Self {
-        let mut origin = ArchiveOptions::with_from(Some(target));
-        origin.advised = Some(advised);
-        Self { origin, ..Self::default() }
+    /// The options for the state at `time`, or else the newest, in at least one target. They are for a
+    /// command that has no options to choose a state, so advice adds those to the `advised` command.
+    pub(in crate::client) fn for_targets(
+        targets: &[String],
+        time: Option<i64>,
+        advised: Advice,
+    ) -> Self {
+        let mut origin = ArchiveOptions::with_from(Some(Path::new(&targets[0])));
+        (origin.further, origin.advised) =
+            (targets[1..].iter().map(PathBuf::from).collect(), Some(advised));
+        Self { origin, at: time.map(Moment::At), before: None }
+    }
+
+    pub(in crate::client) fn source(&self) -> Option<&Path> {
+        self.origin.from.as_deref()
+    }
+
+    /// The time of `--at`, unless that is `latest`.
+    pub(in crate::client) fn time(&self) -> Option<i64> {
+        if let Some(Moment::At(time)) = self.at { Some(time) } else { None }
     }
 
     /// Whether `--from` alone means a full backup, because its targets have no log.

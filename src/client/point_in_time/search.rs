@@ -51,6 +51,9 @@ pub(in crate::client) struct ArchiveOptions {
     /// Do not read the target with this label, although it may have later writes; may be repeated
     #[arg(long = "skip-target", value_name = "LABEL")]
     skipped: Vec<String>,
+    /// More targets with the same database.
+    #[arg(skip)]
+    pub(super) further: Vec<PathBuf>,
     /// The command to which advice adds these options, if the running command does not have them.
     #[arg(skip)]
     pub(super) advised: Option<Advice>,
@@ -124,6 +127,13 @@ impl ArchiveOptions {
     ) -> Result<(Vec<TargetLocation>, TimelineOptions), Failure> {
         let FoundTargets { specs, mut unread } = targets(self.from.as_deref(), session)?;
         let mut locations: Vec<_> = specs.into_iter().map(|spec| spec.location).collect();
+        for source in &self.further {
+            for spec in targets(Some(source), session)?.specs {
+                let mut location = spec.location;
+                location.label = (locations.len() + 1).to_string();
+                locations.push(location);
+            }
+        }
         let labels = locations.iter().map(|location| &location.label);
         let labels: Vec<_> = labels.chain(unread.iter().map(|target| &target.label)).collect();
         if let Some(label) = self.skipped.iter().find(|label| !labels.contains(label)) {

@@ -1,9 +1,11 @@
 //! Finds the real path at which `restore -o FILE --replace` puts a file, and creates the
 //! directories that have been lost with it.
 //!
-//! Every name comes from the user's path, and never from the target. A missing directory is created
-//! only if the recorded path has the same name at that level, because its owner and mode are unknown
-//! otherwise. Root often restores into the directory of an application, which could make FILE a link
+//! Every name comes from the caller's path, and never from the file's record. A missing directory is
+//! created only if the recorded path has the same name at that level, because its owner and mode are
+//! unknown otherwise. The directory of `--all` stands for the protected one, whatever its name.
+//!
+//! Root often restores into the directory of an application, which could make FILE a link
 //! to any other file. A link that leaves the directory is therefore followed only to the recorded
 //! path or, without a record, if it is not such a user's.
 
@@ -34,11 +36,13 @@ pub(in crate::client) struct UnmountedDisk(PathBuf);
 
 pub(in crate::client) struct RestoreDestination {
     /// The file's path without symbolic links, because its journals are next to that path.
-    pub(super) path: PathBuf,
+    pub(in crate::client) path: PathBuf,
     /// The nearest of its directories that exists.
     pub(in crate::client) existing_dir: PathBuf,
     /// The owners of the links that lead to `path`, if it is not in the given directory.
     link_owners: Vec<u32>,
+    /// How many of the innermost directories are at or below that of `--all`.
+    own_dirs: usize,
 }
 
 impl RestoreDestination {
@@ -67,7 +71,11 @@ impl RestoreDestination {
         let dir = dir.ok_or(io::ErrorKind::IsADirectory)?;
         let (existing_dir, rest) = (fs::canonicalize(dir)?, path.strip_prefix(dir));
         let path = existing_dir.join(rest.expect("it is an ancestor"));
-        Ok(Self { path, existing_dir, link_owners: Vec::new() })
+        Ok(Self { path, existing_dir, link_owners: Vec::new(), own_dirs: 0 })
+    }
+
+    pub(super) fn with_own_dirs(self, own_dirs: usize) -> Self {
+        Self { own_dirs, ..self }
     }
 
     pub(in crate::client) fn check_disk(&self) -> Result<(), UnmountedDisk> {
@@ -109,17 +117,19 @@ impl RestoreDestination {
             place.directories.len() >= missing.len()
                 && os::parent_dir(Path::new(&place.path)).ends_with(below(dir))
         };
-        let Some(place) = place.filter(is_recorded) else {
+        if missing.len() > self.own_dirs && place.filter(is_recorded).is_none() {
             return Err(Failure::local_file(format!(
                 "the directory {} does not exist: create it for the application's user",
-                dir.display()
+                missing[self.own_dirs].display()
             )));
-        };
+        }
         let staged = |dir| temp_dir.join("directories").join(below(dir));
         let create = || {
             fs::DirBuilder::new().mode(0o700).recursive(true).create(staged(dir))?;
             let mut remarks = Vec::new();
-            for (dir, recorded) in missing.iter().zip(&place.directories) {
+            for (dir, recorded) in
+                missing.iter().zip(place.iter().flat_map(|place| &place.directories))
+            {
                 remarks.extend(access::restore_dir(&File::open(staged(dir))?, dir, recorded)?);
                 copies::sync_folder_of(&staged(dir))?;
             }

@@ -17,6 +17,7 @@
 //! | describe    | the report of `--dry-run`                        |
 //! | dump        | `--replace`, and why a dump is refused           |
 //! | `to_file`   | `-o`, and `protect --restore-if-missing`         |
+//! | all         | `--all`, for a protected directory               |
 //! | `replace_file` | puts the file in the place of an application's |
 //! | destination | the links and missing directories of that place  |
 //! | `in_use`    | the programs that still have the old file open   |
@@ -29,6 +30,7 @@
 //! | undo        | the `undo` command                               |
 
 mod access;
+mod all;
 mod boot;
 mod delta;
 mod describe;
@@ -74,6 +76,7 @@ use crate::common::util::target_url::url_in;
 use crate::engine::check::upload::Kind;
 use crate::recovery::restore::PinName;
 
+pub(super) use all::StoredTree;
 pub(super) use boot::BootCommand;
 pub(super) use undo::UndoCommand;
 
@@ -96,7 +99,7 @@ Example: quorlite restore --at '1 hour ago' -o earlier.db";
 
 /// Loads a database or SQL text from a file.
 #[derive(Debug, Default, clap::Args)]
-#[command(after_help = RESTORE_HELP)]
+#[command(after_help = RESTORE_HELP, group = clap::ArgGroup::new("parts").args(["tables", "all"]))]
 pub(super) struct RestoreCommand {
     /// The file, or `-` for standard input, which only the server checks unless it is encrypted
     #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy", "pin"])]
@@ -115,8 +118,15 @@ pub(super) struct RestoreCommand {
     /// Write the restored database to this file, which must be new unless --replace is given, and
     /// leave the cluster unchanged
     #[arg(short, long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
+    #[arg(conflicts_with_all = ["file", "tables", "delta"])]
     output: Option<PathBuf>,
+    /// Restore every database below the URL of --from, into the directory of -o
+    #[arg(long, requires = "output")]
+    #[arg(conflicts_with_all = ["before", "timeline", "skipped", "newest_copy", "reindex", "offline"])]
+    all: bool,
+    /// For a file of `--all`: how many of its directories may be created under any name.
+    #[arg(skip)]
+    own_dirs: usize,
     /// Describe the file and how it differs from the live database; change nothing
     #[arg(long, conflicts_with_all = ["no_verify", "yes"])]
     dry_run: bool,
@@ -147,8 +157,8 @@ pub(super) struct RestoreCommand {
     #[arg(conflicts_with_all = ["only_missing", "conflicts", "assume_unaffected", "output", "replace", "delta"])]
     #[arg(conflicts_with_all = ["offline", "no_verify", "no_settings"])]
     new_name: Option<String>,
-    /// With --table: add only the missing rows, and keep newer rows and changes
-    #[arg(long, requires = "tables")]
+    /// With --table or --all: add only the missing rows or files, and keep everything else
+    #[arg(long, requires = "parts", conflicts_with = "replace")]
     only_missing: bool,
     /// With --table: restore the conflict-free rows; write any others to this new file, and exit with 14
     #[arg(long, value_name = "FILE", requires = "tables")]
@@ -202,6 +212,12 @@ impl RestoreCommand {
             return self.restore(file, None, session);
         }
         if let Some(name) = &self.output {
+            if self.all {
+                return self.restore_all(name, session);
+            }
+            if self.dry_run {
+                return Err(Failure::usage("--dry-run cannot be used with -o, except with --all"));
+            }
             return self.restore_to_file(
                 name,
                 self.replace.then_some(OnExisting::Replace),

@@ -62,11 +62,15 @@ pub(super) struct FileReplacement {
 
 impl FileReplacement {
     /// Fails early, before anything is downloaded, if `file` cannot be replaced.
-    pub(super) fn prepare(file: &Path, on_existing: OnExisting) -> Result<Self, Failure> {
+    pub(super) fn prepare(
+        file: &Path,
+        on_existing: OnExisting,
+        own_dirs: usize,
+    ) -> Result<Self, Failure> {
         if on_existing == OnExisting::Replace {
             OutputFile::check_name(file)?;
         }
-        let destination = RestoreDestination::resolve(file)?;
+        let destination = RestoreDestination::resolve(file)?.with_own_dirs(own_dirs);
         destination.check_disk().map_err(|error| Failure::local_file(error.to_string()))?;
         let path = destination.path.clone();
         if fs::is_present(&path) && !fs::is_file(&path) {

@@ -20,16 +20,18 @@ use crate::common::os::{self, fs::File};
 use crate::common::util::advice::Advice;
 
 impl RestoreCommand {
-    /// Restores the newest state at `target` in the place of a lost file. `advised` is the command
+    /// Restores the newest state at these `targets` in the place of a lost file. `advised` is the command
     /// that does the same, and has the options for a choice.
     pub(in crate::client) fn restore_missing(
-        target: &Path,
+        targets: &[String],
         file: &Path,
         advised: Advice,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let command =
-            Self { past: PointInTimeOptions::newest_at(target, advised), ..Self::default() };
+        let command = Self {
+            past: PointInTimeOptions::for_targets(targets, None, advised),
+            ..Self::default()
+        };
         command.restore_to_file(file, Some(OnExisting::Refuse), session)
     }
 
@@ -41,7 +43,7 @@ impl RestoreCommand {
         in_place: Option<OnExisting>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let prepare = |on_existing| FileReplacement::prepare(name, on_existing);
+        let prepare = |on_existing| FileReplacement::prepare(name, on_existing, self.own_dirs);
         let mut replacement = in_place.map(prepare).transpose()?;
         let new_path = replacement.as_ref().map_or(name, |file| &file.new_path).to_owned();
         let output = OutputFile::new(&new_path)?;

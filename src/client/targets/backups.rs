@@ -19,11 +19,13 @@ use serde_json::{Value, json};
 use super::configure::{self, AddTargetOptions};
 use super::pins;
 use super::sync::{SyncOptions, WORK_MAX};
+use super::verify_all::FleetCheck;
 use crate::client::command_line::values::read_duration;
 use crate::client::connection::{ClientCall, ConnectionSettings, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::screen::message;
 use crate::client::point_in_time::{self, FoundTargets, config_file, targets_required};
+use crate::client::restore::StoredTree;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::common::util::advice::advice;
@@ -162,10 +164,19 @@ impl BackupsCommand {
         } else {
             "reading the targets"
         });
-        let response = if !is_backup_now && config_file(self.from.as_deref()).is_some() {
+        let response = if !is_backup_now && let Some(source) = &config_file(self.from.as_deref()) {
             let targets = point_in_time::targets(self.from.as_deref(), session)?;
             let locations = targets.specs.into_iter().map(|spec| spec.location);
-            json!(inventory(locations, || None, &Stop::default()))
+            let listed = inventory(locations, || None, &Stop::default());
+            let mut below = || StoredTree::list(&source.to_string_lossy(), session);
+            if listed.targets.iter().all(|target| target.timelines.is_empty())
+                && below().is_ok_and(|tree| tree.is_of_directory())
+            {
+                drop(waiting);
+                return FleetCheck { source, is_quick: true, max_age: None, is_json: self.json }
+                    .run(session);
+            }
+            json!(listed)
         } else {
             send_to_leader(
                 if is_claim { "backups/claim" } else { "backups" },

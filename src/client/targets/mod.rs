@@ -3,7 +3,6 @@
 pub(super) mod backups;
 pub(super) mod configure;
 pub(super) mod pins;
-pub(super) mod protect;
 pub(super) mod sync;
 pub(super) mod url_options;
 pub(super) mod verify;

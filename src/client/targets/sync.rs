@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// This and the next three messages describe the state that a failed or interrupted command leaves
 /// behind.
-const NOT_SYNCED: &str = "the targets may be missing acknowledged writes. The leader keeps trying";
+const NOT_SYNCED: &str = "the targets may be missing acknowledged writes. The uploads are retried";
 
 const NOT_ACCEPTED: &str = "no backup has been read back from that target";
 

@@ -269,7 +269,8 @@ impl LastSeen {
         location: &TargetLocation,
         newest: Option<i64>,
     ) -> Result<Self, ArchiveError> {
-        Ok(Self::new([location.store(&Stop::default())?.sign_of_life()?, newest]))
+        let sign = location.store(&Stop::default())?.sign_of_life()?;
+        Ok(Self::new([sign.map(|sign| sign.time), newest]))
     }
 
     /// Returns a message if the time is unknown, or more than `age_max` ago.

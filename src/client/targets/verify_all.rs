@@ -25,7 +25,7 @@ use crate::client::temporary::private_dir;
 use crate::common::os;
 use crate::common::text::escaped;
 use crate::common::util::advice::{Advice, advice};
-use crate::common::util::target_url::{NAME_DEFAULT, TargetUrl, url_in};
+use crate::common::util::target_url::{TargetUrl, url_in};
 use crate::recovery::restore::{ArchiveError, Downloads, FoundDatabase, find_databases};
 
 /// The number of databases that are restored at once. Each needs temporary disk space.
@@ -45,6 +45,8 @@ enum Verdict {
     Restorable,
     /// The quick form has found nothing wrong.
     Listed,
+    /// `protect` has found that its file was deleted, and nothing else is wrong.
+    Deleted,
     /// The database has not been seen within `--max-age`.
     Overdue,
     /// A restore needs a choice, such as that of a timeline.
@@ -88,15 +90,15 @@ impl FleetCheck<'_> {
         let temp_dir = (!self.is_quick).then(private_dir::enter).transpose()?;
         let keys = session.client.settings().identity_files.iter();
         let keys = Advice::default().and(keys.map(|key| advice!("--identity {}", key.display())));
-        let width = databases.iter().map(|database| name_of(database).chars().count()).max();
+        let width = databases.iter().map(|database| database.path().chars().count()).max();
         let mut counts = BTreeMap::<Verdict, usize>::new();
         let check = |database: &FoundDatabase| self.check(database, temp_dir.as_deref(), &keys);
         os::for_each_parallel(&databases, RESTORES_AT_ONCE, check, |database, report| {
             *counts.entry(report.verdict).or_default() += 1;
             if self.is_json {
-                objects.push(report.to_json(&name_of(database), self.url_of(database)));
+                objects.push(report.to_json(&database.path(), self.url_of(database)));
             } else if report.verdict.status() != Status::Done || !session.terminal.is_quiet {
-                let line = report.line(&name_of(database), width.unwrap_or(0));
+                let line = report.line(&database.path(), width.unwrap_or(0));
                 writeln!(session.output, "{}", escaped(line.into(), char::is_control))?;
             }
             session.output.flush()
@@ -139,7 +141,7 @@ impl FleetCheck<'_> {
         let mut check = || {
             database.listed.as_ref().map_err(Clone::clone)?;
             let Some(temp_dir) = temp_dir else {
-                if database.location.is_command() {
+                if database.location.lists_no_times() {
                     seen = LastSeen::read(&database.location, listed.seen_at)?;
                 }
                 let damage = listed.damage.clone().map(ArchiveError::Damaged);
@@ -149,8 +151,10 @@ impl FleetCheck<'_> {
             seen = LastSeen::read(&database.location, newest_at)?;
             Ok(Verdict::Restorable)
         };
-        let checked = check();
-        let overdue = self.max_age.filter(|_| database.listed.is_ok());
+        let checked = check()
+            .and_then(|verdict| Ok(database.deleted_at()?.map_or(verdict, |_| Verdict::Deleted)));
+        let overdue =
+            self.max_age.filter(|_| database.listed.is_ok() && checked != Ok(Verdict::Deleted));
         let overdue = overdue.and_then(|age_max| seen.overdue(age_max));
         let verdict = match &checked {
             Ok(_) if overdue.is_some() => Verdict::Overdue,
@@ -194,19 +198,12 @@ impl FleetCheck<'_> {
     }
 }
 
-/// The path of a database below the start of the search, without the default name of backups.
-fn name_of(FoundDatabase { dir, name, .. }: &FoundDatabase) -> String {
-    match dir.strip_suffix('/') {
-        _ if name != NAME_DEFAULT => format!("{dir}{name}"),
-        dir => dir.unwrap_or(".").to_owned(),
-    }
-}
-
 impl Verdict {
     fn word(self) -> &'static str {
         match self {
             Self::Restorable => "restorable",
             Self::Listed => "listed",
+            Self::Deleted => "deleted",
             Self::Overdue => "overdue",
             Self::Refused => "refused",
             Self::Locked => "locked",
@@ -218,7 +215,7 @@ impl Verdict {
 
     fn status(self) -> Status {
         match self {
-            Self::Restorable | Self::Listed => Status::Done,
+            Self::Restorable | Self::Listed | Self::Deleted => Status::Done,
             Self::Overdue => Status::NotReady,
             Self::Refused | Self::Locked => Status::Usage,
             Self::Unchecked => Status::LocalFile,

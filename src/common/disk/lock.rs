@@ -20,7 +20,7 @@ const FILE_NAME: &str = "lock";
 /// A lock on a data directory, released on drop.
 #[derive(Debug)]
 pub struct DirectoryLock {
-    _file: File,
+    file: File,
     /// Keeps the directory under watch, because a writer must not follow the path into a different
     /// directory that it has not locked. `None` for a shared lock.
     _held: Option<HeldDirectory>,
@@ -53,6 +53,11 @@ impl DirectoryLock {
         durable::create_folder(dir).map_err(LockError::Io)?;
         let held =
             HeldDirectory::new(dir).map_err(|error| LockError::Io(durable::at(dir, &error)))?;
+        Self::take_unwatched(dir).map(|lock| Self { _held: Some(held), ..lock })
+    }
+
+    /// Like [`Self::take`], for an existing directory whose loss must not end the process.
+    pub(crate) fn take_unwatched(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(FILE_NAME);
         let at = |error: io::Error| LockError::Io(durable::at(&path, &error));
         let mut file = OpenOptions::new()
@@ -68,7 +73,12 @@ impl DirectoryLock {
             Err(error) if os::is_no_room(&error) => {}
             written => written.map_err(at)?,
         }
-        Ok(Self { _file: file, _held: Some(held) })
+        Ok(Self { file, _held: None })
+    }
+
+    /// Whether `dir` is no longer the directory that was locked.
+    pub(crate) fn is_gone_from(&self, dir: &Path) -> bool {
+        self.file.is_gone_from(&dir.join(FILE_NAME))
     }
 
     /// Takes a shared lock without changing any file. Fails immediately with `Held` if a writer has
@@ -82,7 +92,7 @@ impl DirectoryLock {
             opened => opened.map_err(at)?,
         };
         lock(&mut file, FlockOperation::NonBlockingLockShared, dir)?;
-        Ok(Self { _file: file, _held: None })
+        Ok(Self { file, _held: None })
     }
 }
 

@@ -99,7 +99,7 @@ pub(crate) struct EncryptionKeys {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the newest files at this target are encrypted, so nothing is uploaded unencrypted. Add \
-     \"encrypt\" to the -auto-backup file on this node, or set \"encrypt\": false. In a URL, add \
+     \"encrypt\" to the target's file on this machine, or set \"encrypt\": false. In a URL, add \
      recipient=KEY"
 )]
 pub(crate) struct WasEncrypted;

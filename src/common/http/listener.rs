@@ -80,11 +80,14 @@ impl Listener {
         Err(listen_error(address, &last_error))
     }
 
-    /// Binds a Unix socket. Its clients have the address 0.0.0.0, which no other client has.
+    /// Binds a Unix socket that only this user can open. Its clients have the address 0.0.0.0, which no
+    /// other client has.
     pub(crate) fn bind_unix(path: &Path, limits: Limits) -> io::Result<Self> {
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         socket.set_nonblocking(true)?;
-        socket.bind(&SockAddr::unix(path)?)?;
+        os::socket_file::with_short_path(path, |path| socket.bind(&SockAddr::unix(path)?))?;
+        // Nobody can connect before `listen`.
+        os::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         socket.listen(BACKLOG)?;
         let sockets = vec![socket];
         Ok(Self {

@@ -6,6 +6,7 @@
 
 mod clock;
 mod disk_space;
+pub(crate) mod events;
 mod files;
 pub(crate) mod fs;
 mod guest;
@@ -23,6 +24,7 @@ mod send_window;
 #[cfg(test)]
 #[path = "../../../tests/node_simulation/simulated.rs"]
 pub(crate) mod simulated;
+pub(crate) mod socket_file;
 mod spin;
 mod threads;
 mod worker;

@@ -73,6 +73,17 @@ impl MountTable {
         Self(text.lines().filter_map(Mount::parse).collect())
     }
 
+    /// The innermost mount point at or above the canonical `path`.
+    pub(crate) fn mount_point<'a>(&'a self, path: &'a Path) -> Option<&'a Path> {
+        self.enclosing(path).map(|mount| mount.point.as_path()).max()
+    }
+
+    /// The ids of the mounts at or below the canonical `dir`.
+    pub(crate) fn ids_below(&self, dir: &Path) -> Vec<String> {
+        let below = self.0.iter().filter(|mount| mount.point.starts_with(dir));
+        below.map(|mount| mount.id.clone()).collect()
+    }
+
     /// The mounts at `dir` and its ancestors, except those hidden by another mount at the same
     /// point.
     fn enclosing<'a>(&'a self, dir: &'a Path) -> impl Iterator<Item = &'a Mount> {

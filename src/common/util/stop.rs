@@ -27,7 +27,7 @@ impl Stop {
 
     /// Fails if shutdown was requested.
     pub(crate) fn check(&self) -> io::Result<()> {
-        if self.is_set() { Err(io::Error::other("the node is stopping")) } else { Ok(()) }
+        if self.is_set() { Err(io::Error::other("the program is stopping")) } else { Ok(()) }
     }
 
     /// Returns a closure that long-running work can poll. It returns false once shutdown was

@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 /// not change.
 pub(crate) const NAME_DEFAULT: &str = "quorlite.db.gz";
 
+const RCLONE: &str = "rclone:";
+
 /// How long backups are retained if the URL has no `keep`, and the target is new.
 const KEEP_DEFAULT: &str = "30d";
 
@@ -72,6 +74,7 @@ pub(crate) struct TargetUrl<'a> {
     location: &'a str,
     /// The value of the JSON field `type`.
     kind: &'static str,
+    /// The bucket, the host, or the remote of `rclone` with its colon and any slash after that.
     bucket: &'a str,
     /// The decoded segments of the path.
     segments: Vec<String>,
@@ -80,13 +83,18 @@ pub(crate) struct TargetUrl<'a> {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UrlError {
-    #[error("a URL must be like s3://BUCKET/PATH, gs://BUCKET/PATH or file:///PATH")]
+    #[error(
+        "a URL must be like s3://BUCKET/PATH, gs://BUCKET/PATH, file:///PATH, ssh://HOST/PATH or \
+         rclone:REMOTE:PATH"
+    )]
     Malformed,
     #[error(
         "a URL must not contain credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY \
          instead"
     )]
     Secret,
+    #[error("a URL must not contain a password: let ssh log in with a key")]
+    Password,
     #[error("a URL names the bucket, not its host: write s3://BUCKET/PATH?endpoint=HOST:PORT")]
     Host,
     #[error("a URL must be UTF-8 without control characters, \"#\" or \"..\"; write # as %23")]
@@ -105,20 +113,7 @@ pub(crate) enum UrlError {
 impl<'a> TargetUrl<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, UrlError> {
         let (location, query) = text.split_once('?').unwrap_or((text, ""));
-        let (scheme, rest) = location.split_once("://").ok_or(UrlError::Malformed)?;
-        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
-        let kind = match (scheme.to_ascii_lowercase().as_str(), bucket) {
-            _ if bucket.contains([':', '@']) && rest.contains('@') => return Err(UrlError::Secret),
-            ("s3", _) if bucket.contains(':') => return Err(UrlError::Host),
-            ("file", "" | "localhost") if !path.is_empty() => "file",
-            _ if bucket.is_empty() || !bucket.chars().all(is_plain) => {
-                return Err(UrlError::Malformed);
-            }
-            ("s3", _) => "s3",
-            ("gs", _) => "gcs",
-            _ => return Err(UrlError::Malformed),
-        };
+        let (kind, bucket, path) = split_location(location)?;
         let mut segments: Vec<_> = decode(path)?.split('/').map(str::to_owned).collect();
         segments.retain(|segment| !segment.is_empty() && segment != ".");
         if segments.iter().any(|segment| segment == "..") {
@@ -150,7 +145,7 @@ impl<'a> TargetUrl<'a> {
             }
             _ if value.is_empty() => "given a value",
             _ if value.starts_with("AGE-SECRET-KEY-") => "no secret key",
-            _ if self.kind == "file" && BACKEND_PARAMS.contains(&name) => {
+            _ if !matches!(self.kind, "s3" | "gcs") && BACKEND_PARAMS.contains(&name) => {
                 "left out for a directory"
             }
             "keep" if !value.ends_with(char::is_alphabetic) => "a duration, such as 30d",
@@ -182,10 +177,11 @@ impl<'a> TargetUrl<'a> {
 
     /// Whether a client may safely use this URL if a node supplies it. The URL must not refer to a
     /// credentials, key or CA file of the client, or to a host that would receive the client's
-    /// Google token.
+    /// Google token, and must not start a program.
     pub(crate) fn is_safe_from_node(&self) -> bool {
         let is_safe = |name| name == "name" || self.kind == "s3" && SERVICE_PARAMS.contains(&name);
-        self.parameters.iter().all(|(name, _)| is_safe(*name))
+        !matches!(self.kind, "ssh" | "rclone")
+            && self.parameters.iter().all(|(name, _)| is_safe(*name))
     }
 
     /// Returns the target as it would be written in a targets file.
@@ -237,6 +233,15 @@ impl<'a> TargetUrl<'a> {
         if self.kind == "file" {
             return (json!({ "dir": format!("/{dir}"), "name": name }), name);
         }
+        if self.kind == "ssh" {
+            return (json!({ "host": self.bucket, "dir": format!("/{dir}"), "name": name }), name);
+        }
+        if let Some((remote, root)) = self.bucket.split_once(':') {
+            return (
+                json!({ "remote": remote, "dir": format!("{root}{dir}"), "name": name }),
+                name,
+            );
+        }
         let (field, key) = (if self.kind == "s3" { "path" } else { "name" }, dir + "/" + name);
         (json!({ "bucket": self.bucket, field: key.trim_start_matches('/') }), name)
     }
@@ -249,14 +254,21 @@ impl<'a> TargetUrl<'a> {
 
     /// Returns the URL for reading the backups called `name` in the subdirectory `dir`.
     pub(crate) fn below(&self, dir: &str, name: &str) -> Option<String> {
+        Some(reader_part(self.whole_below(dir, name)?.as_ref()))
+    }
+
+    /// Like [`Self::below`], with all parameters.
+    pub(crate) fn whole_below(&self, dir: &str, name: &str) -> Option<String> {
         let (start, dir) = (self.location.trim_end_matches('/'), utf8_percent_encode(dir, ENCODED));
-        let location = format!("{start}/{dir}");
+        // For `rclone`, `REMOTE:` is the home directory, and `REMOTE:/` the root.
+        let location =
+            format!("{start}{}{dir}", if self.location.ends_with(':') { "" } else { "/" });
         let mut url = TargetUrl::parse(location.trim_end_matches('/')).ok()?;
         url.parameters.clone_from(&self.parameters);
         if name != NAME_DEFAULT || url.names_backups() {
             url.add("name", name.to_owned()).ok()?;
         }
-        Some(reader_part(url.to_text().as_ref()))
+        Some(url.to_text())
     }
 
     pub(crate) fn to_text(&self) -> String {
@@ -267,6 +279,38 @@ impl<'a> TargetUrl<'a> {
         }
         text
     }
+}
+
+/// Returns the type, the bucket and the path of a URL without parameters.
+fn split_location(location: &str) -> Result<(&'static str, &str, &str), UrlError> {
+    if let Some(rest) = location.strip_prefix(RCLONE) {
+        let colon = rest.find(':').filter(|at| *at > 0).ok_or(UrlError::Malformed)?;
+        let (remote, path) =
+            rest.split_at(colon + 1 + usize::from(rest[colon..].starts_with(":/")));
+        // A connection string may hold a secret.
+        return if remote.contains(',') {
+            Err(UrlError::Malformed)
+        } else {
+            Ok(("rclone", remote, path))
+        };
+    }
+    let (scheme, rest) = location.split_once("://").ok_or(UrlError::Malformed)?;
+    let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+    let has_password =
+        rest.rsplit_once('@').is_some_and(|(user, _)| user.contains(':') && !user.contains('/'));
+    let kind = match (scheme.to_ascii_lowercase().as_str(), bucket) {
+        ("ssh", _) if has_password => return Err(UrlError::Password),
+        ("ssh", _) if !bucket.is_empty() && !path.is_empty() => "ssh",
+        _ if bucket.contains([':', '@']) && rest.contains('@') => return Err(UrlError::Secret),
+        ("s3", _) if bucket.contains(':') => return Err(UrlError::Host),
+        ("file", "" | "localhost") if !path.is_empty() => "file",
+        _ if bucket.is_empty() || !bucket.chars().all(is_plain) => return Err(UrlError::Malformed),
+        ("s3", _) => "s3",
+        ("gs", _) => "gcs",
+        _ => return Err(UrlError::Malformed),
+    };
+    Ok((kind, bucket, path))
 }
 
 fn is_backup_name(segment: &str) -> bool {
@@ -302,7 +346,7 @@ pub(crate) fn is_url(text: &str) -> bool {
     let is_scheme = |scheme: &str| {
         !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric())
     };
-    text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
+    text.starts_with(RCLONE) || text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
 }
 
 /// Returns `source` as a URL, if a URL was given in place of a file.
@@ -350,6 +394,21 @@ mod tests {
     }
 
     #[test]
+    fn programs_get_their_host_and_directory() {
+        let sub = |field: &str, host, dir| json!({ field: host, "dir": dir, "name": NAME_DEFAULT });
+        assert_eq!(target("ssh://u@h:22/~/a%20b")["sub"], sub("host", "u@h:22", "/~/a b"));
+        for (url, dir, below) in
+            [("r:", "", "r:x"), ("r:/", "/", "r:/x"), ("r:a/b", "a/b", "r:a/b/x")]
+        {
+            let url = format!("rclone:{url}");
+            assert_eq!(target(&url)["sub"], sub("remote", "r", dir));
+            let url = TargetUrl::parse(&url).unwrap();
+            assert_eq!(url.below("x/", NAME_DEFAULT), Some(format!("rclone:{below}")));
+            assert!(!url.is_safe_from_node());
+        }
+    }
+
+    #[test]
     fn parameters_become_fields() {
         let url = "s3://b/a.zst?keep=7d&monthly=3&recipient=x&recipient=y&region=r&label=a%26b+c";
         let expected = json!({
@@ -367,6 +426,9 @@ mod tests {
             ("ftp://b/a", "must be like"),
             ("file://mnt/a", "must be like"),
             ("s3:///a", "must be like"),
+            ("rclone:a", "must be like"),
+            ("rclone:a,pass=hush:b", "must be like"),
+            ("ssh://user:hush@host/a", "not contain a password"),
             ("s3://id:hush/hush@b/a", "not contain credentials"),
             ("s3://b?secret_access_key=hush", "not contain credentials"),
             ("s3://b?recipient=AGE-SECRET-KEY-hush", "no secret key"),

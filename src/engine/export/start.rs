@@ -107,7 +107,7 @@ pub fn digest(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Re
     let (mut digest, mut bytes) = (PagesDigest::default(), Vec::new());
     for first in (1..=snapshot.pages()).step_by(PAGES_PER_READ as usize) {
         if !should_continue() {
-            return Err(io::Error::other("the node is stopping"));
+            return Err(io::Error::other("the program is stopping"));
         }
         let pages = PAGES_PER_READ.min(snapshot.pages() - first + 1);
         bytes.resize((pages * snapshot.page_bytes()) as usize, 0);

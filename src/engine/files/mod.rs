@@ -35,6 +35,7 @@ mod leaderships;
 pub(crate) mod lineage;
 pub(super) mod mapping;
 pub mod mark;
+pub(crate) mod own_names;
 pub(crate) mod owner;
 pub(super) mod page_sums;
 pub(crate) mod partial;

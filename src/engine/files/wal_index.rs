@@ -102,6 +102,12 @@ pub(super) fn is_shared(database: &Path) -> bool {
         .is_ok_and(|index| os::is_locked(&index, OPEN_LOCK_AT))
 }
 
+/// Whether another program has a write transaction. This process must not have the index open.
+pub(in crate::engine) fn is_being_written(database: &Path) -> bool {
+    File::open(wal::shared_memory_of(database))
+        .is_ok_and(|index| os::is_locked(&index, WRITE_LOCK_AT))
+}
+
 /// Creates the index of a database that is not open, so that opening it needs no free space.
 pub(super) fn create(database: &Path) -> io::Result<()> {
     let path = wal::shared_memory_of(database);

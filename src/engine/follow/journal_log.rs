@@ -123,6 +123,18 @@ impl JournalLog {
         }
     }
 
+    /// Whether the database has been written since the last view.
+    pub(super) fn has_new_write(&self) -> bool {
+        self.interval.has_written
+    }
+
+    /// Closes the WAL of a lasting connection. If that WAL is ever deleted, a scan is needed.
+    pub(super) fn close_lasting_wal(&mut self) {
+        if let Some(open) = self.open.as_mut().filter(|open| open.kind == JournalKind::Wal) {
+            open.file.take_if(|_| os::since(open.created_at) >= SHORT_LIFE_MAX);
+        }
+    }
+
     /// Whether a short-lived program is copying its WAL into the database, and will soon delete it.
     pub(super) fn is_closing_wal(&self) -> bool {
         self.open.as_ref().is_some_and(|open| {

@@ -1,136 +1,84 @@
-//! Opens each journal of a database as soon as SQLite creates it, with the help of inotify.
+//! Opens each journal of a database as soon as SQLite creates it, with the help of `os::events`.
 //!
-//! A journal may exist for less than a millisecond, so a thread waits for the events. The watcher
-//! reads them too, around each view, because it must know exactly which ones precede that view.
+//! The watcher catches up with the events around each view, because it must know exactly which ones
+//! precede that view.
 
-use std::ffi::OsString;
-use std::io::{self, PipeReader, PipeWriter};
-use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
-
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
-use rustix::io::Errno;
 
 use super::journal_log::{JournalEvent, JournalKind, JournalLog};
+use super::watcher::Waker;
 use crate::common::os;
+use crate::common::os::events::{
+    self, EventHandler, FileEvent, ReadFlags, Subscription, WatchFlags,
+};
 use crate::common::os::fs::File;
 use crate::engine::files::wal::with_suffix;
 
-/// The types that `statfs` reports for NFS, CIFS, SMB2, 9P, FUSE and VirtualBox. There, an open
-/// file may keep its name after its deletion, so that the application could not create the next one.
-const REMOTE_TYPES: [u32; 6] =
-    [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x0102_1997, 0x6573_5546, 0x786f_4256];
-
-/// After this many writes in a row, as in a checkpoint, the thread sleeps for `BURST_PAUSE` instead
-/// of waking for each one. The sync that follows such writes takes longer.
-const BURST_WRITES: u32 = 32;
-const BURST_PAUSE: Duration = Duration::from_millis(1);
-
 pub(super) struct JournalWatch {
-    shared: Arc<SharedWatch>,
-    /// The thread ends when this is closed.
-    _lifeline: PipeWriter,
-}
-
-struct SharedWatch {
-    events: OwnedFd,
-    journals: [(JournalKind, OsString, PathBuf); 2],
-    log: Mutex<JournalLog>,
+    log: Arc<Mutex<JournalLog>>,
+    _subscriptions: [Subscription; 3],
 }
 
 impl JournalWatch {
-    /// Watches the file that is now at the canonical `path`.
-    pub(super) fn start(path: &Path) -> io::Result<Self> {
-        let kind = i128::from(rustix::fs::statfs(path)?.f_type) & i128::from(u32::MAX);
-        if REMOTE_TYPES.map(i128::from).contains(&kind) {
-            return Err(io::Error::other("it is not on a local file system"));
-        }
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
-        inotify::add_watch(&events, os::parent_dir(path), names | WatchFlags::CLOSE_WRITE)?;
-        inotify::add_watch(&events, path, WatchFlags::MODIFY)?;
-        let journals = [(JournalKind::Rollback, "-journal"), (JournalKind::Wal, "-wal")];
-        let journals = journals.map(|(kind, suffix)| {
-            let journal = with_suffix(path, suffix);
-            (kind, journal.file_name().unwrap_or_default().to_owned(), journal)
+    /// Watches the file that is now at the canonical `path`. Calls `wake` at the first write to it
+    /// after each view.
+    pub(super) fn start(path: &Path, wake: Waker) -> io::Result<Self> {
+        // On a network file system, an open file may also keep its name after its deletion, so that
+        // the application could not create the next journal.
+        events::check_local(path)?;
+        let log = Arc::<Mutex<JournalLog>>::default();
+        let watch_journal = |kind, suffix| {
+            let (journal, log) = (with_suffix(path, suffix), Arc::clone(&log));
+            let name = journal.file_name().map(ToOwned::to_owned);
+            let handler: EventHandler = Arc::new(move |event| {
+                translate(kind, &journal, event)
+                    .into_iter()
+                    .for_each(|it| os::lock(&log).apply(it));
+            });
+            let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
+            let flags = names | WatchFlags::CLOSE_WRITE;
+            events::subscribe(os::parent_dir(path), name.as_deref(), flags, &handler)
+        };
+        let written = Arc::clone(&log);
+        let on_write: EventHandler = Arc::new(move |event| {
+            let mut log = os::lock(&written);
+            if !log.has_new_write() {
+                wake();
+            }
+            let is_write = event.flags == ReadFlags::MODIFY;
+            log.apply(if is_write { JournalEvent::DatabaseWritten } else { JournalEvent::Unknown });
         });
-        let shared = Arc::new(SharedWatch { events, journals, log: Mutex::default() });
-        let ((ended, lifeline), watch) = (io::pipe()?, Arc::clone(&shared));
-        os::spawn_small("journals", move || watch.run(&ended))?;
-        Ok(Self { shared, _lifeline: lifeline })
+        let subscriptions = [
+            watch_journal(JournalKind::Rollback, "-journal")?,
+            watch_journal(JournalKind::Wal, "-wal")?,
+            events::subscribe(path, None, WatchFlags::MODIFY, &on_write)?,
+        ];
+        Ok(Self { log, _subscriptions: subscriptions })
     }
 
     /// Returns the log after applying all events so far. The caller must not hold it for long.
     pub(super) fn log(&self) -> MutexGuard<'_, JournalLog> {
-        self.shared.catch_up().0
+        events::catch_up();
+        os::lock(&self.log)
     }
 }
 
-impl SharedWatch {
-    fn run(&self, ended: &PipeReader) {
-        os::wake_promptly();
-        let mut writes = 0;
-        loop {
-            let mut ready =
-                [PollFd::new(&self.events, PollFlags::IN), PollFd::new(ended, PollFlags::IN)];
-            let has_failed = poll(&mut ready, None).is_err_and(|error| error != Errno::INTR);
-            if has_failed || !ready[1].revents().is_empty() {
-                return;
-            }
-            writes = if self.catch_up().1 { writes + 1 } else { 0 };
-            if writes > BURST_WRITES {
-                std::thread::sleep(BURST_PAUSE);
-            }
+/// Returns `None` for an event of another file.
+fn translate(kind: JournalKind, journal: &Path, event: &FileEvent<'_>) -> Option<JournalEvent> {
+    if event.is_loss() {
+        return Some(JournalEvent::Unknown);
+    }
+    (journal.file_name() == Some(event.name)).then(|| match event.flags {
+        ReadFlags::CREATE => {
+            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+            let file = File::options().read(true).custom_flags(flags).open(journal);
+            JournalEvent::Created(kind, file.ok())
         }
-    }
-
-    /// Applies the events until none is left. Also returns whether they were all writes.
-    fn catch_up(&self) -> (MutexGuard<'_, JournalLog>, bool) {
-        let (mut log, mut buffer) = (os::lock(&self.log), [MaybeUninit::uninit(); 4096]);
-        let (mut reader, mut only_writes) = (inotify::Reader::new(&self.events, &mut buffer), true);
-        loop {
-            let event = match reader.next() {
-                Ok(event) => self.translate(&event),
-                Err(Errno::INTR) => continue,
-                Err(error) => {
-                    if error != Errno::AGAIN {
-                        log.apply(JournalEvent::Unknown);
-                    }
-                    return (log, only_writes);
-                }
-            };
-            only_writes &= matches!(event, Some(JournalEvent::DatabaseWritten));
-            event.into_iter().for_each(|event| log.apply(event));
-        }
-    }
-
-    /// Returns `None` for an event of another file.
-    fn translate(&self, event: &inotify::Event<'_>) -> Option<JournalEvent> {
-        let flags = event.events();
-        let Some(name) = event.file_name() else {
-            let is_write = flags == ReadFlags::MODIFY;
-            return Some(if is_write {
-                JournalEvent::DatabaseWritten
-            } else {
-                JournalEvent::Unknown
-            });
-        };
-        let mut journals = self.journals.iter();
-        let (kind, _, path) = journals.find(|own| own.1.as_encoded_bytes() == name.to_bytes())?;
-        Some(match flags {
-            ReadFlags::CREATE => {
-                let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-                let file = File::options().read(true).custom_flags(flags).open(path);
-                JournalEvent::Created(*kind, file.ok())
-            }
-            ReadFlags::CLOSE_WRITE => JournalEvent::Closed(*kind),
-            ReadFlags::DELETE => JournalEvent::Deleted(*kind),
-            _ => JournalEvent::Unknown,
-        })
-    }
+        ReadFlags::CLOSE_WRITE => JournalEvent::Closed(kind),
+        ReadFlags::DELETE => JournalEvent::Deleted(kind),
+        _ => JournalEvent::Unknown,
+    })
 }

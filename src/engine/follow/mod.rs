@@ -8,7 +8,7 @@
 //!
 //! 1. A *view* describes the committed state at one instant: the file's timestamps, and the frames
 //!    of the WAL up to the last commit.
-//! 2. The *watcher* takes a view several times a second, and collects the pages that may differ
+//! 2. The *watcher* takes views while the file changes, and collects the pages that may differ
 //!    between consecutive views, from the WAL or from the rollback journals. If it cannot prove that
 //!    its list is complete, it has *lost track*, and all pages count as changed.
 //! 3. A *capture* reads those pages as of one view. It repeats that for the pages that were written
@@ -23,6 +23,7 @@
 //! | `watcher`, `written`, `page_set` | which pages have changed between views |
 //! | `journal_watch` | opens each journal before the program can delete it |
 //! | `journal_log`, `journal_file` | whether those journals explain all writes; their pages |
+//! | `rest` | waits for a change of an idle file, without polling it |
 //! | `freelist` | the free pages, which SQLite changes without a journal |
 //! | `hints` | which parts of those pages have changed |
 //! | `capture` | reads a consistent state; the lock that `--allow-lock` permits |
@@ -44,6 +45,7 @@ mod journal_log;
 mod journal_watch;
 pub(crate) mod page_set;
 pub(crate) mod record;
+pub(crate) mod rest;
 pub(crate) mod sums;
 pub(crate) mod tables;
 #[cfg(test)]

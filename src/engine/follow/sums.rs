@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 
+use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::engine::files::checksum::read_up_to;
 use crate::engine::run::random::mix;
@@ -41,7 +43,8 @@ impl PageSum {
 pub(crate) struct PageSums {
     pub(crate) page_bytes: u32,
     pub(crate) pages: u32,
-    file: File,
+    /// It is opened for each block, because a process may follow thousands of files.
+    path: PathBuf,
     /// The file is valid for the pages up to this one. The database was truncated there.
     stored: u32,
     recent: BTreeMap<u32, PageSum>,
@@ -54,12 +57,12 @@ pub(crate) struct PageSums {
 }
 
 impl PageSums {
-    pub(crate) fn new(file: File, page_bytes: u32, pages: u32) -> Self {
+    pub(crate) fn new(path: PathBuf, page_bytes: u32, pages: u32) -> Self {
         let zeros = PageSum::from_page(&vec![0; page_bytes as usize]);
         Self {
             page_bytes,
             pages,
-            file,
+            path,
             stored: pages,
             recent: BTreeMap::new(),
             block: None,
@@ -81,7 +84,8 @@ impl PageSums {
             bytes
         } else {
             let mut bytes = vec![0; BLOCK_SUMS * SUM_BYTES];
-            read_up_to(&self.file, (number * bytes.len()) as u64, &mut bytes)?;
+            let file = File::open(&self.path).map_err(|error| durable::at(&self.path, &error))?;
+            read_up_to(&file, (number * bytes.len()) as u64, &mut bytes)?;
             bytes
         };
         let sum = u64::from_le_bytes(bytes.as_chunks().0[position]);
@@ -111,6 +115,11 @@ impl PageSums {
     /// Combines the [`PageSum::share`] of these pages.
     pub(super) fn shares(&mut self, mut pages: impl Iterator<Item = u32>) -> io::Result<u64> {
         pages.try_fold(0, |sum, page| Ok(sum ^ self.get(page)?.share(page)))
+    }
+
+    /// Frees the memory that only speeds up a round.
+    pub(crate) fn shrink(&mut self) {
+        self.block = None;
     }
 
     /// The number of checksums that are only in memory.

@@ -121,8 +121,10 @@ fn set_up(settings: &str, suffix: &str, cache_pages: u32) -> (TempDir, FileWatch
          INSERT INTO t SELECT i, randomblob(i % 900) FROM s"
     );
     Connection::open(&path).unwrap().execute_batch(&create).unwrap();
-    let (watcher, journal) =
-        (FileWatcher::new(&path), path.with_file_name(format!("app.db{suffix}")));
+    let (watcher, journal) = (
+        FileWatcher::new(&path, std::sync::Arc::new(|| ())),
+        path.with_file_name(format!("app.db{suffix}")),
+    );
     let application = Application { path, journal, random: 1, cache_pages };
     let (bytes, expected) = (Vec::new(), Vec::new());
     let image = Image { application, bytes, expected, interruptions: 0, pages_read: 0, passes: 0 };

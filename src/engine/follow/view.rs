@@ -71,7 +71,8 @@ pub(super) struct FileStamp {
 pub(crate) struct FileView {
     /// The path without symbolic links, next to which SQLite keeps the journal and the WAL.
     pub(super) path: PathBuf,
-    file: Arc<File>,
+    /// `None` after [`Self::close`].
+    file: Option<Arc<File>>,
     pub(super) stamp: FileStamp,
     pub(super) is_settled: bool,
     /// Whether a program in WAL mode has locked the file exclusively, and so may use no index.
@@ -155,7 +156,7 @@ impl FileView {
         let page_bytes = parsed.page_bytes;
         let in_file = parsed.pages.or((stamp.bytes / u64::from(page_bytes)).try_into().ok());
         let pages = wal.as_ref().map_or(in_file.unwrap_or(u32::MAX), |wal| wal.pages);
-        let (file, time) = (Arc::new(file), os::unix_milliseconds());
+        let (file, time) = (Some(Arc::new(file)), os::unix_milliseconds());
         let view = Self {
             path,
             file,
@@ -172,6 +173,32 @@ impl FileView {
         view.check_consistent(&parsed).map(|()| (view, added.unwrap_or_default()))
     }
 
+    pub(super) fn close(&mut self) {
+        self.file = None;
+        self.wal.iter_mut().for_each(|wal| wal.file = None);
+    }
+
+    /// Lets a closed view read through a `later` one of the same file. That one's WAL may be another
+    /// file, whose frames then count as overwritten.
+    pub(super) fn reopen(&mut self, later: &Self) -> &Self {
+        if self.file.is_none() {
+            self.file.clone_from(&later.file);
+            if let Some((wal, later)) = self.wal.as_mut().zip(later.wal.as_ref()) {
+                wal.file.clone_from(&later.file);
+            }
+        }
+        self
+    }
+
+    fn file(&self) -> io::Result<&File> {
+        self.file.as_deref().ok_or_else(|| io::Error::other("the view is closed"))
+    }
+
+    /// Whether a program has the file open in WAL mode, or is reading it.
+    fn is_in_use(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| os::is_locked(file, SHARED_LOCK.start))
+    }
+
     /// Fails if the parts of the view do not belong to the same instant, or to the same database.
     fn check_consistent(&self, header: &DatabaseHeader) -> Result<(), FollowError> {
         match &self.wal {
@@ -186,8 +213,8 @@ impl FileView {
     /// Whether the database file still has the stamp and the header of this view.
     pub(super) fn has_same_stamp(&self) -> io::Result<bool> {
         let mut header = [0; HEADER_BYTES];
-        read_up_to(&self.file, 0, &mut header)?;
-        Ok(header == self.header && FileStamp::new(&self.file.metadata()?) == self.stamp)
+        read_up_to(self.file()?, 0, &mut header)?;
+        Ok(header == self.header && FileStamp::new(&self.file()?.metadata()?) == self.stamp)
     }
 
     pub(super) fn is_same_file(&self, other: &Self) -> bool {
@@ -202,10 +229,14 @@ impl FileView {
 
     /// Whether a program still uses the WAL of the `replaced` file, next to this other one.
     pub(super) fn has_wal_of_replaced(&self, replaced: &Self) -> bool {
+        let is_shared = |wal: &WalView| match &wal.file {
+            Some(file) => !file.is_gone_from(&wal::path_of(&self.path)) && replaced.is_in_use(),
+            // The locks of a closed file that has lost its name cannot be tested.
+            None => self.continues_wal_of(replaced),
+        };
         self.identity() != replaced.identity()
             && self.index.is_some()
-            && replaced.wal.as_ref().is_some_and(|wal| wal.is_at(&wal::path_of(&self.path)))
-            && os::is_locked(&replaced.file, SHARED_LOCK.start)
+            && replaced.wal.as_ref().is_some_and(is_shared)
     }
 
     pub(crate) fn identity(&self) -> FileIdentity {
@@ -219,10 +250,7 @@ impl FileView {
     /// Whether a program has the database open in WAL mode, but not the index that is next to it.
     /// That is also true for a moment while a connection opens or closes.
     pub(super) fn has_hidden_wal(&self) -> bool {
-        is_wal(&self.header)
-            && self.index.is_none()
-            && !self.is_exclusive
-            && os::is_locked(&self.file, SHARED_LOCK.start)
+        is_wal(&self.header) && self.index.is_none() && !self.is_exclusive && self.is_in_use()
     }
 
     /// The number that each commit increases, if the database has a rollback journal.
@@ -270,7 +298,7 @@ impl FileView {
         for run in pages.chunk_by(|page, next| page + 1 == *next) {
             let bytes =
                 &mut into[(run[0] - first) as usize * page_bytes..][..run.len() * page_bytes];
-            let count = read_up_to(&self.file, u64::from(run[0] - 1) * page_bytes as u64, bytes)?;
+            let count = read_up_to(self.file()?, u64::from(run[0] - 1) * page_bytes as u64, bytes)?;
             bytes[count..].fill(0);
         }
         from_file.extend(pages);

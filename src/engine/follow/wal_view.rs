@@ -24,7 +24,8 @@ use crate::engine::files::wal_index::SharedHeader;
 /// One generation of the WAL, up to a commit.
 #[derive(Clone)]
 pub(super) struct WalView {
-    file: Arc<File>,
+    /// Without a file, all frames count as overwritten.
+    pub(super) file: Option<Arc<File>>,
     pub(super) header: Header,
     pub(super) frames: u32,
     /// The size of the database after the last of those frames.
@@ -66,8 +67,8 @@ impl WalView {
         let file = durable::optional(path, File::open(path))?;
         let found = file.map_or(Ok(None), |file| Self::read_file(file, limit, earlier))?;
         // After a restart during the read, the frames may end before those that were checkpointed.
-        if let Some((view, _)) = &found
-            && Header::read(&view.file)? != Some(view.header)
+        if let Some((Self { file: Some(file), header, .. }, _)) = &found
+            && Header::read(file)? != Some(*header)
         {
             return Err(FollowError::Changing);
         }
@@ -91,7 +92,7 @@ impl WalView {
                 && earlier.frames <= limit
                 && frame_offset(header.page_bytes, earlier.frames) <= length
         });
-        let file = Arc::new(file);
+        let file = Some(Arc::new(file));
         let mut view = match earlier {
             Some(earlier) => Self { file, ..earlier.clone() },
             None => Self { file, header, frames: 0, pages: 0, latest: Arc::default() },
@@ -105,7 +106,7 @@ impl WalView {
         let (first, mut added, mut written) = (self.frames, NewFrames::default(), Vec::new());
         // One running checksum covers all these frames, so they cannot mix a transaction that was
         // rolled back with the one that has overwritten it.
-        let (mut buffer, mut sum) = (Vec::new(), self.header.sum_before(&self.file, first)?);
+        let (mut buffer, mut sum) = (Vec::new(), self.sum_before(first)?);
         for number in first..limit {
             sum = self.frame(number, sum, &mut buffer)?;
             let Some(frame) = sum.map(|_| &buffer) else { break };
@@ -127,6 +128,10 @@ impl WalView {
         Ok(added)
     }
 
+    fn sum_before(&self, frame: u32) -> io::Result<Option<[u32; 2]>> {
+        self.file.as_ref().map_or(Ok(None), |file| self.header.sum_before(file, frame))
+    }
+
     /// Reads the frame that follows the checksum `before` into `buffer`. Returns its own checksum,
     /// unless it is missing or has been overwritten.
     fn frame(
@@ -135,9 +140,10 @@ impl WalView {
         before: Option<[u32; 2]>,
         buffer: &mut Vec<u8>,
     ) -> io::Result<Option<[u32; 2]>> {
-        let (Some(before), page_bytes) = (before, self.header.page_bytes) else { return Ok(None) };
+        let (Some(before), Some(file)) = (before, &self.file) else { return Ok(None) };
+        let page_bytes = self.header.page_bytes;
         buffer.resize(FRAME_HEADER_BYTES + page_bytes as usize, 0);
-        let count = read_up_to(&self.file, frame_offset(page_bytes, number), buffer)?;
+        let count = read_up_to(file, frame_offset(page_bytes, number), buffer)?;
         let (sum, is_valid) = self.header.check_frame(buffer, before);
         Ok((is_valid && count == buffer.len() && word(buffer, 0) != 0).then_some(sum))
     }
@@ -148,13 +154,8 @@ impl WalView {
             return Ok(false);
         };
         let (number, mut frame) = (self.latest[at].1, Vec::new());
-        let sum = self.frame(number, self.header.sum_before(&self.file, number)?, &mut frame)?;
+        let sum = self.frame(number, self.sum_before(number)?, &mut frame)?;
         Ok(sum.map(|_| into.copy_from_slice(&frame[FRAME_HEADER_BYTES..])).is_some())
-    }
-
-    /// Whether this WAL's file is still the one at `path`.
-    pub(super) fn is_at(&self, path: &Path) -> bool {
-        !self.file.is_gone_from(path)
     }
 
     pub(super) fn written_pages(&self) -> impl Iterator<Item = u32> {

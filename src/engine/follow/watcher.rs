@@ -13,6 +13,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::error::FollowError;
 use super::hints::ChangeHints;
@@ -28,8 +29,12 @@ use crate::engine::state_pages::StatePages as _;
 /// A poll that finds more pages records no hints, so that the next poll is not delayed.
 const HINTED_PAGES_MAX: usize = 4096;
 
+/// Called, on another thread, when the file should be polled soon.
+pub(crate) type Waker = Arc<dyn Fn() + Send + Sync>;
+
 pub(crate) struct FileWatcher {
-    path: PathBuf,
+    pub(super) path: PathBuf,
+    pub(super) wake: Waker,
     pub(super) view: Option<FileView>,
     /// `None` if the journals of the view's file cannot be watched.
     journals: Option<JournalWatch>,
@@ -45,9 +50,10 @@ pub(crate) struct FileWatcher {
 }
 
 impl FileWatcher {
-    pub(crate) fn new(path: &Path) -> Self {
+    pub(crate) fn new(path: &Path, wake: Waker) -> Self {
         Self {
             path: path.to_owned(),
+            wake,
             view: None,
             journals: None,
             changed: None,
@@ -73,6 +79,22 @@ impl FileWatcher {
         self.must_scan || self.changed.as_ref().is_none_or(|changed| !changed.pages.is_empty())
     }
 
+    /// Whether a checkpoint wakes the caller, who otherwise must poll often enough to notice it.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.journals.is_some()
+    }
+
+    /// Whether the database file has been written since the last poll, as far as events show that.
+    pub(crate) fn has_new_write(&self) -> bool {
+        self.journals.as_ref().is_some_and(|journals| journals.log().has_new_write())
+    }
+
+    /// Closes the file and its WAL until the next poll.
+    pub(crate) fn close_files(&mut self) {
+        self.view.iter_mut().for_each(FileView::close);
+        self.journals.iter().for_each(|journals| journals.log().close_lasting_wal());
+    }
+
     /// Whether the kernel reports the writes to the file, so that its timestamps need not show them.
     pub(super) fn sees_writes(&self) -> bool {
         self.journals.as_ref().is_some_and(|journals| journals.log().is_proven)
@@ -84,9 +106,10 @@ impl FileWatcher {
         let mark = self.journals.as_ref().map_or(0, |journals| journals.log().activity);
         let (new, mut added) = FileView::take(&self.path, self.view.as_ref())?;
         let count = added.pages.len();
-        let Some(old) = self.view.as_ref().filter(|old| old.is_same_file(&new)) else {
+        let Some(old) = self.view.as_mut().filter(|old| old.is_same_file(&new)) else {
             return self.begin_file(new).map(|()| count);
         };
+        let old = old.reopen(&new);
         let is_in_wal = follow_wal(old, &new, &mut added)?;
         let mut interval = None;
         if let Some(journals) = &self.journals {
@@ -123,10 +146,13 @@ impl FileWatcher {
         if self.view.as_ref().is_some_and(|old| view.has_wal_of_replaced(old)) {
             return Err(FollowError::ForeignWal);
         }
-        let journals = JournalWatch::start(&view.path).inspect_err(|error| {
-            let path = view.path.display();
-            log::info!("the journals of {path} are not followed, so changes need scans: {error}");
-        });
+        let journals =
+            JournalWatch::start(&view.path, Arc::clone(&self.wake)).inspect_err(|error| {
+                let path = view.path.display();
+                log::info!(
+                    "the journals of {path} are not followed, so changes need scans: {error}"
+                );
+            });
         (self.journals, self.view) = (journals.ok(), Some(view));
         (self.changed, self.followed) = (None, None);
         // The events begin only now, so a pass must use a later view.

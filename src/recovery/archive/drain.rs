@@ -94,7 +94,7 @@ impl ArchiverHandle {
             if self.node.is_empty() != Ok(true) {
                 log::error!(
                     "the archive cannot restore the newest writes: {error}. Keep the data directory \
-                     until a leader has archived them"
+                     until they have been archived"
                 );
             }
         }
@@ -184,6 +184,6 @@ enum DrainError {
     Failed(String),
     #[error("this node is no longer the leader")]
     Deposed,
-    #[error("the node could not wait any longer for the target")]
+    #[error("the target has taken too long")]
     TimedOut,
 }

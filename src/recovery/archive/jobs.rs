@@ -390,6 +390,7 @@ impl Performer for Archiver {
         let is_behind = archived < self.node.applied();
         let is_urgent = is_open && is_behind && self.node.is_urgent_after(archived);
         self.status.read(|status| UploadFacts {
+            is_notified: self.node.file().is_some(),
             is_leading,
             is_stopping: status.phase != SourcePhase::Running,
             is_open,
@@ -451,16 +452,14 @@ impl Performer for Archiver {
         if let Err(error) =
             self.send(self.status.read(|status| status.phase != SourcePhase::Running))
         {
-            log::info!("the last entries are left to the next leader's archive: {error}");
+            log::info!("the last entries are left for later: {error}");
         }
         // Retention may have deleted a backup since the last tick. The expired log is left to the
         // next leader, because deleting it can take a long time.
         if self.node.may_write()
             && let Err(error) = self.sync_with_catalogue().and_then(|()| self.save_end())
         {
-            log::info!(
-                "the last change of the backups is left to the next leader's archive: {error}"
-            );
+            log::info!("the last change of the backups is left for later: {error}");
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::recovery::backends::BackendConfig;
 use crate::recovery::core::state::archive::{ArchiveEvent, ArchiveRules, ArchiveState};
 use crate::recovery::core::state::archive_alarms;
 use crate::recovery::core::uploads::{UploadAnswer, UploadRequest};
-use crate::recovery::driver::{Mailbox, PendingReply, StateHandle};
+use crate::recovery::driver::{Mailbox, Nudge, PendingReply, StateHandle};
 use crate::recovery::restore::format::catalogue::rfc3339;
 use crate::recovery::restore::format::index::{BaseBackup, ReplayCheck};
 use crate::recovery::restore::{Archive, ArchiveError, ArchiveStore};
@@ -25,7 +25,7 @@ use crate::recovery::restore::{Archive, ArchiveError, ArchiveStore};
 /// An upload that takes longer raises the alarm, because a target that hangs reports no error.
 const SEND_MAX: Duration = Duration::from_mins(1);
 
-const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify where the key is";
+const NO_IDENTITY: &str = "there is no identity_file here: run quorlite verify where the key is";
 
 const NOT_READY: &str = "the leader has not opened it yet, or it has no backup yet. Try again soon";
 
@@ -98,6 +98,10 @@ impl TargetArchive {
     /// Sends a request to the archive's core. Returns `None` if there is no archive.
     pub(crate) fn request(&self, request: UploadRequest) -> Option<PendingReply<UploadAnswer>> {
         Some(self.0.as_ref()?.requests.send(request))
+    }
+
+    pub(crate) fn nudge(&self) -> Option<Nudge> {
+        Some(self.0.as_ref()?.requests.nudge().clone())
     }
 
     pub(crate) fn read<T: Default>(&self, read: impl FnOnce(&ArchiveState) -> T) -> T {

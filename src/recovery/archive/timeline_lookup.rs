@@ -170,7 +170,7 @@ impl TimelineLookup {
             return Ok(None);
         }
         let remedy = if self.is_disk_missing {
-            "The cluster has had a separate disk at this directory: mount it".to_owned()
+            "This directory has been on a separate disk: mount it".to_owned()
         } else {
             let command = advice!("quorlite backups accept {}", self.label);
             format!("If the target is new, emptied or swapped, start now with `{command}`")

@@ -142,9 +142,7 @@ impl ArchiveWriter {
                     log::warn!("{error}. The end of the log is unknown, so a new timeline begins");
                 }
                 LogEnd::RolledBack => {
-                    log::warn!(
-                        "this cluster's data was rolled back: the archive begins a new timeline"
-                    );
+                    log::warn!("the data was rolled back: the archive begins a new timeline");
                 }
             }
         }
@@ -587,7 +585,7 @@ fn find_end(
                 break;
             }
             Ok(Err(error)) => {
-                log::error!("{error}: its entries are sent again if this node has them");
+                log::error!("{error}: its entries are sent again if they are still here");
             }
             // Retrieving a file from cold storage takes hours, but its receipt has its last entry.
             Err(error) if store.is_cold(index, position) => {

@@ -72,6 +72,11 @@ pub trait StorageBackend: Send + Sync {
 
     fn stat(&self, name: &str) -> Result<FileMetadata, BackendError>;
 
+    /// Whether a `stat` can show that a file is unchanged, and so save its download.
+    fn reports_versions(&self) -> bool {
+        true
+    }
+
     /// Returns only the [version](FileMetadata::version), which some backends can determine more
     /// cheaply than a full `stat`.
     fn version(&self, name: &str) -> Result<Option<String>, BackendError> {

@@ -91,6 +91,6 @@ mod tests {
         let stop = Stop::default();
         stop.set();
         let error = MeteredReader::new(&b"abc"[..], stop).read(&mut [0; 3]).unwrap_err();
-        assert_eq!(error.to_string(), "the node is stopping");
+        assert_eq!(error.to_string(), "the program is stopping");
     }
 }

@@ -11,7 +11,7 @@
 //! and downloads do not count. An external command gets its input at that rate, but may buffer it.
 
 use std::io::{self, Read};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::bucket::LearnedService;
@@ -55,6 +55,8 @@ pub(crate) struct Link {
     database_bytes: Arc<Mutex<Option<u64>>>,
     /// What the responses of an object store have revealed, such as its clock offset.
     pub(super) service: Arc<LearnedService>,
+    /// Set if all backends use the connections of the first one.
+    pub(super) shared_agent: Option<Arc<OnceLock<ureq::Agent>>>,
 }
 
 impl Link {
@@ -62,6 +64,12 @@ impl Link {
     /// the database size.
     pub(crate) fn fork(&self) -> Self {
         Self { waiter: Arc::default(), database_bytes: Arc::default(), ..self.clone() }
+    }
+
+    /// Makes the backends that are opened from now on share their connections, because thousands of
+    /// protected files cannot each keep their own.
+    pub(crate) fn share_connections(&mut self) {
+        self.shared_agent = Some(Arc::default());
     }
 
     /// Records the database size, from which an upload of unknown length chooses its part size.

@@ -14,6 +14,7 @@
 //! | `series` | finding the last of many numbered files without listing them all |
 //! | `folder` | the directory backend, for a local or network disk |
 //! | `command` | the backend that runs the operator's commands |
+//! | `remote` | a directory that `ssh` or `rclone` reaches |
 //! | `s3`, `gcs`, `bucket` | the two object stores, and the code that they share |
 //! | `facts` | observations about a target that survive restarts |
 //! | `hashing` | counting and hashing a stream |
@@ -29,6 +30,7 @@ pub(crate) mod fuzz;
 mod gcs;
 pub(crate) mod hashing;
 mod link;
+mod remote;
 mod s3;
 pub(crate) mod series;
 pub(crate) mod source;
@@ -60,7 +62,7 @@ use crate::common::util::stop::Stop;
 /// do not share connections.
 #[derive(Clone)]
 pub struct BackendConfig {
-    /// The configuration's field `type`: "file", "exec", "s3" or "gcs".
+    /// The configuration's field `type`: "file", "exec", "ssh", "rclone", "s3" or "gcs".
     pub(crate) kind: String,
     /// The configuration's field `sub`, which holds the settings specific to that type.
     pub(crate) sub: Fields,
@@ -111,11 +113,12 @@ impl BackendConfig {
                 Box::new(backend.with_link(link).with_same_disk(self.same_disk))
             }
             "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?.with_link(link)),
+            "ssh" | "rclone" => Box::new(remote::RemoteBackend::new(self, purpose, stop)?),
             "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?.with_link(link)),
             "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?.with_link(link)),
             kind => {
                 return Err(ConfigError::Rule(format!(
-                    "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
+                    "unsupported storage type \"{kind}\": file, exec, ssh, rclone, s3 or gcs is needed"
                 )));
             }
         };
@@ -138,6 +141,10 @@ impl BackendConfig {
             sub.take("path");
             sub.set("dir", parent.join(dir).to_string_lossy().into());
         }
+        if self.is_remote() {
+            let parent = sub.text("subdir").ok().flatten().unwrap_or_default();
+            sub.set("subdir", (parent + dir).into());
+        }
         let field = if self.kind == "s3" { "path" } else { "name" };
         let old = sub.text(field).ok().flatten().unwrap_or_default();
         let parent = &old[..old.rfind('/').map_or(0, |at| at + 1)];
@@ -150,6 +157,11 @@ impl BackendConfig {
     pub(crate) fn directory(&self) -> Option<PathBuf> {
         let file = (self.kind == "file").then(|| folder::path(self.sub.clone()).ok())??;
         file.parent().map(Path::to_owned)
+    }
+
+    /// Whether `ssh` or `rclone` reaches the directory.
+    pub(crate) fn is_remote(&self) -> bool {
+        matches!(self.kind.as_str(), "ssh" | "rclone")
     }
 
     pub(crate) fn is_bucket(&self) -> bool {

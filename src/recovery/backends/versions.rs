@@ -265,6 +265,10 @@ impl StorageBackend for VersionedBackend {
         self.backend.check()
     }
 
+    fn reports_versions(&self) -> bool {
+        self.backend.reports_versions()
+    }
+
     fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
         self.backend.stat(&self.current(name)?)
     }

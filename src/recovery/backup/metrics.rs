@@ -38,6 +38,30 @@ impl BackupMetrics {
         }
     }
 
+    /// The names, help texts and values of the combined gauges. Unknown ages are omitted, so alerts can
+    /// test for absence.
+    pub(crate) fn summary_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let gauges = self.gauges();
+        let failures = u64::from(gauges.failures);
+        let mut all = vec![
+            ("uploader_kept", "Automatic backups that are kept.", gauges.kept as u64),
+            ("uploader_failures", "Failures since the last successful automatic backup.", failures),
+        ];
+        let ages = [
+            ("uploader_age_seconds", "Age of the newest automatic backup.", gauges.age),
+            (
+                "uploader_verified_age_seconds",
+                "Time since the database last matched the newest verified backup.",
+                gauges.verified_age,
+            ),
+        ];
+        all.extend(
+            ages.into_iter().filter_map(|(name, help, age)| Some((name, help, age?.as_secs()))),
+        );
+        all.extend(self.archive_gauges());
+        all
+    }
+
     /// The archive's names, help texts and values for `/metrics`.
     pub fn archive_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         let worst = |all: Vec<_>, next: Vec<_>| {

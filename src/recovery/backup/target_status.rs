@@ -19,7 +19,7 @@ use crate::recovery::core::safeguards::RetentionInForce;
 use crate::recovery::core::state::archive::ArchiveState;
 use crate::recovery::core::state::stored::{StoredBackups, StoredEvent, key};
 use crate::recovery::core::state::{TargetEvent, TargetState};
-use crate::recovery::driver::{Driver, Mailbox, PendingReply, StateHandle};
+use crate::recovery::driver::{Driver, Mailbox, Nudge, PendingReply, StateHandle};
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue, rfc3339};
 use crate::recovery::restore::{ListedTarget, TargetLocation};
 
@@ -108,6 +108,15 @@ impl TargetStatus {
             transfer: Arc::default(),
             state,
         }
+    }
+
+    /// For a protected file, whose tasks wait for events instead of polling. Its full backups run on
+    /// another driver, so that those of many files cannot take all workers from the logs.
+    pub(super) fn for_file(mut self, backups: &Driver, keeper: Nudge) -> Self {
+        self.requests = Mailbox::new(backups);
+        let listeners = [Some(self.requests.nudge().clone()), self.archive.nudge(), Some(keeper)];
+        self.state.notify(listeners.into_iter().flatten().collect());
+        self
     }
 
     pub(super) fn label(&self) -> String {

@@ -85,6 +85,8 @@ impl TargetTasks {
             heartbeat.start(status.state.driver(), || true, report)
         });
         let (probing, probed) = Gate::closed();
+        // `protect` has probed its target, and its archives must not wait for the other driver.
+        let probing = Some(probing).filter(|_| host.member().is_some());
         let backups = status.requests.start_task(Duration::MAX, move || {
             probe_target(link.job());
             drop(probing);

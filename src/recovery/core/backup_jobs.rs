@@ -24,6 +24,8 @@ pub(crate) struct BackupRules {
 
 #[derive(Clone, Default)]
 pub(crate) struct ScheduleFacts {
+    /// Whether each change of these facts begins a round, so that the core need not poll them.
+    pub(crate) is_notified: bool,
     /// Whether the source may write to the target.
     pub(crate) is_leading: bool,
     /// Whether the archive is being opened. A backup taken now could not be continued by its log.

@@ -1,8 +1,9 @@
 //! Decides when a target's full backups are taken, checked and expired.
 //!
-//! A leader goes through [`LEADER_ROUND`] twice a second. A follower only tests whether it could back
-//! up as the leader. After each round, the core serves its oldest request, together with all requests
-//! of the same kind. Another round always follows, so that neither can starve the other.
+//! A leader goes through [`LEADER_ROUND`] twice a second, and a protected file after each change. A
+//! follower only tests whether it could back up as the leader.
+//! After each round, the core serves its oldest request, together with all requests of the same
+//! kind. Another round always follows, so that neither can starve the other.
 //!
 //! A failed backup is retried when the timetable says so, with a growing pause. A user's request does
 //! not wait for that pause, and neither does a stopping node whose archive needs the backup.
@@ -17,7 +18,7 @@ use super::backup_jobs::{
 use super::probes::ProbeLimiter;
 use super::sign_of_life::SignOfLife;
 use super::timetable::{BackupFrequency, ClockTimes, Timetable};
-use super::{Action, Core, Event, RequestId};
+use super::{Action, Core, Event, IDLE_PAUSE_MAX, RequestId};
 use crate::common::os::milliseconds;
 use crate::recovery::backends::BackendKind;
 use crate::replication::raft::EntryId;
@@ -314,8 +315,14 @@ impl BackupCore {
     }
 
     fn pause(&self, facts: &ScheduleFacts, now: ClockTimes) -> Duration {
-        match self.role {
+        match &self.role {
             Role::Follower => ROUND_EVERY,
+            Role::Leader(_) if facts.is_notified && facts.is_archive_opening => IDLE_PAUSE_MAX,
+            Role::Leader(leader) if facts.is_notified => {
+                let times = [self.next_expiry, leader.check_paused_until];
+                let waits = times.into_iter().filter_map(|time| time.checked_sub(now.monotonic));
+                waits.chain([self.timetable.wait(now)]).fold(IDLE_PAUSE_MAX, Duration::min)
+            }
             Role::Leader(_) if facts.is_archive_opening => OPENING_ROUND_EVERY,
             Role::Leader(_) => self.timetable.wait(now).min(ROUND_EVERY),
         }

@@ -42,6 +42,10 @@ use std::time::Duration;
 
 use timetable::ClockTimes;
 
+/// The longest pause of a core that is told of each change of its facts. Its rounds then only notice
+/// that the wall clock has moved on.
+const IDLE_PAUSE_MAX: Duration = Duration::from_mins(5);
+
 /// Connects a request with its reply.
 pub(crate) type RequestId = u64;
 

@@ -31,6 +31,10 @@ impl SignOfLife {
         self.is_enabled() && now >= self.due
     }
 
+    pub(super) fn next(&self) -> Option<Duration> {
+        self.every.map(|_| self.due)
+    }
+
     pub(super) fn hurry(&mut self) {
         self.due = Duration::ZERO;
     }

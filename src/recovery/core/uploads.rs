@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::sign_of_life::SignOfLife;
 use super::timetable::ClockTimes;
-use super::{Action, Core, Event, RequestId};
+use super::{Action, Core, Event, IDLE_PAUSE_MAX, RequestId};
 
 /// The longest pause between two rounds, which notice changes of leadership and new backups.
 const ROUND_EVERY: Duration = Duration::from_millis(250);
@@ -32,6 +32,8 @@ const VERIFY_RETRY_MAX: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Clone, Default)]
 pub(crate) struct UploadFacts {
+    /// Whether each change of these facts begins a round, except the end of a verification.
+    pub(crate) is_notified: bool,
     /// Whether the source may write to the target.
     pub(crate) is_leading: bool,
     pub(crate) is_stopping: bool,
@@ -229,9 +231,7 @@ impl Core for UploadCore {
                 }
                 None if self.is_woken => self.begin_round(facts),
                 None => {
-                    let pause = if facts.is_stopping { STOPPING_ROUND_EVERY } else { ROUND_EVERY };
-                    let until_due = self.due.checked_sub(now).filter(|wait| !wait.is_zero());
-                    actions.push(Action::Sleep(until_due.unwrap_or(self.every).min(pause)));
+                    actions.push(Action::Sleep(self.pause(facts, now)));
                     break;
                 }
             }
@@ -257,6 +257,19 @@ impl UploadCore {
             verify_pause: VERIFY_RETRY_MIN,
             locked: None,
         }
+    }
+
+    fn pause(&self, facts: &UploadFacts, now: Duration) -> Duration {
+        let until = |time: Duration| time.checked_sub(now).filter(|wait| !wait.is_zero());
+        let is_verifying =
+            matches!(facts.verification, Verification::Running | Verification::Finished);
+        if facts.is_notified && !facts.is_stopping && !is_verifying {
+            let due = facts.is_behind.then_some(self.due);
+            let times = [Some(self.retry_at), self.sign_of_life.next(), due].into_iter().flatten();
+            return times.filter_map(until).fold(IDLE_PAUSE_MAX, Duration::min);
+        }
+        let pause = if facts.is_stopping { STOPPING_ROUND_EVERY } else { ROUND_EVERY };
+        until(self.due).unwrap_or(self.every).min(pause)
     }
 
     /// Queues a request, or returns its reply if it needs none of a round.

@@ -1,5 +1,7 @@
 //! Carries requests to a task, and its replies back.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -16,8 +18,15 @@ pub(crate) type Envelope<R, A> = (R, oneshot::Sender<A>);
 pub(crate) struct Mailbox<R, A> {
     sender: Sender<Envelope<R, A>>,
     receiver: Receiver<Envelope<R, A>>,
+    nudge: Nudge,
+}
+
+/// Tells a task to look at its facts again. Nudges that it has not taken yet count as one.
+#[derive(Clone)]
+pub(crate) struct Nudge {
     driver: Driver,
     task: TaskId,
+    is_pending: Arc<AtomicBool>,
 }
 
 /// A reply that is yet to come. Dropping it withdraws the request.
@@ -25,20 +34,33 @@ pub(crate) struct PendingReply<A>(oneshot::Receiver<A>);
 
 impl<R, A> Clone for Mailbox<R, A> {
     fn clone(&self) -> Self {
-        let Self { sender, receiver, driver, task } = self;
-        Self {
-            sender: sender.clone(),
-            receiver: receiver.clone(),
-            driver: driver.clone(),
-            task: *task,
+        let Self { sender, receiver, nudge } = self;
+        Self { sender: sender.clone(), receiver: receiver.clone(), nudge: nudge.clone() }
+    }
+}
+
+impl Nudge {
+    pub(crate) fn send(&self) {
+        if !self.is_pending.swap(true, Ordering::AcqRel) {
+            self.driver.wake(self.task);
         }
+    }
+
+    /// Returns whether one has been sent since the last call.
+    pub(crate) fn take(&self) -> bool {
+        self.is_pending.swap(false, Ordering::AcqRel)
     }
 }
 
 impl<R, A> Mailbox<R, A> {
     pub(crate) fn new(driver: &Driver) -> Self {
         let (sender, receiver) = unbounded();
-        Self { sender, receiver, driver: driver.clone(), task: TaskId::unused() }
+        let (driver, task, is_pending) = (driver.clone(), TaskId::unused(), Arc::default());
+        Self { sender, receiver, nudge: Nudge { driver, task, is_pending } }
+    }
+
+    pub(crate) fn nudge(&self) -> &Nudge {
+        &self.nudge
     }
 
     /// Starts the task that reads this mailbox. `prepare` runs on a worker, so it may wait for a
@@ -48,14 +70,15 @@ impl<R, A> Mailbox<R, A> {
         wait_max: Duration,
         prepare: impl FnOnce() -> T + Send + 'static,
     ) -> TaskHandle {
-        TaskHandle::start(&self.driver, self.task, wait_max, Box::new(|| Box::new(prepare())))
+        let Nudge { driver, task, .. } = &self.nudge;
+        TaskHandle::start(driver, *task, wait_max, Box::new(|| Box::new(prepare())))
     }
 
     pub(crate) fn send(&self, request: R) -> PendingReply<A> {
         let (reply, pending) = oneshot::channel();
         // This cannot fail, because the mailbox holds the other end too.
         self.sender.send((request, reply)).ok();
-        self.driver.wake(self.task);
+        self.nudge.driver.wake(self.nudge.task);
         PendingReply(pending)
     }
 

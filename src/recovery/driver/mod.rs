@@ -1,4 +1,4 @@
-//! Runs all backup targets of a process with one driver thread and a small pool of workers.
+//! Runs backup targets with one driver thread and a small pool of workers.
 //!
 //! The *driver* owns the state of each target, and the *tasks* that work on it: one for the full
 //! backups, and up to three more for the log, the cluster's settings and the heartbeat. It never
@@ -21,13 +21,13 @@ mod runner;
 mod tests;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
-pub(crate) use self::mailbox::{Mailbox, POLL_EVERY, PendingReply};
+pub(crate) use self::mailbox::{Mailbox, Nudge, POLL_EVERY, PendingReply};
 use self::pool::{Pool, PoolMessage, TaskId};
 pub(crate) use self::pool::{Task, TaskHandle};
 pub(crate) use self::runner::{CoreRunner, Performer};
@@ -59,12 +59,18 @@ pub(crate) struct StateHandle {
     published: Arc<ArcSwap<TargetState>>,
     driver: Driver,
     began: Instant,
+    listeners: Arc<OnceLock<Vec<Nudge>>>,
 }
 
 impl Driver {
     pub(crate) fn start() -> io::Result<Self> {
+        Self::with_workers(pool::WORKERS_MAX)
+    }
+
+    /// Starts a driver that runs at most this many tasks at a time.
+    pub(crate) fn with_workers(max: usize) -> io::Result<Self> {
         let (sender, messages) = unbounded();
-        os::spawn_owner("backup-driver", STACK_BYTES, move || drive(&messages))?;
+        os::spawn_owner("backup-driver", STACK_BYTES, move || drive(&messages, Pool::new(max)))?;
         Ok(Self(sender))
     }
 
@@ -79,8 +85,7 @@ impl Driver {
     }
 }
 
-fn drive(messages: &Receiver<Message>) {
-    let mut pool = Pool::default();
+fn drive(messages: &Receiver<Message>, mut pool: Pool) {
     loop {
         let message = match pool.dispatch() {
             Some(deadline) => messages.recv_deadline(deadline),
@@ -104,7 +109,17 @@ fn drive(messages: &Receiver<Message>) {
 impl StateHandle {
     pub(crate) fn new(driver: &Driver, state: TargetState) -> Self {
         let published = Arc::new(ArcSwap::from_pointee(state));
-        Self { published, driver: driver.clone(), began: os::now() }
+        Self { published, driver: driver.clone(), began: os::now(), listeners: Arc::default() }
+    }
+
+    /// Makes each event nudge these tasks, so that they need not poll the state.
+    pub(crate) fn notify(&self, listeners: Vec<Nudge>) {
+        self.listeners.get_or_init(|| listeners);
+    }
+
+    /// Tells those tasks that the state or its source has changed.
+    pub(crate) fn nudge_listeners(&self) {
+        self.listeners.get().into_iter().flatten().for_each(Nudge::send);
     }
 
     pub(crate) fn driver(&self) -> &Driver {
@@ -127,7 +142,9 @@ impl StateHandle {
         let (state, (reply, applied)) = (Arc::clone(&self.published), oneshot::channel());
         let at = self.now().monotonic;
         self.driver.send(Message::Event { state, event: event.into(), at, reply });
-        applied.recv().expect("a panic of the driver ends the process")
+        let state = applied.recv().expect("a panic of the driver ends the process");
+        self.nudge_listeners();
+        state
     }
 }
 

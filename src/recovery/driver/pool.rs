@@ -4,7 +4,7 @@
 //! server, and must not hold up the other tasks. If all workers are stuck in such turns, the pool
 //! therefore starts a *stand-in*, and it ends surplus workers as soon as they are idle.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,8 +18,8 @@ use crate::recovery::restore::TARGETS_MAX;
 /// The number of workers while no turn is slow.
 pub(super) const WORKERS: usize = 2;
 
-/// The limit with stand-ins. All four tasks of each of a node's targets can hang at once.
-const WORKERS_MAX: usize = 4 * TARGETS_MAX + WORKERS;
+/// A node's limit with stand-ins. All four tasks of each of its targets can hang at once.
+pub(super) const WORKERS_MAX: usize = 4 * TARGETS_MAX + WORKERS;
 
 /// How long due tasks wait for a worker before a stand-in is started.
 const STAND_IN_AFTER: Duration = Duration::from_millis(20);
@@ -82,6 +82,9 @@ struct LentTask {
 
 #[derive(Default)]
 pub(super) struct Pool {
+    workers_max: usize,
+    /// The ends of the pauses, so that a turn costs the same however many tasks sleep.
+    timers: BTreeSet<(Instant, TaskId)>,
     /// Each with the end of its pause, if that has one.
     sleeping: BTreeMap<TaskId, (StartedTask, Option<Instant>)>,
     due: VecDeque<StartedTask>,
@@ -132,11 +135,15 @@ impl Drop for TaskHandle {
 }
 
 impl Pool {
+    pub(super) fn new(workers_max: usize) -> Self {
+        Self { workers_max, ..Self::default() }
+    }
+
     pub(super) fn handle(&mut self, message: PoolMessage) {
         match message {
             PoolMessage::Start(task) => self.due.push_back(task),
             PoolMessage::Wake(id) => {
-                self.due.extend(self.sleeping.remove(&id).map(|(task, _)| task));
+                self.end_pause(id);
                 self.lent.entry(id).and_modify(|lent| lent.is_woken = true);
             }
             PoolMessage::Returned(id, returned) => {
@@ -147,7 +154,9 @@ impl Pool {
                 match returned {
                     Some((task, _)) if is_woken => self.due.push_back(task),
                     Some((task, pause)) => {
-                        self.sleeping.insert(id, (task, Instant::now().checked_add(pause)));
+                        let end = Instant::now().checked_add(pause);
+                        self.timers.extend(end.map(|end| (end, id)));
+                        self.sleeping.insert(id, (task, end));
                     }
                     None => {}
                 }
@@ -158,8 +167,9 @@ impl Pool {
     /// Lends the due tasks to workers. Returns when it must be called again at the latest.
     pub(super) fn dispatch(&mut self) -> Option<Instant> {
         let now = Instant::now();
-        let woken = self.sleeping.extract_if(.., |_, (_, end)| end.is_some_and(|end| end <= now));
-        self.due.extend(woken.map(|(_, (task, _))| task));
+        while let Some((_, id)) = self.timers.first().filter(|(end, _)| *end <= now) {
+            self.end_pause(*id);
+        }
         while !self.due.is_empty()
             && let Some(worker) = self.idle.pop().or_else(|| self.start_worker(now))
             && let Some(task) = self.due.pop_front()
@@ -170,12 +180,21 @@ impl Pool {
             self.lent.insert(id, LentTask { worker, is_woken: false });
             self.stand_in_at = None;
         }
-        self.sleeping.values().filter_map(|(_, end)| *end).chain(self.stand_in_at).min()
+        self.timers.first().map(|(end, _)| *end).into_iter().chain(self.stand_in_at).min()
+    }
+
+    fn end_pause(&mut self, id: TaskId) {
+        if let Some((task, end)) = self.sleeping.remove(&id) {
+            if let Some(end) = end {
+                self.timers.remove(&(end, id));
+            }
+            self.due.push_back(task);
+        }
     }
 
     /// Returns `None` if the due tasks must wait.
     fn start_worker(&mut self, now: Instant) -> Option<Sender<StartedTask>> {
-        if self.lent.len() >= WORKERS_MAX {
+        if self.lent.len() >= self.workers_max {
             return None;
         }
         let wait = if self.lent.len() < WORKERS { Duration::ZERO } else { STAND_IN_AFTER };

@@ -13,6 +13,9 @@ use crate::common::os;
 use crate::recovery::core::timetable::ClockTimes;
 use crate::recovery::core::{Action, Core, Event, RequestId};
 
+/// A nudge begins a round after this pause, so that a series of events causes only one.
+const NUDGE_PAUSE: Duration = Duration::from_millis(10);
+
 /// Does the I/O for a core.
 pub(crate) trait Performer {
     type Core: Core;
@@ -44,12 +47,16 @@ impl<P: Performer> Task for CoreRunner<P> {
     fn turn(&mut self, is_stopped: &dyn Fn() -> bool) -> Duration {
         // A stream of requests must not postpone the timer.
         if Instant::now() >= self.wake_at {
+            self.requests.nudge().take();
             let pause = self.advance(Event::Timer, is_stopped).unwrap_or_default();
             self.wake_at = Instant::now() + pause;
         } else if let Some(request) = self.requests.next() {
             let event = self.register(request);
             let pause = self.advance(event, is_stopped).unwrap_or_default();
             self.wake_at = self.wake_at.min(Instant::now() + pause);
+        }
+        if self.requests.nudge().take() {
+            self.wake_at = self.wake_at.min(Instant::now() + NUDGE_PAUSE);
         }
         if self.requests.is_backed_up() {
             return Duration::ZERO;

@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::sync::atomic::Ordering;
 
-use super::format::catalogue::rfc3339;
 use super::format::file_fingerprint::{FileFingerprint, FingerprintingReader};
 use super::format::index::ArchiveIndex;
+use super::format::last_sign::LastSign;
 use super::format::log_file::{self, EnvelopeContent, LogFileSummary};
 use super::reading::store::{ALIVE, ArchiveError, ArchiveStore, TIMELINES, index_name, seal_index};
 use crate::common::os;
@@ -23,8 +23,16 @@ impl ArchiveStore {
 impl ArchiveEditor<'_> {
     /// Records that the source runs, and that the target has all of its writes.
     pub(crate) fn put_sign_of_life(&self) -> Result<(), ArchiveError> {
-        let line = rfc3339(os::unix_milliseconds()) + "\n";
-        self.upload(&self.0.path(ALIVE), &mut line.as_bytes())
+        self.put_sign(LastSign { time: os::unix_milliseconds(), is_deletion: false })
+    }
+
+    /// Records that a protected file was found to be deleted at this time.
+    pub(crate) fn put_deletion(&self, time: i64) -> Result<(), ArchiveError> {
+        self.put_sign(LastSign { time, is_deletion: true })
+    }
+
+    fn put_sign(&self, sign: LastSign) -> Result<(), ArchiveError> {
+        self.upload(&self.0.path(ALIVE), &mut sign.text().as_bytes())
     }
 
     /// Like [`Self::put_sign_of_life`], but returns whether it has succeeded. A failure raises no

@@ -91,7 +91,7 @@ pub(crate) use pins::{fetch_pin, verify_pins};
 pub(crate) use reading::closed::closed_logs;
 pub(crate) use reading::contents::may_be_ahead_of;
 pub(crate) use reading::downloads::Downloads;
-pub(crate) use reading::fleet::{FoundDatabase, find_databases};
+pub(crate) use reading::fleet::{FoundDatabase, files_of_unpinned, find_databases};
 pub(crate) use reading::location::TARGETS_MAX;
 pub use reading::location::TargetLocation;
 pub use reading::open_target::OpenTarget;

@@ -2,11 +2,15 @@
 //!
 //! The promises about empty, corrupt and missing files are tested in `promises`.
 
+mod application;
+mod directories;
 mod exits;
 mod foreign;
 mod hostile;
+mod programs;
 mod restores;
 mod running;
+mod several_targets;
 mod targets;
 mod times;
 mod unharmed;
@@ -78,6 +82,37 @@ impl Machine {
         self.connect().execute_batch(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
+    /// Adds a row to the table `t` of a database, which is created with its directory if necessary.
+    fn add_row(&self, name: &str) {
+        fs::create_dir_all(self.path(name).parent().expect("it is below the home"))
+            .expect("a directory can be made");
+        let connection = Connection::open(self.path(name)).expect("the database opens");
+        connection
+            .execute_batch("CREATE TABLE IF NOT EXISTS t(v); INSERT INTO t VALUES(1)")
+            .expect("it is written");
+    }
+
+    fn rows(&self, name: &str) -> u32 {
+        let connection = database::open(&self.path(name));
+        connection
+            .query_row("SELECT count(*) FROM t", [], |row| row.get(0))
+            .expect("it has the table")
+    }
+
+    /// The number of rows in the newest state at `url`.
+    fn stored_rows(&self, url: &str) -> Option<u32> {
+        self.run(&["query", "-f", "list", "--from", url, "SELECT count(*) FROM t"])
+            .stdout
+            .trim()
+            .parse()
+            .ok()
+    }
+
+    /// The URL of a directory target with this path.
+    fn url_of(&self, path: &str) -> String {
+        self.url.replace("/nas?", &format!("/{path}?"))
+    }
+
     /// Removes the database and the state of `protect`, as if the machine had been replaced.
     pub(crate) fn lose(&self) {
         fs::remove_file(self.path("app.db")).expect("the database exists");
@@ -98,9 +133,14 @@ impl Machine {
     }
 
     pub(crate) fn start(&self, options: &[&str]) -> Service {
-        let log = self.path("protect.log");
+        self.protect("protect.log", &[&["app.db", &self.url], options].concat())
+    }
+
+    /// Starts `protect` with these arguments, and with this file for its log.
+    fn protect(&self, log: &str, arguments: &[&str]) -> Service {
+        let log = self.path(log);
         let mut protect = command(self.home.path());
-        protect.args(["protect", "app.db", &self.url]).args(options);
+        protect.arg("protect").args(arguments);
         protect.stderr(File::create(&log).expect("a log can be written"));
         Service { process: Running(protect.spawn().expect("the client starts")), log }
     }
@@ -154,6 +194,15 @@ impl Service {
     pub(crate) fn await_line(&self, words: &str) {
         let has_words = || fs::read_to_string(&self.log).ok()?.contains(words).then_some(());
         eventually(words, WAIT_MAX, has_words);
+    }
+
+    /// Fails if the log has a word that only concerns a server.
+    fn assert_plain_words(&self) {
+        let log = fs::read_to_string(&self.log).expect("there is a log");
+        assert!(
+            !["cluster", "leader", "auto-backup"].iter().any(|word| log.contains(word)),
+            "{log}"
+        );
     }
 
     /// Stops the service as systemd would, and returns its exit status.

@@ -14,7 +14,7 @@ const TABLE: &str = "CREATE TABLE t(v); INSERT INTO t VALUES(1)";
 const INSERT: &str = "INSERT INTO t VALUES(1)";
 
 /// Returns a time that is later than all earlier events, and earlier than all later ones.
-fn mark() -> String {
+pub(super) fn mark() -> String {
     std::thread::sleep(Duration::from_millis(3));
     let time = Timestamp::from_millisecond(Timestamp::now().as_millisecond()).unwrap();
     std::thread::sleep(Duration::from_millis(3));

@@ -125,6 +125,16 @@ impl BucketHttpClient {
         })
     }
 
+    pub(in crate::recovery::backends) fn set_link(&mut self, link: Link) {
+        // An agent has its timeouts built in.
+        if let Some(shared) =
+            link.shared_agent.as_ref().filter(|_| self.stall_timeout == IDLE_TIMEOUT)
+        {
+            self.agent = shared.get_or_init(|| self.agent.clone()).clone();
+        }
+        self.link = link;
+    }
+
     /// Runs `attempt`, retrying transient failures with backoff. Returns the last result.
     pub(in crate::recovery::backends) fn retry<T>(
         &self,

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use self::program::{CommandFailure, ExternalCommand, Variables};
+use self::program::{CommandFailure, Variables};
 use super::backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, FileMetadata, FileRole, GuardedReader,
     LOG, ListedFile, PutRequest, StorageBackend, VERSIONS, optional,
@@ -34,6 +34,7 @@ use crate::common::util::streams;
 use crate::recovery::backends::Link;
 
 pub(crate) use self::program::CommandError;
+pub(super) use self::program::{ExternalCommand, exit_status};
 
 /// The default name of backups.
 const NAME_DEFAULT: &str = "quorlite.sqlite";
@@ -283,7 +284,7 @@ impl StorageBackend for CommandBackend {
 
 impl ExternalCommand {
     /// Starts the command and returns its stdout.
-    fn output(&self, variables: Variables<'_>) -> Result<BoxedReader, BackendError> {
+    pub(super) fn output(&self, variables: Variables<'_>) -> Result<BoxedReader, BackendError> {
         let started = pipes::start(self, variables);
         Ok(Box::new(
             started.map_err(|error| self.failed(&CommandFailure::NotStarted(error).into()))?,
@@ -291,7 +292,11 @@ impl ExternalCommand {
     }
 
     /// Runs the command to its end, with `source` as its stdin.
-    fn run_on(&self, variables: Variables<'_>, source: &mut dyn Read) -> Result<(), BackendError> {
+    pub(super) fn run_on(
+        &self,
+        variables: Variables<'_>,
+        source: &mut dyn Read,
+    ) -> Result<(), BackendError> {
         pipes::feed(self, variables, source).map_err(|error| self.failed(&error))
     }
 

@@ -21,7 +21,9 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
 
-use super::program::{CommandError, CommandFailure, ExternalCommand, StderrTail, Variables, kill};
+use super::program::{
+    CommandError, CommandFailure, ExternalCommand, OutputError, StderrTail, Variables, kill,
+};
 use crate::common::os;
 use crate::common::os::fs::OpenOptions;
 use crate::common::util::stop::Stop;
@@ -151,7 +153,7 @@ impl InputProcess {
     /// Waits until the pipe is empty, because the command could exit with bytes unread.
     fn await_reading(&mut self) -> io::Result<()> {
         let Some(input) = &self.input else { return Ok(()) };
-        let mut left = u64::MAX;
+        let (mut left, began) = (u64::MAX, Instant::now());
         loop {
             let has_ended = self.process.try_wait()?.is_some();
             let before = std::mem::replace(&mut left, ioctl_fionread(input)?);
@@ -164,7 +166,7 @@ impl InputProcess {
             if has_ended {
                 return Err(ErrorKind::BrokenPipe.into());
             }
-            thread::sleep(POLL_EVERY);
+            thread::sleep(short_pause(began));
         }
     }
 }
@@ -199,6 +201,11 @@ impl Watchdog {
     fn set_waiting(&self, for_command: bool) {
         *os::lock(&self.last_progress) = for_command.then(Instant::now);
     }
+}
+
+/// The pause in a wait that usually ends within a millisecond.
+fn short_pause(began: Instant) -> Duration {
+    (began.elapsed() / 2).clamp(POLL_EVERY / 50, POLL_EVERY)
 }
 
 /// Starts a guard that holds this input open.
@@ -287,7 +294,7 @@ impl OutputProcess {
                 Some(status) => break status,
                 None => self.check(began)?,
             }
-            thread::sleep(STOP_POLL_EVERY.min(self.program.timeout) / 10);
+            thread::sleep(short_pause(began));
         };
         self.has_ended = true;
         if status.success() {
@@ -295,7 +302,7 @@ impl OutputProcess {
         }
         let error =
             CommandError { cause: CommandFailure::Failed(status), stderr_tail: self.stderr.tail() };
-        Err(io::Error::other(format!("{} {error}", self.program.name())))
+        Err(io::Error::other(OutputError(self.program.name().to_owned(), error)))
     }
 }
 

@@ -35,12 +35,12 @@ pub(super) type Variables<'a> = &'a [(&'a str, String)];
 
 /// A command with its arguments.
 #[derive(Clone)]
-pub(super) struct ExternalCommand {
+pub(in crate::recovery::backends) struct ExternalCommand {
     /// The program, followed by its arguments.
-    pub(super) words: Vec<String>,
+    pub(in crate::recovery::backends) words: Vec<String>,
     /// How long the command may run without making progress.
-    pub(super) timeout: Duration,
-    pub(super) stop: Stop,
+    pub(in crate::recovery::backends) timeout: Duration,
+    pub(in crate::recovery::backends) stop: Stop,
 }
 
 /// A failed command. The message is worded to follow the program's name.
@@ -67,11 +67,22 @@ pub(super) enum CommandFailure {
     /// A command whose stdout we read printed nothing for this long.
     #[error("has written nothing for {} s (timeout)", .0.as_secs())]
     Silent(Duration),
-    #[error("was killed: the node is stopping")]
+    #[error("was killed: the program is stopping")]
     Stopping,
     /// An I/O error, for example in reading the data to send or in waiting for the process.
     #[error("was killed: {0}")]
     Broken(io::Error),
+}
+
+/// The error of a read from a command that has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} {1}")]
+pub(super) struct OutputError(pub(super) String, pub(super) CommandError);
+
+/// The exit status of the command whose failure has caused this error of a read.
+pub(in crate::recovery::backends) fn exit_status(error: &io::Error) -> Option<i32> {
+    let OutputError(_, error) = error.get_ref()?.downcast_ref()?;
+    if let CommandFailure::Failed(status) = error.cause { status.code() } else { None }
 }
 
 impl From<CommandFailure> for CommandError {

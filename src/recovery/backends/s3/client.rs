@@ -81,7 +81,7 @@ impl S3Client {
 
     /// Makes the client use the rate limit and outage handling of `link`.
     pub(in crate::recovery::backends) fn with_link(mut self, link: Link) -> Self {
-        self.http.link = link;
+        self.http.set_link(link);
         self
     }
 

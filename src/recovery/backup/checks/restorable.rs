@@ -55,9 +55,8 @@ impl TargetStatus {
         host: &dyn Source,
         diverged: Option<&TimelineDivergence>,
     ) {
-        let is_encrypted = self.plan.keys.recipients.is_some();
         let reason = diverged.map(|diverged| {
-            let (text, fix) = describe(diverged, is_encrypted);
+            let (text, fix) = describe(diverged, &self.plan);
             Arc::new(format!("{}: {text}; {fix}", self.destination))
         });
         let (is_known, has_stopped) =
@@ -120,7 +119,7 @@ pub(in crate::recovery::backup) fn problem(
 ) -> Option<Problem> {
     let is_encrypted = plan.keys.recipients.is_some();
     Some(match divergence? {
-        Divergence::Found(diverged) => describe(diverged, is_encrypted),
+        Divergence::Found(diverged) => describe(diverged, plan),
         Divergence::Marked(name) => (
             format!(
                 "the data was rolled back, or a copy of this node has run: the timeline {name} has \
@@ -131,14 +130,22 @@ pub(in crate::recovery::backup) fn problem(
     })
 }
 
-fn describe(diverged: &TimelineDivergence, is_encrypted: bool) -> Problem {
-    let TimelineDivergence { name, end, .. } = diverged;
+fn describe(diverged: &TimelineDivergence, plan: &BackupPlan) -> Problem {
+    let (TimelineDivergence { name, end, .. }, is_encrypted) =
+        (diverged, plan.keys.recipients.is_some());
+    let outcome = if diverged.would_ask { "would ask whether to use" } else { "would use" };
+    if plan.is_for_file {
+        let text = format!(
+            "another machine or file has written to the target, so a restore {outcome} the timeline \
+             {name} ({end}) instead of this file"
+        );
+        return (text, "Stop the other writer, and start again to choose".to_owned());
+    }
     let (cause, first) = if diverged.is_rolled_back {
         ("the data was rolled back", "")
     } else {
         ("another cluster has written to the target", " and no other cluster backs up there now")
     };
-    let outcome = if diverged.would_ask { "would ask whether to use" } else { "would use" };
     (
         format!(
             "{cause}, so a restore {outcome} the timeline {name} ({end}) instead of this cluster's"

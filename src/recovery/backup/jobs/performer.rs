@@ -221,6 +221,7 @@ impl Performer for BackupPerformer {
         let (job, parts) = (self.link.job(), &self.parts);
         let is_leading = job.host.may_write();
         ScheduleFacts {
+            is_notified: job.host.file().is_some(),
             is_leading,
             is_archive_opening: job.status.archive(ArchiveState::is_opening),
             is_failing: job.status.is_failing(),

@@ -40,7 +40,7 @@ use crate::recovery::core::state::archive::ArchiveState;
 use crate::recovery::core::state::stored::StoredEvent;
 use crate::recovery::restore::TimelineDivergence;
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
-use crate::recovery::source::BackupSource;
+use crate::recovery::source::{BackupSource, WatchedFile};
 
 /// Takes the backups of one target.
 #[derive(Default)]
@@ -156,7 +156,10 @@ impl BackupTaker {
             has_sent: self.sent_tag.is_some(),
         };
         let sent = send(job, keeper, &mut staged, catalogue, order);
-        if sent.is_err() && staged.can_resend() {
+        if sent.is_err()
+            && staged.can_resend()
+            && job.host.file().is_none_or(WatchedFile::may_keep_copy)
+        {
             self.staged = Some(staged);
         }
         let entry = sent?;

@@ -4,6 +4,9 @@
 //! that it changes. After a restart, the same entry is uploaded again if the target lacks it. An
 //! upload that arrives late can therefore never contradict a later entry.
 //!
+//! Entries stay for a target that is behind, up to a limit. Beyond it, that target gets a full backup
+//! instead.
+//!
 //! | file | content |
 //! |---|---|
 //! | `sums` | each page's checksum, the [`SavedState`] as JSON, its length, and a CRC-32C |
@@ -13,7 +16,7 @@
 //! A record is one zstd frame with the state as JSON and the entry's body, each preceded by its
 //! length, and then the number and checksum of each changed page. Numbers are little-endian.
 
-use std::io::{self, BufWriter, Read as _, Write};
+use std::io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +26,7 @@ use serde_json::json;
 use super::verdict::Rejection;
 use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::os::fs::{self, File};
+use crate::engine::entries::body_of;
 use crate::engine::files::mark::AppliedState;
 use crate::engine::follow::record::FileRecord;
 use crate::engine::follow::sums::{PageSum, PageSums, SUM_BYTES};
@@ -41,6 +45,9 @@ const FRAME_BYTES: u64 = 8;
 /// The journal is folded into `sums` at this size, or once this many checksums are held in memory.
 const JOURNAL_BYTES_MAX: u64 = 4 << 20;
 const RECENT_SUMS_MAX: usize = 32 << 10;
+
+/// The entries that wait for a target may be as large as the database, up to this size.
+const BACKLOG_BYTES_MAX: u64 = 64 << 20;
 
 /// What is known about the file after a log entry.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -81,12 +88,24 @@ type ChangedSums = Vec<(u32, PageSum)>;
 
 pub(super) struct Journal {
     dir: PathBuf,
-    file: File,
     length: u64,
-    /// The index of each entry in the file, and the offset of its record.
-    entries: Vec<(u64, u64)>,
+    entries: Vec<StoredEntry>,
     pub(super) state: SavedState,
     may_have_bodies: bool,
+}
+
+struct StoredEntry {
+    index: u64,
+    /// The offset of its record.
+    at: u64,
+    /// The SHA-256 of its detached body.
+    body: Option<Box<str>>,
+}
+
+impl StoredEntry {
+    fn new(entry: &Entry, at: u64) -> Self {
+        Self { index: entry.id.index, at, body: body_of(entry).map(Into::into) }
+    }
 }
 
 struct Record {
@@ -110,16 +129,16 @@ impl Journal {
         let (state, mut sums) = read_sums(&dir.join(SUMS))?.unzip();
         let (dir, state) = (dir.to_owned(), state.unwrap_or_default());
         let mut journal =
-            Self { dir, file, length: 0, entries: Vec::new(), state, may_have_bodies: true };
+            Self { dir, length: 0, entries: Vec::new(), state, may_have_bodies: true };
         while let Some(Record { state, entry, sums: changed, end }) =
-            journal.read(journal.length)?
+            read_record(&file, journal.length)?
         {
             let (index, known) = (state.applied_state.applied.index, journal.applied());
             if index > known {
                 sums.take_if(|_| index > known + 1 || entry.as_ref().is_none_or(is_load));
                 sums.iter_mut().for_each(|sums| sums.apply(state.pages, changed.iter().copied()));
             }
-            journal.entries.extend(entry.map(|_| (index, journal.length)));
+            journal.entries.extend(entry.map(|entry| StoredEntry::new(&entry, journal.length)));
             journal.length = end;
             if index >= known {
                 journal.state = state;
@@ -148,34 +167,37 @@ impl Journal {
         body: &[u8],
         sums: &[(u32, PageSum)],
     ) -> io::Result<()> {
-        let mut packed = BufWriter::new(zstd::Encoder::new(Vec::new(), ZSTD_LEVEL)?);
+        let mut content = Vec::new();
         for part in [json!(state).to_string().as_bytes(), body] {
-            packed.write_all(&length_of(part)?)?;
-            packed.write_all(part)?;
+            content.extend(length_of(part)?);
+            content.extend(part);
         }
         for (page, sum) in sums {
-            packed.write_all(&page.to_le_bytes())?;
-            packed.write_all(&sum.0.to_le_bytes())?;
+            content.extend(page.to_le_bytes());
+            content.extend(sum.0.to_le_bytes());
         }
-        let packed = packed.into_inner().map_err(io::Error::from)?.finish()?;
+        // A stream of unknown size would set up two megabytes of tables for each small record.
+        let packed = zstd::bulk::compress(&content, ZSTD_LEVEL)?;
+        drop(content);
         let frame = [length_of(&packed)?, crc32c::crc32c(&packed).to_le_bytes()];
-        let written = self.file.write_all_at(frame.as_flattened(), self.length).and_then(|()| {
-            self.file.write_all_at(&packed, self.length + FRAME_BYTES)?;
-            durable::sync_contents(&self.file)
+        let file = self.file()?;
+        let written = file.write_all_at(frame.as_flattened(), self.length).and_then(|()| {
+            file.write_all_at(&packed, self.length + FRAME_BYTES)?;
+            durable::sync_contents(&file)
         });
         written.map_err(|error| durable::at(&self.dir.join(JOURNAL), &error))?;
         self.entries
-            .extend((!body.is_empty()).then_some((state.applied_state.applied.index, self.length)));
+            .extend(entry_of(&state, body).map(|entry| StoredEntry::new(&entry, self.length)));
         (self.state, self.length) = (state, self.length + FRAME_BYTES + packed.len() as u64);
         Ok(())
     }
 
     /// Returns the first entry from `index` on that the journal still has.
     pub(super) fn entry_from(&self, index: u64) -> io::Result<Option<Entry>> {
-        let Some((_, at)) = self.entries.iter().find(|entry| entry.0 >= index) else {
+        let Some(entry) = self.entries.iter().find(|entry| entry.index >= index) else {
             return Ok(None);
         };
-        Ok(self.read(*at)?.and_then(|record| record.entry))
+        Ok(read_record(&self.file()?, entry.at)?.and_then(|record| record.entry))
     }
 
     /// Returns the path for the body with this SHA-256, which the caller may create.
@@ -184,44 +206,95 @@ impl Journal {
         self.dir.join(format!("{BODY}{sha256}"))
     }
 
-    /// Frees disk space and memory. The target must have all entries.
-    pub(super) fn compact(&mut self, sums: &mut PageSums) -> io::Result<()> {
-        if std::mem::take(&mut self.may_have_bodies) {
+    /// Frees disk space and memory. One target must have all entries, and all others those up to
+    /// `archived`. Returns the last entry that is no longer kept for them.
+    pub(super) fn compact(&mut self, sums: &mut PageSums, mut archived: u64) -> io::Result<u64> {
+        let backlog_max = self.state.bytes().clamp(JOURNAL_BYTES_MAX, BACKLOG_BYTES_MAX);
+        let body_bytes = |sha256| fs::metadata(self.dir.join(format!("{BODY}{sha256}"))).ok();
+        let bodies = self.bodies_after(archived).filter_map(body_bytes).map(|body| body.len());
+        if self.length - self.end_of(archived) + bodies.sum::<u64>() > backlog_max {
+            archived = self.applied();
+        }
+        if self.may_have_bodies {
             for entry in fs::read_dir(&self.dir)? {
                 let entry = entry?;
-                if entry.file_name().to_string_lossy().starts_with(BODY) {
+                if let Some(sha256) = entry.file_name().to_string_lossy().strip_prefix(BODY)
+                    && !self.bodies_after(archived).any(|needed| needed == sha256)
+                {
                     durable::unlink(&entry.path())?;
                 }
             }
+            self.may_have_bodies = self.bodies_after(archived).count() > 0;
         }
-        if self.length >= JOURNAL_BYTES_MAX || sums.recent_count() >= RECENT_SUMS_MAX {
+        let end = self.end_of(archived);
+        if end >= JOURNAL_BYTES_MAX || sums.recent_count() >= RECENT_SUMS_MAX {
             let mut writer = SumsWriter::create(&self.dir)?;
             (1..=sums.pages).try_for_each(|page| writer.push(sums.get(page)?))?;
             *sums = writer.finish(&self.state)?;
-            self.truncate(0)?;
+            self.drop_start(end)?;
         }
-        Ok(())
+        Ok(archived)
+    }
+
+    fn bodies_after(&self, index: u64) -> impl Iterator<Item = &str> {
+        let later = self.entries.iter().filter(move |entry| entry.index > index);
+        later.filter_map(|entry| entry.body.as_deref())
+    }
+
+    /// The offset of the first entry after `index`.
+    fn end_of(&self, index: u64) -> u64 {
+        self.entries.iter().find(|entry| entry.index > index).map_or(self.length, |entry| entry.at)
+    }
+
+    /// Removes the records before the offset `end`.
+    fn drop_start(&mut self, end: u64) -> io::Result<()> {
+        let (mut old, path) = (self.file()?, self.dir.join(JOURNAL));
+        old.seek(SeekFrom::Start(end))?;
+        let replaced = durable::replace_from(&path, &mut (&mut old).take(self.length - end));
+        // The last sync may have failed after the file was replaced.
+        if old.is_gone_from(&path) {
+            self.entries.retain(|entry| entry.at >= end);
+            self.entries.iter_mut().for_each(|entry| entry.at -= end);
+            self.length -= end;
+        }
+        replaced
     }
 
     fn truncate(&mut self, length: u64) -> io::Result<()> {
-        self.file.set_len(length)?;
-        self.entries.retain(|(_, at)| *at < length);
+        let file = self.file()?;
+        file.set_len(length)?;
+        self.entries.retain(|entry| entry.at < length);
         self.length = length;
-        durable::sync(&self.file, &self.dir.join(JOURNAL))
+        durable::sync(&file, &self.dir.join(JOURNAL))
     }
 
-    /// Returns `None` at the end of the file, and for a record that is not intact.
-    fn read(&self, at: u64) -> io::Result<Option<Record>> {
-        let Some((length, sum)) = read_frame(&self.file, at)? else { return Ok(None) };
-        let end = at + FRAME_BYTES + u64::from(length);
-        if end > self.file.metadata()?.len() {
-            return Ok(None);
-        }
-        let mut packed = vec![0; length as usize];
-        self.file.read_exact_at(&mut packed, at + FRAME_BYTES)?;
-        let content = (crc32c::crc32c(&packed) == sum).then(|| zstd::decode_all(&*packed).ok());
-        Ok(content.flatten().and_then(|content| parse_record(&content, end)))
+    /// It does not stay open, because a process may protect thousands of files.
+    fn file(&self) -> io::Result<File> {
+        let path = self.dir.join(JOURNAL);
+        File::options()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(|error| durable::at(&path, &error))
     }
+}
+
+/// Returns `None` at the end of the file, and for a record that is not intact.
+fn read_record(file: &File, at: u64) -> io::Result<Option<Record>> {
+    let Some((length, sum)) = read_frame(file, at)? else { return Ok(None) };
+    let end = at + FRAME_BYTES + u64::from(length);
+    if end > file.metadata()?.len() {
+        return Ok(None);
+    }
+    let mut packed = vec![0; length as usize];
+    file.read_exact_at(&mut packed, at + FRAME_BYTES)?;
+    let content = (crc32c::crc32c(&packed) == sum).then(|| zstd::decode_all(&*packed).ok());
+    Ok(content.flatten().and_then(|content| parse_record(&content, end)))
+}
+
+fn entry_of(state: &SavedState, body: &[u8]) -> Option<Entry> {
+    let (id, kind) = (state.applied_state.applied, EntryKind::Command);
+    (!body.is_empty()).then(|| Entry { id, kind, body: body.into() })
 }
 
 fn parse_record(mut rest: &[u8], end: u64) -> Option<Record> {
@@ -230,8 +303,7 @@ fn parse_record(mut rest: &[u8], end: u64) -> Option<Record> {
         rest.split_off(..length as usize)
     };
     let (state, body): (SavedState, _) = (serde_json::from_slice(part()?).ok()?, part()?);
-    let (id, kind) = (state.applied_state.applied, EntryKind::Command);
-    let entry = (!body.is_empty()).then(|| Entry { id, kind, body: body.into() });
+    let entry = entry_of(&state, body);
     let parse_sum = |[a, b, c, d, sum @ ..]: [u8; 4 + SUM_BYTES]| {
         (u32::from_le_bytes([a, b, c, d]), PageSum(u64::from_le_bytes(sum)))
     };
@@ -265,7 +337,7 @@ fn read_sums(path: &Path) -> io::Result<Option<(SavedState, PageSums)>> {
     let mut text = vec![0; length as usize];
     file.read_exact_at(&mut text, at)?;
     Ok(serde_json::from_slice(&text).ok().map(|state: SavedState| {
-        let sums = PageSums::new(file, state.page_bytes, state.pages);
+        let sums = PageSums::new(path.to_owned(), state.page_bytes, state.pages);
         (state, sums)
     }))
 }
@@ -297,8 +369,9 @@ impl SumsWriter {
         let mut file = checked.into_inner();
         file.write_all(frame.as_flattened())?;
         durable::sync(&file, &self.path)?;
-        durable::rename(&self.path, &self.path.with_file_name(SUMS))?;
+        let path = self.path.with_file_name(SUMS);
+        durable::rename(&self.path, &path)?;
         self.path.keep();
-        Ok(PageSums::new(file, state.page_bytes, state.pages))
+        Ok(PageSums::new(path, state.page_bytes, state.pages))
     }
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::error::ProtectError;
 use super::journal::SavedState;
-use super::options::ProtectOptions;
+use super::options::FileOptions;
 use super::past_states::PastStates;
 use super::verdict::{FileChange, Inspection, Rejection};
 use crate::common::util::stop::Stop;
@@ -37,7 +37,7 @@ const SMALL_BYTES: u64 = 8 << 20;
 const UNCOMMITTED_PAGES_MAX: usize = 1000;
 
 pub(super) struct ChangeJudge {
-    pub(super) options: Arc<ProtectOptions>,
+    pub(super) options: Arc<FileOptions>,
     pub(super) stop: Stop,
     pub(super) rejection: Option<Rejection>,
     /// Whether this process has not recorded the file yet. `--supersede` applies only until then.
@@ -101,7 +101,7 @@ impl Candidate<'_> {
 }
 
 impl ChangeJudge {
-    pub(super) fn new(options: Arc<ProtectOptions>, stop: Stop) -> Self {
+    pub(super) fn new(options: Arc<FileOptions>, stop: Stop) -> Self {
         Self { options, stop, rejection: None, is_first: true }
     }
 
@@ -192,11 +192,12 @@ impl ChangeJudge {
 
     fn explain(&self, rejection: Rejection) -> ProtectError {
         let (file, restore) = (self.options.name(), self.options.restore_advice());
+        let supersede = self.options.supersede_advice();
         match rejection {
             Rejection::Corrupt(damage) => ProtectError::Corrupt { file, damage, restore },
-            Rejection::Uncommitted(..) => ProtectError::Uncommitted { file, restore },
-            Rejection::Earlier(_) => ProtectError::Earlier { file, restore },
-            Rejection::Emptied(_) => ProtectError::Emptied { file, restore },
+            Rejection::Uncommitted(..) => ProtectError::Uncommitted { file, restore, supersede },
+            Rejection::Earlier(_) => ProtectError::Earlier { file, restore, supersede },
+            Rejection::Emptied(_) => ProtectError::Emptied { file, restore, supersede },
         }
     }
 }

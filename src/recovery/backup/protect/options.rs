@@ -1,42 +1,106 @@
-//! What the user has asked `protect` for, and the facts that follow from the file's path.
+//! What the user has asked `protect` for, and the facts that follow from a file's path.
 
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::error::ProtectError;
-use crate::common::disk::durable;
 use crate::common::os::{self, fs};
 use crate::common::util::advice::{Advice, absolute, advice};
 use crate::common::util::stop::Stop;
+use crate::common::util::target_url::{NAME_DEFAULT, TargetUrl};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::follow::error::FollowError;
 use crate::recovery::backends::hashing::digest;
 use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::restore::format::sidecar::{self, Sidecar};
 
-/// The state directory holds changed pages, so it is as sensitive as the database.
-const STATE_MODE: u32 = 0o700;
+/// With more files than this, none keeps a descriptor or a temporary copy between its turns.
+const FEW_FILES_MAX: usize = 64;
 
-pub(crate) struct ProtectOptions {
-    pub(crate) file: PathBuf,
-    /// The URL of the target, or the path of the file that describes it.
-    pub(crate) target: String,
-    /// By default, the state directory is next to the file.
+/// A file or a directory that is to be protected.
+#[derive(Clone, Default)]
+pub(crate) struct RootOptions {
+    pub(crate) path: PathBuf,
+    pub(crate) is_directory: bool,
+    /// The URL of each target, or the path of a file that describes targets.
+    pub(crate) targets: Vec<String>,
+    /// Patterns for the files and directories that are left out.
+    pub(crate) excluded: Vec<String>,
+    /// By default, the state is next to the file, or in the directory.
     pub(crate) state: Option<PathBuf>,
-    pub(crate) heartbeat: Option<String>,
     /// Whether a file that changes too often may be locked for a scan.
     pub(crate) may_lock: bool,
-    /// Whether the file is declared to replace whatever the target holds.
-    pub(crate) supersedes: bool,
-    /// Whether a start waits for the application to create the file.
-    pub(crate) awaits_file: bool,
-    pub(crate) is_once: bool,
+    pub(crate) superseding: Superseding,
+    /// Whether missing data is restored first. The application may then have yet to create it.
+    pub(crate) restores: bool,
 }
 
-impl ProtectOptions {
+/// The files that are declared to replace whatever their targets hold.
+#[derive(Clone, Default)]
+pub(crate) enum Superseding {
+    #[default]
+    Nothing,
+    All,
+    Files(Vec<PathBuf>),
+}
+
+/// What all files of a process share.
+pub(super) struct ProcessFacts {
+    pub(super) is_once: bool,
+    /// Whether the process protects one named file, and nothing else.
+    pub(super) is_for_one_file: bool,
+    pub(super) file_count: AtomicUsize,
+}
+
+/// The options of one start of one file.
+pub(super) struct FileOptions {
+    pub(super) root: Arc<RootOptions>,
+    pub(super) process: Arc<ProcessFacts>,
+    pub(super) file: PathBuf,
+    /// The file's path below the root, if that is a directory.
+    pub(super) below: Option<Arc<str>>,
+    pub(super) supersedes: bool,
+}
+
+impl RootOptions {
+    /// A directory that does not exist yet is marked by a slash at its end.
+    pub(crate) fn new(path: PathBuf, targets: Vec<String>) -> Self {
+        let is_directory = fs::is_dir(&path) || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        Self { path, is_directory, targets, ..Self::default() }
+    }
+}
+
+impl Superseding {
+    pub(super) fn includes(&self, file: &Path) -> bool {
+        let is_file = |named: &PathBuf| {
+            fs::canonicalize(named)
+                .is_ok_and(|named| fs::canonicalize(file).is_ok_and(|file| file == named))
+        };
+        match self {
+            Self::Nothing => false,
+            Self::All => true,
+            Self::Files(files) => files.iter().any(is_file),
+        }
+    }
+}
+
+/// The command that restores `file` from the URL or the file `target`.
+pub(crate) fn restore_advice(target: &str, file: &Path) -> Advice {
+    let specs = TargetSpec::read(Path::new(target)).unwrap_or_default();
+    advice!("quorlite restore --from {} -o {} --replace", target, absolute(file))
+        .and([TargetSpec::restore_options(&specs)])
+}
+
+impl FileOptions {
     pub(super) fn name(&self) -> String {
         self.file.display().to_string()
+    }
+
+    pub(super) fn is_one_of_many(&self) -> bool {
+        self.process.file_count.load(Ordering::Relaxed) > FEW_FILES_MAX
     }
 
     /// The directory of the file.
@@ -44,16 +108,29 @@ impl ProtectOptions {
         os::parent_dir(&self.file)
     }
 
-    /// The command that restores the file.
-    pub(crate) fn restore_advice(&self) -> Advice {
-        let specs = TargetSpec::read(Path::new(&self.target)).unwrap_or_default();
-        advice!("quorlite restore --from {} -o {} --replace", self.target, absolute(&self.file))
-            .and([TargetSpec::restore_options(&specs)])
+    /// The command that restores the file from its first target.
+    pub(super) fn restore_advice(&self) -> Advice {
+        self.advice_for(self.root.targets.first().map_or("URL", String::as_str))
+    }
+
+    /// The command that restores the file from this target of its root.
+    pub(super) fn advice_for(&self, target: &str) -> Advice {
+        let url_below = |dir: &str| TargetUrl::parse(target).ok()?.whole_below(dir, NAME_DEFAULT);
+        let below = self.below.as_deref().and_then(url_below);
+        restore_advice(below.as_deref().unwrap_or(target), &self.file)
+    }
+
+    /// The option that declares this file, and no other, to be the right one.
+    pub(super) fn supersede_advice(&self) -> Advice {
+        if self.process.is_for_one_file {
+            return advice!("--supersede");
+        }
+        advice!("--supersede={}", absolute(&self.file))
     }
 
     pub(super) fn unreadable(&self, error: FollowError) -> ProtectError {
         match error {
-            FollowError::Missing if !self.awaits_file => {
+            FollowError::Missing if !self.root.restores && self.below.is_none() => {
                 ProtectError::Missing { file: self.name(), restore: self.restore_advice() }
             }
             error => ProtectError::Unreadable { file: self.name(), error },
@@ -86,24 +163,5 @@ impl ProtectOptions {
         Ok(is_unwritten()?
             && sidecar.facts.sha256 != Some(digest(&mut fs::File::open(&file)?, stop)?)
             && is_unwritten()?)
-    }
-
-    /// Creates the state directory for the target with this id.
-    pub(super) fn create_state_dir(&self, id: &str) -> io::Result<PathBuf> {
-        let name = self.file.file_name().unwrap_or_default().to_string_lossy();
-        let next_to_file = || self.dir().join(format!(".{name}.quorlite"));
-        let parent = std::path::absolute(self.state.clone().unwrap_or_else(next_to_file))?;
-        let dir = parent.join(id);
-        for dir in [&parent, &dir].into_iter().filter(|dir| !fs::is_dir(dir)) {
-            fs::DirBuilder::new().mode(STATE_MODE).create(dir).map_err(|error| {
-                let text = "choose another state directory with --state";
-                io::Error::new(
-                    error.kind(),
-                    format!("cannot create {}: {error}; {text}", dir.display()),
-                )
-            })?;
-            durable::sync_folder_of(dir)?;
-        }
-        Ok(dir)
     }
 }

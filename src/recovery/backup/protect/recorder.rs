@@ -19,7 +19,7 @@ use crate::engine::follow::copy::WholeCopy;
 use crate::engine::follow::delta::Delta;
 use crate::engine::follow::error::FollowError;
 use crate::engine::follow::sums::{PageSum, PageSums};
-use crate::engine::follow::watcher::FileWatcher;
+use crate::engine::follow::watcher::{FileWatcher, Waker};
 
 /// A difference is on the disk twice while it is encoded, so that one of half the database needs as
 /// much space as a copy. Next to a copy, it must be much smaller.
@@ -53,8 +53,9 @@ impl Recorder {
         entries: EntryWriter,
         judge: ChangeJudge,
         min_free: os::FreeMargin,
+        wake: Waker,
     ) -> Self {
-        let watcher = FileWatcher::new(&judge.options.file);
+        let watcher = FileWatcher::new(&judge.options.file, wake);
         Self { watcher, sums, entries, judge, loaded: None, min_free, has_blocked: false }
     }
 
@@ -71,8 +72,16 @@ impl Recorder {
         // Two copies may not fit on the disk.
         self.loaded = None;
         let (recorded, is_load) = self.record_copy(true)?;
-        self.loaded = is_load.then_some(recorded);
+        self.loaded = (is_load && !self.judge.options.is_one_of_many()).then_some(recorded);
         Ok(Duration::ZERO)
+    }
+
+    /// Gives up what a process cannot hold for each of many files. Call this after each read.
+    pub(super) fn release(&mut self) {
+        if self.judge.options.is_one_of_many() {
+            self.watcher.close_files();
+            self.sums.iter_mut().for_each(PageSums::shrink);
+        }
     }
 
     /// Returns `None` if the change needs a whole copy.
@@ -81,7 +90,7 @@ impl Recorder {
             return Ok(None);
         };
         let mut delta = Delta::new(sums, &entries.dir, min_free.bytes(), SHARE_ALONE);
-        let captured = match watcher.capture(&mut delta, judge.options.may_lock, &judge.stop) {
+        let captured = match watcher.capture(&mut delta, judge.options.root.may_lock, &judge.stop) {
             Err(FollowError::TooManyChanges) => return Ok(None),
             captured => captured.map_err(|error| judge.options.unreadable(error))?,
         };
@@ -127,7 +136,7 @@ impl Recorder {
     fn try_copy(&mut self, must_check: bool) -> Result<(RecordedCopy, bool), ProtectError> {
         let Self { watcher, sums, entries, judge, min_free, .. } = self;
         let mut copy = WholeCopy::create(&entries.dir, min_free.bytes())?;
-        let captured = watcher.capture(&mut copy, judge.options.may_lock, &judge.stop);
+        let captured = watcher.capture(&mut copy, judge.options.root.may_lock, &judge.stop);
         let captured = captured.map_err(|error| judge.options.unreadable(error))?;
         let (before, hints) = (entries.state(), std::mem::take(&mut watcher.hints));
         let compare = |sums| {

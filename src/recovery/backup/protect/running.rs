@@ -1,303 +1,264 @@
-//! Runs the protection of a file: the tasks of its target, and the loop that records the file's
-//! changes.
+//! Polls a file whose targets have accepted it, records its changes, and uploads the last ones.
 //!
-//! A *round* records the changes as one log entry. The next round begins only once the target has
-//! that entry, so an outage needs no disk space, and ends with one entry for all its changes.
+//! A *round* records the changes as one log entry. The next round begins only once a target has that
+//! entry, so an outage of all targets needs no disk space, and ends with one entry for all its changes.
+//! After a round without changes, the file *rests* until the kernel reports the next one.
 
 use std::sync::Arc;
-use std::thread::{JoinHandle, sleep};
-use std::time::{Duration, Instant};
+use std::thread::sleep;
+use std::time::Duration;
 
-use super::confirmation::Confirmation;
+use super::confirmation::{Confirmation, LAST_CHECK_MAX};
 use super::error::ProtectError;
+use super::schedule::{RoundEnd, RoundSchedule, SCAN_SHARE};
 use super::source::ProtectedFile;
-use super::{Protection, Reporter};
+use super::uploads::Uploads;
 use crate::common::duration;
 use crate::common::findings::Probe;
-use crate::common::os::{self};
-use crate::common::util::stop::Stop;
-use crate::recovery::archive::{ArchiveProgress, NoPeers};
-use crate::recovery::backup::heartbeat::{HeartbeatHandle, MonitorHeartbeat};
-use crate::recovery::backup::jobs::job::TargetLink;
-use crate::recovery::backup::requests::on_demand::{OnDemandError, send_log};
-use crate::recovery::backup::requests::sync::sync_and_check;
-use crate::recovery::backup::target_status::TargetStatus;
-use crate::recovery::backup::tasks::{RunningTargets, TargetTasks};
+use crate::common::os;
+use crate::recovery::backup::requests::on_demand::send_log;
 use crate::recovery::core::backup_jobs::BackupRequest;
-use crate::recovery::core::state::archive::{Acceptance, ArchiveEvent, ArchiveState};
-use crate::recovery::core::uploads::UploadRequest;
-use crate::recovery::driver::Driver;
-use crate::recovery::source::Source;
-
-/// The pause between two polls of the WAL. By default, SQLite overwrites it after 1,000 frames, so
-/// the pause is shorter after a poll that has found `BUSY_PAGES`.
-const POLL_EVERY: Duration = Duration::from_millis(100);
-const BUSY_POLL_EVERY: Duration = Duration::from_millis(10);
-const BUSY_PAGES: usize = 100;
-
-/// Reading pages may take at most one part in this many of the time.
-const SCAN_SHARE: u32 = 10;
-
-/// All pages are compared this often, which finds changes that SQLite has not made.
-const RESCAN_EVERY: Duration = Duration::from_hours(1);
-
-/// The longest pause before a rejected file is copied and checked again.
-const RECHECK_MAX: Duration = Duration::from_mins(10);
+use crate::recovery::core::state::archive::ArchiveState;
+use crate::recovery::driver::{Driver, Mailbox, POLL_EVERY, Task, TaskHandle};
+use crate::recovery::source::Source as _;
 
 /// The pause after a daily check that could not run.
 const CHECK_RETRY: Duration = Duration::from_hours(1);
 
-/// The heartbeat URL is called after this many intervals: each minute by default.
-const HEARTBEAT_INTERVALS: u32 = 6;
+/// The pause while a full backup copies the file, and so polls it too.
+const COPYING_PAUSE: Duration = Duration::from_millis(100);
 
-/// A round that is later than this and than the interval has missed its turn.
-const LATE_MIN: Duration = Duration::from_secs(10);
-
-/// How long a stopping process waits for the last check of its files, unless a backup is running.
-const LAST_CHECK_MAX: Duration = Duration::from_mins(1);
-
-/// A protection whose tasks are running.
-pub(super) struct RunningProtection {
-    source: Arc<ProtectedFile>,
-    status: TargetStatus,
-    confirmation: Confirmation,
-    tasks: RunningTargets,
+pub(super) struct RunningFile {
+    pub(super) source: Arc<ProtectedFile>,
+    pub(super) uploads: Uploads,
+    schedule: RoundSchedule,
     every: Duration,
-    heartbeat: Option<MonitorHeartbeat>,
-}
-
-/// The times at which the loop does its work.
-struct RoundSchedule {
-    round: Instant,
-    rescan: Instant,
-    check: Instant,
-    heartbeat: Instant,
-    /// The number of consecutive rounds that have rejected the file.
-    rejections: u32,
+    is_resting: bool,
+    /// The last entry and the health of the source, as the targets' tasks were last told.
+    announced: (u64, bool),
+    check: Option<TaskHandle>,
     has_reported_delay: bool,
 }
 
-impl Drop for RunningProtection {
-    fn drop(&mut self) {
-        self.source.stop.set();
+/// Checks the integrity of a changed file once a day, unless a full backup has done so.
+struct DailyCheck(Arc<ProtectedFile>, Box<dyn Fn() + Send>);
+
+impl Task for DailyCheck {
+    fn turn(&mut self, _: &dyn Fn() -> bool) -> Duration {
+        if self.0.is_check_due() {
+            if let Err(error) = self.0.checked_copy() {
+                log::warn!(
+                    "the daily integrity check of {} has failed: {error}",
+                    self.0.options.name()
+                );
+            }
+            (self.1)();
+        }
+        CHECK_RETRY
     }
 }
 
-impl RunningProtection {
-    pub(super) fn start(protection: Protection) -> Result<Self, ProtectError> {
-        let store = protection.store()?;
-        let Protection { mut plan, target, source, every, .. } = protection;
-        let heartbeat = plan.heartbeat.take();
-        let status = TargetStatus::new(target.describe(), &plan, &Driver::start()?);
-        // Nobody could accept an emptied target by hand, and the start has checked its disk. Only a
-        // command may look empty while it is unavailable.
-        let acceptance = (plan.address.kind != "exec").then_some(Acceptance::Stated);
-        status.archive.report(ArchiveEvent::Accepted(acceptance));
-        let link = TargetLink { target, host: source.clone(), status: status.clone() };
-        let (tasks, _) = TargetTasks::start(link, Arc::new(NoPeers), &ArchiveProgress::new(1))?;
-        let tasks = RunningTargets(vec![tasks]);
-        let confirmation = Confirmation::new(Arc::clone(&source), status.clone(), store);
-        Ok(Self { source, status, confirmation, tasks, every, heartbeat })
-    }
-
-    /// Waits until the target can restore the recorded state, and has any full backup that is due.
-    pub(super) fn finish_once(&mut self) -> Result<(), ProtectError> {
-        let status = &self.status;
-        let keep_waiting = &|| status.long_outage().is_none();
-        let sync = || {
-            send_log(status, keep_waiting)?;
-            status.requests.send(BackupRequest::Settle).wait(keep_waiting);
-            sync_and_check(status, self.source.applied(), false, keep_waiting)
-        };
-        sync().map_err(|error| {
-            ProtectError::target(status.long_outage().unwrap_or(error.to_string()))
-        })?;
-        if self.source.is_check_due() {
-            self.source.checked_copy()?;
-            send_log(status, keep_waiting).map_err(ProtectError::target)?;
-        }
-        // The next run would only begin this verification of a new backup again.
-        while status.archive(ArchiveState::awaits_verification) {
-            sleep(POLL_EVERY);
-        }
-        os::lock(&self.source.recorder).judge.check_accepted()?;
-        self.source.compact()?;
-        self.confirmation.confirm(Probe::Sync)?;
-        self.send_sign_of_life()?;
-        if self.confirmation.known_problem(Probe::Heartbeat).is_none() {
-            self.heartbeat.iter().for_each(MonitorHeartbeat::call_now);
-        }
-        Ok(())
-    }
-
-    /// Records the file's changes until `finish` is set, and then uploads the last ones.
-    pub(super) fn run(&mut self, finish: &Stop) -> Result<(), ProtectError> {
-        let heartbeat = self.start_heartbeat();
-        let now = os::now();
-        let mut schedule = RoundSchedule {
-            round: now + self.round_period(),
-            rescan: now + RESCAN_EVERY,
-            check: now,
-            heartbeat: now,
-            rejections: 0,
+impl RunningFile {
+    pub(super) fn new(source: Arc<ProtectedFile>, uploads: Uploads, every: Duration) -> Self {
+        let (schedule, announced) =
+            (RoundSchedule::new(every, os::now()), (source.applied(), true));
+        os::lock(&source.vigil).deadline = Some(schedule.deadline(os::now()));
+        Self {
+            source,
+            uploads,
+            schedule,
+            every,
+            is_resting: false,
+            announced,
+            check: None,
             has_reported_delay: false,
-        };
-        let (mut reporter, mut check) = (Reporter::default(), None::<JoinHandle<()>>);
-        self.announce_round(&schedule);
-        // The archiver sends its first sign only after a period, which a process may not outlive.
-        drop(self.status.archive.request(UploadRequest::HurrySignOfLife));
-        while !finish.is_set() {
-            let pause = self.poll();
-            if os::now() >= schedule.round && self.source.is_archived() {
-                self.round(&mut schedule);
-                if check.as_ref().is_none_or(JoinHandle::is_finished) {
-                    check = self.start_check(&mut schedule)?;
-                }
-            }
-            if self.report(&mut reporter) && os::now() >= schedule.heartbeat {
-                heartbeat.iter().for_each(HeartbeatHandle::call_soon);
-                schedule.heartbeat = os::now() + self.every * HEARTBEAT_INTERVALS;
-            }
-            sleep(pause.min(self.round_period()));
         }
-        drop(heartbeat);
-        self.finish_running()
     }
 
-    /// Uploads the last changes. Succeeds only if a restore then gives the file.
-    fn finish_running(&mut self) -> Result<(), ProtectError> {
-        let recorded = self.source.record();
-        self.tasks.drain(&mut || false);
-        recorded?;
-        let (status, began) = (&self.status, os::now());
-        if !status.archive(|log| log.can_restore(self.source.applied())) {
-            return Err(ProtectError::target(
-                "the newest changes are not at the target: start again to upload them",
-            ));
+    /// Does what is due, and returns the pause until the next turn. Returns `None` instead of beginning
+    /// a round if the file `is_gone`. The daily check runs on `checks`.
+    pub(super) fn turn(&mut self, is_gone: &dyn Fn() -> bool, checks: &Driver) -> Option<Duration> {
+        self.uploads.collect_attempts();
+        self.drop_shared_copy();
+        if self.source.recorder.try_lock().is_err() {
+            return Some(COPYING_PAUSE);
         }
-        let keep_waiting = &|| {
-            status.long_outage().is_none()
-                && (status.is_running() || os::since(began) < LAST_CHECK_MAX)
-        };
-        sync_and_check(status, self.source.applied(), false, keep_waiting).map_err(|error| {
-            let reason = match error {
-                OnDemandError::Ended => "it does not respond".to_owned(),
-                error => error.to_string(),
-            };
-            ProtectError::target(format!("cannot confirm that the target has the file: {reason}"))
-        })?;
-        os::lock(&self.source.recorder).judge.check_accepted()?;
-        self.confirmation.confirm(Probe::Sync)?;
-        self.send_sign_of_life()
-    }
-
-    /// Starts the task that calls the heartbeat URL, each time after it has asked the target.
-    fn start_heartbeat(&mut self) -> Option<HeartbeatHandle> {
-        let (mut confirmation, mut had_failed) = (self.confirmation.clone(), false);
-        let is_good = move || {
-            let failure = confirmation.confirm(Probe::Heartbeat).err();
-            if let Some(error) = failure.as_ref().filter(|_| !had_failed) {
-                log::warn!("the heartbeat is left out: {error}");
+        // A mount can hide the file without an event.
+        let is_undisturbed = || os::lock(&self.source.vigil).is_resting() && !is_gone();
+        if self.is_resting && (!is_undisturbed() || self.schedule.is_rescan_due(os::now())) {
+            self.end_rest();
+        }
+        if !self.is_resting && os::now() >= self.schedule.round {
+            if is_gone() {
+                os::lock(&self.source.vigil).is_interrupted = true;
+                return None;
             }
-            had_failed = failure.is_some();
-            !had_failed
-        };
-        Some(self.heartbeat.take()?.start(self.status.state.driver(), is_good, drop))
+            self.round_if_archived(checks);
+        }
+        if !self.is_resting {
+            self.poll_if_due();
+        }
+        self.announce();
+        Some(self.schedule.pause(os::now(), self.is_resting))
     }
 
-    /// Sets the time after which the next round counts as missed, for example because the target
-    /// hangs or the process is frozen.
-    fn announce_round(&self, schedule: &RoundSchedule) {
-        let deadline = schedule.round.max(os::now()) + self.every.max(LATE_MIN);
-        os::lock(&self.source.vigil).deadline = Some(deadline);
+    fn end_rest(&mut self) {
+        self.is_resting = false;
+        self.schedule.end_rest(os::now());
+        let mut vigil = os::lock(&self.source.vigil);
+        vigil.end_rest();
+        vigil.deadline = Some(self.schedule.deadline(os::now()));
     }
 
-    /// Waits until the archiver has stored the last sighting and a sign of life.
-    fn send_sign_of_life(&self) -> Result<(), ProtectError> {
-        let (reply, began) = (self.status.archive.request(UploadRequest::FlushAndSign), os::now());
-        let answer = reply.and_then(|reply| reply.wait(&|| os::since(began) <= LAST_CHECK_MAX));
-        let answer = answer.unwrap_or_else(|| Err("the target does not respond".to_owned()));
-        answer.map_err(ProtectError::target)
+    fn drop_shared_copy(&self) {
+        if let Ok(mut copy) = self.source.shared_copy.try_lock() {
+            copy.take_if(|_| !self.uploads.is_backing_up());
+        }
     }
 
-    /// Polls the file, and returns the pause before the next poll.
-    fn poll(&self) -> Duration {
+    fn announce(&mut self) {
+        let now = (self.source.applied(), self.source.is_current());
+        if std::mem::replace(&mut self.announced, now) != now {
+            self.uploads.nudge_tasks();
+        }
+    }
+
+    fn poll_if_due(&mut self) {
         let mut recorder = os::lock(&self.source.recorder);
+        if recorder.watcher.has_new_write() {
+            self.schedule.hurry_poll();
+        }
         let began = os::now();
-        // A round reports any error, and the next poll continues where this one began.
-        match recorder.watcher.poll().unwrap_or(0) {
-            BUSY_PAGES.. => BUSY_POLL_EVERY,
-            // Each poll reads the uncommitted frames again that a crashed application has left.
-            0 => POLL_EVERY.max(os::since(began) * SCAN_SHARE),
-            _ => POLL_EVERY,
+        if self.schedule.is_poll_due(began) {
+            // A round reports any error, and the next poll continues where this one began.
+            let pages = recorder.watcher.poll().unwrap_or(0);
+            self.schedule.end_poll(began, os::now(), pages, recorder.watcher.is_watched());
+            recorder.release();
         }
     }
 
-    /// A tenth of the interval is left for the upload.
-    fn round_period(&self) -> Duration {
-        self.every - self.every / 10
+    fn round_if_archived(&mut self, checks: &Driver) {
+        if !self.uploads.is_archived() {
+            let has_failed =
+                |target: &Arc<Confirmation>| target.status.archive(|log| log.error.is_some());
+            os::lock(&self.source.vigil).is_interrupted |=
+                self.uploads.joined.values().all(has_failed);
+            return;
+        }
+        let before = self.source.applied();
+        let is_idle = self.round().is_ok() && self.source.applied() == before;
+        self.check.take_if(|_| !self.source.is_check_due());
+        if self.check.is_none() && self.source.is_check_due() && !self.uploads.is_backing_up() {
+            let check = DailyCheck(Arc::clone(&self.source), Box::new(self.source.waker()));
+            self.check = Some(Mailbox::<(), ()>::new(checks).start_task(Duration::ZERO, || check));
+        }
+        if is_idle {
+            let mut recorder = os::lock(&self.source.recorder);
+            if let Some(rest) = recorder.watcher.rest() {
+                os::lock(&self.source.vigil).begin_rest(rest);
+                self.is_resting = true;
+            }
+            recorder.release();
+        }
     }
 
-    fn round(&self, schedule: &mut RoundSchedule) {
+    fn round(&mut self) -> Result<(), ProtectError> {
         let began = os::now();
-        if began >= schedule.rescan {
+        if self.schedule.begin_round(began) {
             os::lock(&self.source.recorder).watcher.rescan();
-            schedule.rescan = began + RESCAN_EVERY;
+        }
+        // A state directory that cannot be written makes the next step fail too.
+        if let Err(error) = self.uploads.compact() {
+            log::warn!("cannot free space in the state directory: {error}");
         }
         let result = self.source.record();
-        let is_rejected = os::lock(&self.source.recorder).judge.rejection.is_some();
-        schedule.rejections = if is_rejected { schedule.rejections + 1 } else { 0 };
-        let pause = match result {
-            Ok(busy) => busy * SCAN_SHARE,
-            Err(_) if is_rejected => os::backoff(self.every, RECHECK_MAX, schedule.rejections / 4),
-            // A failure that has taken long may have read the file again and again.
-            Err(_) => os::since(began) * 2,
+        let end = match result {
+            Ok(busy) => RoundEnd::Recorded(busy),
+            Err(_) if os::lock(&self.source.recorder).judge.rejection.is_some() => {
+                RoundEnd::Rejected
+            }
+            Err(_) => RoundEnd::Failed,
         };
-        if result.is_ok()
-            && pause > self.every.max(Duration::from_secs(1))
-            && !schedule.has_reported_delay
-        {
-            schedule.has_reported_delay = true;
+        let pause = self.schedule.end_round(began, os::now(), end);
+        let is_slow = result.is_ok() && pause > self.every.max(Duration::from_secs(1));
+        if is_slow && !std::mem::replace(&mut self.has_reported_delay, true) {
             log::warn!(
-                "reading the file took {}, so the next changes wait for up to {}. Such scans are \
-                 rare if the application uses PRAGMA journal_mode=WAL and keeps a connection open",
+                "reading {} took {}, so its next changes wait for up to {}. Such scans are rare if \
+                 the application uses PRAGMA journal_mode=WAL and keeps a connection open",
+                self.source.options.name(),
                 duration::print(pause / SCAN_SHARE),
                 duration::print(pause)
             );
         }
-        schedule.round = began + pause.max(self.round_period());
-        self.announce_round(schedule);
-        os::return_memory();
+        os::lock(&self.source.vigil).deadline = Some(self.schedule.deadline(os::now()));
+        result.map(drop)
     }
 
-    /// Starts the daily integrity check on another thread, if it is due.
-    fn start_check(&self, schedule: &mut RoundSchedule) -> std::io::Result<Option<JoinHandle<()>>> {
-        let is_idle = !self.status.is_running() && !self.status.archive(ArchiveState::needs_backup);
-        if os::now() < schedule.check || !is_idle || !self.source.is_check_due() {
-            return Ok(None);
+    /// Records the present state at once, and has the targets begin its upload.
+    pub(super) fn record_now(&mut self) -> Result<(), ProtectError> {
+        if self.is_resting {
+            self.end_rest();
         }
-        schedule.check = os::now() + CHECK_RETRY;
+        let recorded = self.round();
+        self.announce();
+        recorded
+    }
+
+    /// For `--once`: waits until each target can restore the recorded state, and has any full backup
+    /// that is due.
+    pub(super) fn finish_once(&mut self) -> Result<(), ProtectError> {
         let source = Arc::clone(&self.source);
-        let check = move || {
-            if let Err(error) = source.checked_copy() {
-                log::warn!("the daily integrity check has failed: {error}");
+        self.finish_each(|target| {
+            let (status, keep_waiting) =
+                (&target.status, &|| target.status.long_outage().is_none());
+            // The sync reports a failure.
+            if send_log(status, keep_waiting).is_ok() {
+                status.requests.send(BackupRequest::Settle).wait(keep_waiting);
             }
-        };
-        os::spawn("check", check).map(Some)
+            target.sync(&|| true)?;
+            if source.is_check_due() {
+                source.checked_copy()?;
+                send_log(status, keep_waiting).map_err(ProtectError::target)?;
+            }
+            // The next run would only begin this verification of a new backup again.
+            while status.archive(ArchiveState::awaits_verification) {
+                sleep(POLL_EVERY);
+            }
+            Ok(())
+        })
     }
 
-    /// Logs a new problem or the end of one. Returns whether the target can restore the file.
-    fn report(&self, reporter: &mut Reporter) -> bool {
-        let failure = os::lock(&self.source.failure).clone();
-        let problem = failure.or_else(|| self.confirmation.known_problem(Probe::Heartbeat));
-        // No round begins until the target has taken the last entry.
-        if !self.source.is_archived() && self.status.archive(|log| log.error.is_some()) {
-            os::lock(&self.source.vigil).is_interrupted = true;
-        }
-        let is_protected = problem.is_none() && self.status.archive(|log| log.can_restore(0));
-        if problem.is_some() || is_protected {
-            reporter.report(problem);
-        }
-        is_protected
+    /// Waits for the upload of the last changes. Succeeds only if a restore then gives the file.
+    pub(super) fn finish(&mut self) -> Result<(), ProtectError> {
+        self.uploads.drain();
+        let applied = self.source.applied();
+        self.finish_each(|target| {
+            let (status, began) = (&target.status, os::now());
+            if !status.archive(|log| log.can_restore(applied)) {
+                return Err(ProtectError::target(format!(
+                    "the newest changes are not at {}: start again to upload them",
+                    status.destination
+                )));
+            }
+            target.sync(&|| status.is_running() || os::since(began) < LAST_CHECK_MAX)
+        })
+    }
+
+    /// Confirms each target after its `sync`, also if another one has failed. Returns the first error.
+    fn finish_each(
+        &mut self,
+        sync: impl Fn(&Confirmation) -> Result<(), ProtectError>,
+    ) -> Result<(), ProtectError> {
+        let finish = |target: &Arc<Confirmation>| {
+            sync(target)?;
+            os::lock(&self.source.recorder).judge.check_accepted()?;
+            target.confirm(Probe::Sync)?;
+            target.send_sign_of_life()
+        };
+        let results = Vec::from_iter(self.uploads.joined.values().map(finish));
+        let absent =
+            std::mem::take(&mut self.uploads.absent).into_values().map(|target| Err(target.error));
+        let compacted = self.uploads.compact().map_err(Into::into);
+        results.into_iter().chain(absent).chain([compacted]).collect()
     }
 }

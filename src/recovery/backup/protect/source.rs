@@ -1,7 +1,6 @@
 //! Presents a protected file to the backups as their source.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,8 +8,10 @@ use super::entries::EntryWriter;
 use super::error::ProtectError;
 use super::journal::{Journal, SavedState};
 use super::judge::ChangeJudge;
+use super::options::FileOptions;
 use super::recorder::{RecordedCopy, Recorder};
 use super::vigil::Vigil;
+use crate::common::findings::Finding;
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
@@ -18,6 +19,7 @@ use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
+use crate::engine::follow::watcher::Waker;
 use crate::recovery::backends::BoxedReader;
 use crate::recovery::restore::format::sightings::{Approach, Sighting};
 use crate::recovery::source::{
@@ -33,9 +35,14 @@ pub(super) struct ProtectedFile {
     pub(super) recorder: Mutex<Recorder>,
     journal: Arc<Mutex<Journal>>,
     term: u64,
-    archived: AtomicU64,
+    pub(super) options: Arc<FileOptions>,
+    /// The last copy for a full backup, while other targets may need it too. It is always locked
+    /// before `recorder`.
+    pub(super) shared_copy: Mutex<Option<CheckedCopy>>,
+    /// Gives the file's keeper a turn.
+    wake: Waker,
     /// Why the last attempt to record the file has failed, if it has.
-    pub(super) failure: Mutex<Option<String>>,
+    pub(super) failure: Mutex<Option<Finding>>,
     pub(super) vigil: Mutex<Vigil>,
     pub(super) stop: Stop,
 }
@@ -50,26 +57,35 @@ impl ProtectedFile {
     /// Reads the local state in `dir`.
     pub(super) fn open(
         dir: &Path,
-        mut judge: ChangeJudge,
+        options: Arc<FileOptions>,
         min_free: os::FreeMargin,
+        wake: Waker,
     ) -> std::io::Result<Self> {
+        let mut judge = ChangeJudge::new(Arc::clone(&options), Stop::default());
         let (journal, sums) = Journal::open(dir)?;
         judge.rejection.clone_from(&journal.state.rejection);
         let (term, stop) = (journal.state.applied_state.applied.term + 1, judge.stop.clone());
         let journal = Arc::new(Mutex::new(journal));
         let (dir, tables) = (dir.to_owned(), TableRoots::default());
         let entries = EntryWriter { journal: Arc::clone(&journal), dir, term, tables };
-        let vigil = Mutex::new(Vigil::new(!judge.options.is_once));
-        let recorder = Mutex::new(Recorder::new(sums, entries, judge, min_free));
+        let vigil = Mutex::new(Vigil::new(!options.process.is_once));
+        let recorder = Mutex::new(Recorder::new(sums, entries, judge, min_free, Arc::clone(&wake)));
         Ok(Self {
             recorder,
             journal,
             term,
-            archived: AtomicU64::new(0),
+            options,
+            shared_copy: Mutex::default(),
+            wake,
             failure: Mutex::default(),
             vigil,
             stop,
         })
+    }
+
+    pub(super) fn waker(&self) -> impl Fn() + Send + use<> {
+        let wake = Arc::clone(&self.wake);
+        move || wake()
     }
 
     pub(super) fn state(&self) -> SavedState {
@@ -82,17 +98,10 @@ impl ProtectedFile {
         os::lock(&self.journal).reset(state)
     }
 
-    /// Whether the target has all entries.
-    pub(super) fn is_archived(&self) -> bool {
-        !self.is_urgent_after(self.archived.load(Ordering::Acquire))
-    }
-
     /// Records the present state of the file, and returns the time spent on reading its pages.
     pub(super) fn record(&self) -> Result<Duration, ProtectError> {
-        let result = self
-            .compact()
-            .and_then(|()| self.look(&mut os::lock(&self.recorder), Recorder::record));
-        *os::lock(&self.failure) = result.as_ref().err().map(ProtectError::to_string);
+        let result = self.look(&mut os::lock(&self.recorder), Recorder::record);
+        *os::lock(&self.failure) = result.as_ref().err().map(ProtectError::finding);
         result
     }
 
@@ -106,6 +115,7 @@ impl ProtectedFile {
         let before = self.applied();
         let time = os::lock(&self.vigil).begin_look(before);
         let (result, applied) = (record(recorder), self.applied());
+        recorder.release();
         let mut vigil = os::lock(&self.vigil);
         match result {
             Ok(_) => vigil.record_sighting(applied, time),
@@ -114,12 +124,13 @@ impl ProtectedFile {
         result
     }
 
-    /// Drops the entries from the state directory, if the target has them all.
-    pub(super) fn compact(&self) -> Result<(), ProtectError> {
-        if let Some(sums) = os::lock(&self.recorder).sums.as_mut().filter(|_| self.is_archived()) {
-            os::lock(&self.journal).compact(sums)?;
-        }
-        Ok(())
+    /// See [`Journal::compact`].
+    pub(super) fn compact(&self, archived: u64) -> std::io::Result<u64> {
+        let mut recorder = os::lock(&self.recorder);
+        let Some(sums) = &mut recorder.sums else { return Ok(archived) };
+        let dropped = os::lock(&self.journal).compact(sums, archived)?;
+        os::lock(&self.vigil).forget_before(dropped);
+        Ok(dropped)
     }
 
     pub(super) fn is_check_due(&self) -> bool {
@@ -149,8 +160,19 @@ impl ProtectedFile {
         Ok(recorded)
     }
 
-    fn copy_for_backup(&self) -> Result<CheckedCopy, CopyError> {
+    /// Returns a copy of the state after `entry`, or of a later one.
+    fn copy_for_backup(&self, entry: u64) -> Result<CheckedCopy, CopyError> {
+        let mut shared = os::lock(&self.shared_copy);
+        shared.take_if(|copy| copy.applied_state.applied.index < entry);
+        let copy = shared.take().map_or_else(|| self.new_copy(), Ok)?;
+        *shared =
+            (self.options.root.targets.len() > 1 && self.may_keep_copy()).then(|| copy.clone());
+        Ok(copy)
+    }
+
+    fn new_copy(&self) -> Result<CheckedCopy, CopyError> {
         let recorded = self.checked_copy().map_err(|error| CopyError::File(error.to_string()));
+        (self.wake)();
         let RecordedCopy { copy, state, rows } = recorded?;
         let (file, mut start) = copy.finish(&state.applied_state, &self.stop)?;
         start.file = state.record.as_ref().and_then(|record| StoredRecord::new(record, None));
@@ -178,7 +200,8 @@ impl Source for ProtectedFile {
 
     fn snapshot(self: Arc<Self>, _: Option<usize>) -> Result<BackupSource, String> {
         let state = self.state();
-        let copy = Box::new(move || self.copy_for_backup());
+        let entry = state.applied_state.applied.index;
+        let copy = Box::new(move || self.copy_for_backup(entry));
         Ok(BackupSource::File { tag: state.tag(), bytes: state.bytes(), copy })
     }
 
@@ -226,16 +249,18 @@ impl Source for ProtectedFile {
         self.applied() > archived
     }
 
-    fn keep_log_after(&self, archived: u64) {
-        os::lock(&self.vigil).forget_before(archived);
-        self.archived.store(archived, Ordering::Release);
-    }
+    /// The keeper reads the progress of all targets from their states.
+    fn keep_log_after(&self, _: u64) {}
 }
 
 impl WatchedFile for ProtectedFile {
     fn sighting(&self) -> Option<(Sighting, bool)> {
         let vigil = os::lock(&self.vigil);
-        Some((vigil.last?, vigil.has_unwritten_start))
+        Some((vigil.last_sighting()?, vigil.has_unwritten_start))
+    }
+
+    fn may_keep_copy(&self) -> bool {
+        !self.options.is_one_of_many()
     }
 
     fn approach(&self, entry: u64) -> Approach {

@@ -4,17 +4,23 @@
 //! state directory, because the next process treats all entries that the target lacks as unwatched.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::common::os;
+use crate::engine::follow::rest::Rest;
 use crate::recovery::restore::format::sightings::{Approach, Sighting};
+
+/// An event that may be older than this has waited for a frozen process.
+const EVENT_AGE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct Vigil {
     is_running: bool,
     /// The entry of the first state that this process has seen.
     first: Option<u64>,
-    pub(super) last: Option<Sighting>,
+    last: Option<Sighting>,
+    /// While this lasts, the file is in sight without any look.
+    rest: Option<Rest>,
     /// For the states after which the file was out of sight, the time of their last sighting.
     interruptions: BTreeMap<u64, i64>,
     /// Whether a look at the file has failed or was left out since the last sighting.
@@ -30,9 +36,31 @@ impl Vigil {
         Self { is_running, ..Self::default() }
     }
 
+    pub(super) fn last_sighting(&self) -> Option<Sighting> {
+        let until = self.rest.as_ref().map_or(0, Rest::unchanged_until);
+        self.last.map(|last| Sighting { time: last.time.max(until), ..last })
+    }
+
+    pub(super) fn begin_rest(&mut self, rest: Rest) {
+        (self.rest, self.deadline) = (Some(rest), None);
+    }
+
+    pub(super) fn is_resting(&self) -> bool {
+        self.rest.as_ref().is_some_and(|rest| !rest.has_ended())
+    }
+
+    pub(super) fn end_rest(&mut self) {
+        self.last = self.last_sighting();
+        if let Some(last) = self.rest.take().and(self.last) {
+            self.is_interrupted |=
+                os::unix_milliseconds() - last.time > os::milliseconds(EVENT_AGE_MAX);
+        }
+    }
+
     /// Call this before a look at the file that may add an entry after `applied`, because the
     /// archiver may take that entry at once. Returns the present time.
     pub(super) fn begin_look(&mut self, applied: u64) -> i64 {
+        self.end_rest();
         self.is_interrupted |= self.deadline.take().is_some_and(|deadline| os::now() > deadline);
         if self.is_interrupted {
             let last = self.last.filter(|last| last.entry == applied);
@@ -66,8 +94,6 @@ impl Vigil {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -60,7 +60,7 @@ impl BackupRemover {
         if let Some(keep) = removal_policy(job)
             && let Err(error) = remove_replaced(job, keep, &catalogue)
         {
-            log::warn!("cannot remove the old backups of replaced clusters yet: {error}");
+            log::warn!("cannot remove the old backups of replaced timelines yet: {error}");
         }
         self.apply_retention(job, keeper, &mut catalogue);
         job.report_catalogue(&catalogue);
@@ -209,7 +209,7 @@ fn remove_replaced(
     expired.retain(|backup| backup.log.iter().all(|log| !location.skipped.contains(&log.timeline)));
     for name in replaced::remove_logs(&store, Some(&store), catalogue, &expired)? {
         store.edit().remove(&name)?;
-        log::info!("removed an old backup of a replaced cluster: {name}");
+        log::info!("removed an old backup of a replaced timeline: {name}");
     }
     Ok(())
 }

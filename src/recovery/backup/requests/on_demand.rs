@@ -64,7 +64,7 @@ pub(in crate::recovery::backup) fn take_at(
 impl TargetStatus {
     /// Builds this target's outcome for the client. Without an error, it includes a warning if a
     /// default restore would not return this cluster's data.
-    pub(super) fn outcome(
+    pub(in crate::recovery::backup) fn outcome(
         &self,
         result: &str,
         backup: Option<String>,

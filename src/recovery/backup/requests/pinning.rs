@@ -142,7 +142,7 @@ pub(crate) fn remove_pin(
         return Ok(false);
     }
     if is_append_only {
-        return Err("the target is append-only, so the cluster cannot delete the pin. Add --from \
+        return Err("the target is append-only, so its writer cannot delete the pin. Add --from \
                     with credentials that may delete"
             .to_owned());
     }

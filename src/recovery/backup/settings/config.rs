@@ -78,6 +78,8 @@ pub(in crate::recovery) struct BackupPlan {
     pub(in crate::recovery) address: BackendConfig,
     /// Whether the target was added through the API, as opposed to this host's `-auto-backup` file.
     pub(in crate::recovery) is_from_cluster: bool,
+    /// Whether the source is a protected file.
+    pub(in crate::recovery::backup) is_for_file: bool,
     /// The safeguards (retention, `append_only`, encryption) as the configuration states them.
     pub(in crate::recovery) stated: Safeguards,
     /// Set if an earlier safeguard stays in effect in place of the stated one, with a message that
@@ -257,6 +259,7 @@ pub(in crate::recovery::backup) fn plan(
         held: None,
         remembered: None,
         is_from_cluster: false,
+        is_for_file: false,
     };
     plan.address.link.max_rate = fields.bytes("max_rate")?.filter(|rate| *rate > 0);
     let rule = "encrypt belongs next to sub, and identity_file inside encrypt";

@@ -69,7 +69,7 @@ impl FileGuard {
             && let Err(error) = durable::replace(&self.path, after.to_string().as_bytes())
         {
             log::warn!(
-                "the next start cannot compare -auto-backup with its present settings: {error}"
+                "the next start cannot compare the targets with their present settings: {error}"
             );
         }
     }
@@ -115,8 +115,9 @@ impl BackupPlan {
                 // backup was encrypted, and an unencrypted one is then refused.
                 Lapse::Encryption => continue,
             }
+            let subject = if self.is_for_file { "the options" } else { "-auto-backup" };
             self.held = Some(format!(
-                "a change of -auto-backup is not in effect, because the target at {place} {lapse}"
+                "a change of {subject} is not in effect, because the target at {place} {lapse}"
             ));
         }
         if let Some(log) = &mut self.log {

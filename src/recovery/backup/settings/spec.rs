@@ -88,7 +88,7 @@ impl TargetSpec {
             ArchiveError::Usage(match url_in(given) {
                 Some(_) => format!("cannot use the URL: {error}"),
                 None => {
-                    format!("cannot use {} as the -auto-backup file: {error}", given.display())
+                    format!("cannot use {} as a file of targets: {error}", given.display())
                 }
             })
         })

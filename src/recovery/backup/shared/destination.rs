@@ -45,6 +45,10 @@ impl TargetDestination {
             }
             "s3" => format!("s3://{bucket}/{}", text("path").trim_start_matches('/')),
             "gcs" => format!("gs://{bucket}/{name}"),
+            "ssh" => format!("ssh://{}{}/{}{name}", text("host"), text("dir"), text("subdir")),
+            "rclone" => {
+                format!("rclone:{}:{}/{}{name}", text("remote"), text("dir"), text("subdir"))
+            }
             _ => return Self::Command { name },
         };
         Self::Bucket { host: host_of(&text("endpoint").to_ascii_lowercase()).to_owned(), url }
@@ -59,6 +63,20 @@ impl TargetDestination {
                 Self::Directory { dir: outside.unwrap_or_else(|| real_path(&dir)), name }
             }
             other => other,
+        }
+    }
+
+    /// Whether `other` is in or below the directory of these backups.
+    pub(in crate::recovery::backup) fn contains(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Directory { dir, .. }, Self::Directory { dir: inner, .. }) => {
+                inner.starts_with(dir)
+            }
+            (Self::Bucket { host, url }, Self::Bucket { host: other_host, url: inner }) => {
+                host == other_host
+                    && url.rfind('/').is_some_and(|at| inner.starts_with(&url[..=at]))
+            }
+            _ => false,
         }
     }
 
@@ -86,8 +104,8 @@ pub(super) fn reader_url(address: &BackendConfig) -> Option<String> {
         TargetDestination::Directory { dir, name } => {
             format!("file://{}/{name}", std::path::absolute(dir).ok()?.to_str()?)
         }
-        TargetDestination::Bucket { url, .. } => url,
-        TargetDestination::Command { .. } => return None,
+        TargetDestination::Bucket { url, .. } if address.is_bucket() => url,
+        TargetDestination::Bucket { .. } | TargetDestination::Command { .. } => return None,
     };
     let (dir, name) = whole.rsplit_once('/')?;
     target_url::for_location(dir, name, |field| match address.sub.peek(field) {
@@ -105,7 +123,7 @@ fn host_of(endpoint: &str) -> &str {
     if DEFAULT_DOMAINS.iter().any(|domain| host.ends_with(domain)) { "" } else { host }
 }
 
-pub(super) fn short_hash(text: &str) -> String {
+pub(in crate::recovery::backup) fn short_hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..HASH_BYTES])
 }
 

@@ -225,7 +225,9 @@ impl TargetSpec {
         let is_key = |key: &Value| key.as_str().is_none_or(Recipients::is_like_key);
         let recipients = &encrypt["recipients"];
         let reason = match address.kind.as_str() {
-            "exec" => "it runs a command, which only a node's own -auto-backup file may specify",
+            "exec" | "ssh" | "rclone" => {
+                "it runs a command, which only a node's own -auto-backup file may specify"
+            }
             "s3" if text("access_key_id").is_empty() || text("secret_access_key").is_empty() => {
                 "it would use the credentials of each machine. Give it access_key_id and \
                  secret_access_key, such as \"$AWS_ACCESS_KEY_ID\" and \"$AWS_SECRET_ACCESS_KEY\""

@@ -338,7 +338,7 @@ impl ReadArchives<'_> {
             lines += &format!("\n  {}  from {from} to {to}", self.archives[id].timeline());
         }
         FetchError::Diverged(format!(
-            "several clusters have written here, {reason}. Choose one with --timeline:{lines}"
+            "several sources have written here, {reason}. Choose one with --timeline:{lines}"
         ))
     }
 }

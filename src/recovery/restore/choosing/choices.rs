@@ -58,7 +58,7 @@ pub(in crate::recovery::restore) fn diverged_error(
     options: &TimelineOptions,
 ) -> FetchError {
     FetchError::Diverged(format!(
-        "several clusters have written here, or one was rolled back, and none descends from the \
+        "several sources have written here, or one was rolled back, and none descends from the \
          others. Nothing was changed. Choose a timeline with --timeline:{}",
         list_choices(diverged, archives, options)
     ))

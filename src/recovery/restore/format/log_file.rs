@@ -49,7 +49,7 @@ pub(crate) enum FileDefect {
     Checksum,
     #[error("is damaged")]
     Content,
-    #[error("holds another file of this or another cluster")]
+    #[error("holds another file of this or another database")]
     Misplaced,
     #[error("was written by a newer version of Quorlite; use that version")]
     Newer,

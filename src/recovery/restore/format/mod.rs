@@ -19,6 +19,7 @@ pub(super) mod catalogue_sum;
 pub(crate) mod file_fingerprint;
 pub(crate) mod index;
 pub(crate) mod label;
+pub(crate) mod last_sign;
 pub(crate) mod log_file;
 pub(crate) mod loss;
 pub(crate) mod pin_name;

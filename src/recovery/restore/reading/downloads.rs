@@ -102,6 +102,7 @@ impl Downloads {
         let version = match (backend.kind(), versions::list_name(backend, name)) {
             (BackendKind::Folder, _) | (BackendKind::Command, Some(_)) => None,
             (BackendKind::Bucket | BackendKind::Command, None) => Some(String::new()),
+            (BackendKind::Bucket, Some(_)) if !backend.reports_versions() => None,
             (BackendKind::Bucket, Some(_)) => match backend.stat(name) {
                 Err(error @ BackendError::Temporary(_)) => return Err(error),
                 stat => stat.ok().and_then(|file| file.version),

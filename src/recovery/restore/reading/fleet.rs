@@ -1,4 +1,5 @@
-//! Finds all databases whose backups are below one directory or prefix, for `quorlite verify --all`.
+//! Finds all databases whose backups are below one directory or prefix, for `verify --all`, `restore --all`
+//! and `backups --from`.
 //!
 //! The search reads only listings. It walks the directories level by level, and never lists a whole
 //! bucket, because one append-only archive may have millions of files. A database is recognised by
@@ -13,16 +14,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::location::TargetLocation;
-use super::store::{ALIVE, ArchiveError};
+use super::store::{ALIVE, ArchiveError, ArchiveStore};
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::NAME_DEFAULT;
 use crate::recovery::backends::{
-    BackendConfig, BackendKind, BackendPurpose, CATALOGUE, LOG, ListedFile, StorageBackend,
-    VERSIONS, series, versions,
+    BackendConfig, BackendKind, BackendPurpose, CATALOGUE, LOG, ListedFile, METADATA, PIN_PREFIX,
+    StorageBackend, VERSIONS, series, versions,
 };
 use crate::recovery::restore::format::index::{LogRun, is_name};
 use crate::recovery::restore::format::label::time_of;
+use crate::recovery::restore::format::last_sign::PLAIN_BYTES_MAX;
+use crate::recovery::restore::format::pin_name::PinName;
 
 /// The number of directories that are listed at once. A bucket's client keeps ten connections open.
 const LISTINGS_AT_ONCE: usize = 8;
@@ -49,6 +52,9 @@ pub(crate) struct ListedDatabase {
     pub(crate) seen_at: Option<i64>,
     /// Why the newest state cannot be restored, if the listings show that.
     pub(crate) damage: Option<String>,
+    pub(crate) has_backup: bool,
+    /// Whether a sign of life is long enough to record a deletion.
+    may_be_deleted: bool,
 }
 
 /// Returns the databases in and below the directory of `root`, sorted by path. They have the keys
@@ -70,6 +76,53 @@ pub(crate) fn find_databases(root: &TargetLocation) -> Result<Vec<FoundDatabase>
     }
     found.sort_by(|a, b| (&a.dir, &a.name).cmp(&(&b.dir, &b.name)));
     Ok(found)
+}
+
+impl FoundDatabase {
+    /// The path below the start of the search, without the default name of backups.
+    pub(crate) fn path(&self) -> String {
+        match self.dir.strip_suffix('/') {
+            _ if self.name != NAME_DEFAULT => format!("{}{}", self.dir, self.name),
+            dir => dir.unwrap_or(".").to_owned(),
+        }
+    }
+
+    /// When `protect` found that the file was deleted, if it has not come back since.
+    pub(crate) fn deleted_at(&self) -> Result<Option<i64>, ArchiveError> {
+        if !self.listed.as_ref().is_ok_and(|listed| listed.may_be_deleted) {
+            return Ok(None);
+        }
+        let sign =
+            self.location.without_identity_files().store(&Stop::default())?.sign_of_life()?;
+        Ok(sign.filter(|sign| sign.is_deletion).map(|sign| sign.time))
+    }
+
+    /// Whether the target is known not to have this pin.
+    pub(crate) fn lacks_pin(&self, pin: &PinName) -> bool {
+        open(&self.location.address).is_ok_and(|backend| pin.exists_at(&*backend) == Ok(false))
+    }
+
+    /// Whether the very first backup of this database is of a state after `time`.
+    pub(crate) fn begins_after(&self, time: i64) -> bool {
+        let catalogue = self.location.catalogue(&Stop::default()).unwrap_or_default();
+        let all = catalogue.taken().chain(catalogue.taken_by_others());
+        let logged = all.filter_map(|backup| {
+            Some((backup.log.as_ref()?.start.applied_state.clock, backup.sequence))
+        });
+        logged.min().is_some_and(|(first, sequence)| first > time && sequence <= 1)
+    }
+}
+
+/// Returns all files of a database, with its sign of life last. Returns `None` if it has a pin.
+pub(crate) fn files_of_unpinned(store: &ArchiveStore) -> Result<Option<Vec<String>>, ArchiveError> {
+    let backend = store.backend();
+    let (name, mut files) = (backend.name(), Vec::new());
+    for prefix in [String::new(), format!("{name}{LOG}/")] {
+        files.extend(backend.list(&prefix)?.into_iter().flatten().map(|file| file.name));
+    }
+    files.retain(|file| file.contains(name) || file == METADATA);
+    files.sort_by_key(|file| *file == store.path(ALIVE));
+    Ok((!files.iter().any(|file| file.starts_with(PIN_PREFIX))).then_some(files))
 }
 
 fn open(address: &BackendConfig) -> Result<Box<dyn StorageBackend>, ArchiveError> {
@@ -149,6 +202,10 @@ impl Search<'_> {
         };
         Ok(Some(ListedDatabase {
             newest_at: newest_at.filter(|_| log.clone().all(|file| file.stored_at.is_some())),
+            has_backup: backup.is_some(),
+            may_be_deleted: signs
+                .clone()
+                .any(|file| file.bytes.is_none_or(|bytes| bytes > PLAIN_BYTES_MAX)),
             seen_at: signs.filter_map(|file| file.stored_at).max().max(newest_at),
             damage,
         }))

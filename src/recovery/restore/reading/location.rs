@@ -12,6 +12,7 @@ use crate::common::encrypt::{EncryptionKeys, Identities, KeyError};
 use crate::common::fields::{ConfigError, Fields};
 use crate::common::os::fs;
 use crate::common::util::stop::Stop;
+use crate::engine::export::stored_record::FilePlace;
 use crate::recovery::backends::{BackendConfig, CATALOGUE, LOG, METADATA};
 use crate::recovery::restore::format::catalogue::Catalogue;
 
@@ -91,9 +92,15 @@ impl TargetLocation {
         self.known_catalogue.as_deref().cloned().or_else(|| self.store(stop).ok()?.catalogue())
     }
 
-    /// Whether the target is a command, whose listings have no times.
-    pub(crate) fn is_command(&self) -> bool {
-        self.address.kind == "exec"
+    /// Where the protected file of the newest backup was, if that can be read.
+    pub(crate) fn recorded_place(&self) -> Option<FilePlace> {
+        let catalogue = self.clone().folding().catalogue(&Stop::default())?;
+        let record = catalogue.newest()?.log.as_ref()?.start.file.as_ref()?;
+        record.place(&self.identities().ok()?)
+    }
+
+    pub(crate) fn lists_no_times(&self) -> bool {
+        matches!(self.address.kind.as_str(), "exec" | "ssh")
     }
 
     /// Makes readers fold a long catalogue, as a node must; see `catalogue::folding`. They then see

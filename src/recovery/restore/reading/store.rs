@@ -29,6 +29,7 @@ use crate::recovery::restore::format::catalogue::Catalogue;
 use crate::recovery::restore::format::index::{
     ArchiveIndex, ReplayCheck, SMALL_FILES_MAX, is_name,
 };
+use crate::recovery::restore::format::last_sign::LastSign;
 use crate::recovery::restore::format::log_file::{
     self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary,
 };
@@ -201,11 +202,8 @@ impl ArchiveStore {
         Some(self.storage.version(path).ok()??.trim_matches('"').to_owned())
     }
 
-    /// The time of the last sign of life by its writer's clock, in milliseconds since 1970.
-    pub(crate) fn sign_of_life(&self) -> Result<Option<i64>, ArchiveError> {
-        let bytes = self.read(ALIVE)?.unwrap_or_default();
-        let time = String::from_utf8_lossy(&bytes).trim().parse();
-        Ok(time.ok().map(jiff::Timestamp::as_millisecond))
+    pub(crate) fn sign_of_life(&self) -> Result<Option<LastSign>, ArchiveError> {
+        Ok(LastSign::parse(&String::from_utf8_lossy(&self.read(ALIVE)?.unwrap_or_default())))
     }
 
     /// Reads an index as it is stored.
@@ -274,7 +272,7 @@ impl ArchiveStore {
 
     /// Whether the target has exactly this index.
     pub(crate) fn has_index(&self, index: &ArchiveIndex) -> Result<bool, ArchiveError> {
-        if self.is_bucket() {
+        if self.is_bucket() && self.storage.reports_versions() {
             match self.storage.stat(&self.path(&index_name(&index.timeline))) {
                 Ok(file) if file.confirms(&seal_index(index)) => return Ok(true),
                 Err(error @ BackendError::Temporary(_)) => return Err(error.into()),

@@ -1,0 +1,191 @@
+//! Restores a missing file, or a directory without databases, before its protection starts.
+//!
+//! An application must not start with an empty database while a target may have its data. So each
+//! target must either have backups or be known to be new, and otherwise the restore waits.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::client::failure::{Failure, Status};
+use crate::client::point_in_time::{ArchiveOptions, temp_dir_in};
+use crate::client::restore::destination::RestoreDestination;
+use crate::client::restore::{RestoreCommand, StoredTree};
+use crate::client::session::Session;
+use crate::common::disk::durable;
+use crate::common::os::{self, fs};
+use crate::common::util::advice::advice;
+use crate::common::util::stop::Stop;
+use crate::recovery::backup::protect::{
+    ProtectConfig, RootOptions, Supervisor, has_database, restore_advice,
+};
+use crate::recovery::backup::{TargetSpec, is_first_start};
+use crate::recovery::restore::building::rebuild;
+use crate::recovery::restore::{Moment, Point};
+
+/// The pause before a restore looks for its disk and its target again, and the one after another failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const FAILURE_PAUSE: Duration = Duration::from_mins(1);
+
+/// Returns the supervisor once no root needs a restore. Of several roots, the others are protected
+/// meanwhile.
+pub(super) fn restore_and_supervise(
+    config: &mut ProtectConfig,
+    is_once: bool,
+    session: &mut Session,
+) -> Result<Supervisor, Failure> {
+    let mut supervisor = Supervisor::new(config, is_once)?;
+    let is_alone = config.roots.len() == 1;
+    let mut pending =
+        Vec::from_iter((0..config.roots.len()).filter(|number| config.roots[*number].restores));
+    let mut reported = vec![String::new(); config.roots.len()];
+    while !pending.is_empty() {
+        if !is_alone {
+            // The caller reports the errors that last.
+            supervisor.open_except(&pending).ok();
+        }
+        let mut pause = Duration::ZERO;
+        for number in std::mem::take(&mut pending) {
+            let root = &mut config.roots[number];
+            let restored = restore(root, session);
+            if root.is_directory {
+                supervisor.mark_directory(number);
+            }
+            let Err(failure) = restored else { continue };
+            let may_pass = failure.status == Status::Unreachable;
+            if is_once || is_alone && !may_pass {
+                return Err(failure);
+            }
+            // A message may count the seconds of an outage.
+            let essence = failure.text.replace(|letter: char| letter.is_ascii_digit(), "");
+            if std::mem::replace(&mut reported[number], essence) != reported[number] {
+                log::error!("waiting to restore {}: {failure}", root.path.display());
+            }
+            pause = pause.max(if may_pass { RETRY_PAUSE } else { FAILURE_PAUSE });
+            pending.push(number);
+        }
+        std::thread::sleep(pause);
+    }
+    // The target may have shown that the missing path is a directory.
+    if is_alone && config.roots[0].restores {
+        Ok(Supervisor::new(config, is_once)?)
+    } else {
+        Ok(supervisor)
+    }
+}
+
+fn restore(root: &mut RootOptions, session: &mut Session) -> Result<(), Failure> {
+    if root.is_directory {
+        return restore_directory(root, session);
+    }
+    if fs::is_present(&root.path) {
+        return Ok(());
+    }
+    let destination = RestoreDestination::resolve(&root.path)?;
+    destination.check_disk().map_err(|error| Failure::unreachable(error.to_string()))?;
+    let mut sources = Vec::new();
+    for target in &root.targets {
+        let listed = StoredTree::list(target, session);
+        if listed.as_ref().is_ok_and(StoredTree::is_of_directory) {
+            if !listed?.was_at(&destination.path) {
+                return Err(Failure::usage(format!(
+                    "{} does not exist, and its target has other databases below it. If it is their \
+                     directory, add a slash to its path. If it is a new file, give it its own URL",
+                    root.path.display()
+                )));
+            }
+            root.is_directory = true;
+            return restore_directory(root, session);
+        }
+        // A single target need not be listable, because the restore itself then reports its problems.
+        if is_new(target)? || root.targets.len() > 1 && listed.is_err() {
+            listed
+                .map(drop)
+                .or_else(|error| if error.status == Status::Usage { Ok(()) } else { Err(error) })?;
+        } else {
+            sources.push(target.clone());
+        }
+    }
+    let Some(first) = sources.first() else { return Ok(()) };
+    match RestoreCommand::restore_missing(
+        &sources,
+        &root.path,
+        restore_advice(first, &root.path),
+        session,
+    ) {
+        // Another `protect` on the same volume has been quicker.
+        Err(failure) if failure.status == Status::Refused && fs::is_present(&root.path) => Ok(()),
+        // Damage that only the integrity check finds may have been uploaded since the last check.
+        // Indexes are not rebuilt, because an index may be the only trace of a table's lost rows.
+        Err(damage) if damage.status == Status::BadFile => {
+            Err(with_remedy(damage, (first, &root.path), &destination.existing_dir, session))
+        }
+        restored => restored,
+    }
+}
+
+fn is_new(target: &str) -> Result<bool, Failure> {
+    let locations =
+        Vec::from_iter(TargetSpec::read(Path::new(target))?.into_iter().map(|spec| spec.location));
+    let is_new = is_first_start(&locations, Some(Path::new(target)), &Stop::default());
+    is_new.map_err(|error| Failure::unreachable(error.to_string()))
+}
+
+/// A *marker* outlives a restore that is interrupted, after which the directory has some databases.
+fn restore_directory(root: &RootOptions, session: &mut Session) -> Result<(), Failure> {
+    let failed = |error| Failure::unwritable(&root.path, &error);
+    let dir: PathBuf = std::path::absolute(&root.path).map_err(failed)?.components().collect();
+    let name =
+        format!(".quorlite-restoring-{:08x}", crc32c::crc32c(dir.as_os_str().as_encoded_bytes()));
+    let marked = dir.ancestors().map(|dir| dir.join(&name)).find(|marker| fs::is_present(marker));
+    if marked.is_none() && has_database(root)? {
+        return Ok(());
+    }
+    let destination = RestoreDestination::resolve(&dir.join(&name))?;
+    destination.check_disk().map_err(|error| Failure::unreachable(error.to_string()))?;
+    let mut tree = StoredTree::default();
+    for target in &root.targets {
+        let listed = StoredTree::list(target, session);
+        if listed.as_ref().is_ok_and(|listed| !listed.is_empty()) || !is_new(target)? {
+            tree.merge(listed?.non_empty()?);
+        }
+    }
+    if tree.is_empty() {
+        return fs::create_dir_all(&dir).map_err(failed);
+    }
+    let marker = marked.unwrap_or_else(|| destination.existing_dir.join(&name));
+    fs::write(&marker, "").and_then(|()| durable::sync_folder_of(&marker)).map_err(failed)?;
+    RestoreCommand::restore_missing_tree(&tree, &dir, session).map_err(|mut failure| {
+        if failure.status != Status::Unreachable {
+            failure.text +=
+                &format!(". To start without them, run: {}", advice!("rm {}", marker.display()));
+        }
+        failure
+    })?;
+    fs::create_dir_all(&dir).and_then(|()| durable::remove(&marker)).map_err(failed)?;
+    os::return_memory();
+    Ok(())
+}
+
+/// Adds the command that restores the newest intact state. That gives up the later writes, so only the
+/// user may decide it.
+fn with_remedy(
+    mut damage: Failure,
+    (target, file): (&str, &Path),
+    dir: &Path,
+    session: &mut Session,
+) -> Failure {
+    let mut find = || -> Result<Option<Point>, Failure> {
+        let target = ArchiveOptions::with_from(Some(Path::new(target)));
+        let (path, _temp_dir) = temp_dir_in(dir)?;
+        Ok(rebuild::newest_intact(&target.open(Moment::Latest, session)?, &path)?)
+    };
+    if let Ok(Some(point)) = find() {
+        let command = restore_advice(target, file).and([advice!("--before {}", point.entry + 1)]);
+        damage.text += &format!(
+            "\nThe newest intact state is the one after {point}. To restore it without the later \
+             writes, which stay at the target, run this command, and then start protect once with \
+             --supersede:\n  {command}"
+        );
+    }
+    damage
+}

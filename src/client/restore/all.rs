@@ -1,0 +1,246 @@
+//! `restore --all`, which puts every database below a target's directory back below a local one.
+//!
+//! The names come from the target, so each is checked to stay below that directory. One database that
+//! cannot be restored does not hold up the others.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::{Component, Path};
+
+use super::replace_file::OnExisting;
+use super::{RestoreCommand, UploadOptions};
+use crate::client::failure::{Failure, Status};
+use crate::client::output::screen::message;
+use crate::client::point_in_time::{self, PointInTimeOptions, config_file};
+use crate::client::session::{self, Session};
+use crate::client::terminal::print_error;
+use crate::common::os::fs;
+use crate::common::util::advice::{absolute, advice};
+use crate::common::util::target_url::TargetUrl;
+use crate::recovery::restore::{FoundDatabase, find_databases, local_time};
+
+/// The databases below one or more targets, by path. Each has its URL at each target that holds it.
+#[derive(Default)]
+pub(in crate::client) struct StoredTree(BTreeMap<String, Vec<(String, FoundDatabase)>>);
+
+impl StoredTree {
+    pub(in crate::client) fn list(target: &str, session: &mut Session) -> Result<Self, Failure> {
+        let url = TargetUrl::parse(target).ok().filter(|url| !url.names_backups());
+        let url =
+            url.ok_or_else(|| Failure::usage("--all needs the URL of a directory in --from"))?;
+        let mut tree = Self::default();
+        for spec in point_in_time::targets_without_waiting(Some(Path::new(target)), session)?.specs
+        {
+            for database in find_databases(&spec.location)? {
+                let own_url = url.below(&database.dir, &database.name).unwrap_or_default();
+                tree.0.insert(database.path(), vec![(own_url, database)]);
+            }
+        }
+        Ok(tree)
+    }
+
+    pub(in crate::client) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether it has databases, but none at the top.
+    pub(in crate::client) fn is_of_directory(&self) -> bool {
+        let mut all = self.0.values().flatten().map(|(_, database)| database);
+        all.clone().all(|database| !database.dir.is_empty())
+            && all.any(|database| database.listed.is_ok())
+    }
+
+    /// Whether the target records that one of the databases was at its path below the canonical `dir`.
+    pub(in crate::client) fn was_at(&self, dir: &Path) -> bool {
+        let was_there = |(_, database): &(String, FoundDatabase)| {
+            database
+                .location
+                .recorded_place()
+                .is_some_and(|place| place.is_at(&dir.join(database.path())))
+        };
+        self.0.values().flatten().any(was_there)
+    }
+
+    pub(in crate::client) fn non_empty(self) -> Result<Self, Failure> {
+        if self.is_empty() {
+            return Err(Failure::bad_file(
+                "there are no backups of any database there. Check the URL. If it is a disk, mount it",
+            ));
+        }
+        if self.0.contains_key(".") {
+            return Err(Failure::usage(
+                "the target has the backups of a single database, not those of a directory",
+            ));
+        }
+        Ok(self)
+    }
+
+    pub(in crate::client) fn merge(&mut self, other: Self) {
+        other
+            .0
+            .into_iter()
+            .for_each(|(path, copies)| self.0.entry(path).or_default().extend(copies));
+    }
+}
+
+impl RestoreCommand {
+    /// Restores those files of `tree` that `dir` lacks.
+    pub(in crate::client) fn restore_missing_tree(
+        tree: &StoredTree,
+        dir: &Path,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let common = UploadOptions { yes: true, ..UploadOptions::default() };
+        Self { only_missing: true, common, ..Self::default() }.restore_tree(tree, dir, session)
+    }
+
+    pub(super) fn restore_all(&self, dir: &Path, session: &mut Session) -> Result<(), Failure> {
+        let from = config_file(self.past.source()).unwrap_or_default();
+        let waiting = session.terminal.spinner("listing");
+        let tree = StoredTree::list(&from.to_string_lossy(), session)?.non_empty()?;
+        drop(waiting);
+        self.restore_tree(&tree, dir, session)
+    }
+
+    fn restore_tree(
+        &self,
+        tree: &StoredTree,
+        dir: &Path,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let chosen = self.choose(tree, dir, session)?;
+        if chosen.is_empty() || self.dry_run {
+            let text = "nothing was restored. A deleted file needs --at with an earlier time";
+            return if chosen.is_empty() && !self.only_missing {
+                Err(Failure::refused(text))
+            } else {
+                Ok(())
+            };
+        }
+        if !self.common.yes && session::is_interactive()? {
+            session::confirm("This writes the files that are marked restore or replace.")?;
+        }
+        let mut failures = Vec::new();
+        for name in &chosen {
+            if let Err(failure) = self.restore_member(name, &tree.0[*name], dir, session) {
+                print_error(format_args!("{}: {failure}", dir.join(name).display()));
+                failures.push(failure.status);
+            }
+            // The downloads of one database are of no use to the next.
+            session.downloads = OnceCell::new();
+        }
+        // Only an outage is worth waiting for.
+        let Some(status) = failures.iter().min_by_key(|status| **status == Status::Unreachable)
+        else {
+            session.terminal.remark(format_args!("databases restored: {}", chosen.len()));
+            return Ok(());
+        };
+        Err(Failure::new(
+            *status,
+            format!("{} of {} databases were not restored", failures.len(), chosen.len()),
+        ))
+    }
+
+    /// Shows what happens to each file, and returns those to restore. Fails if one would be overwritten
+    /// without `--replace`.
+    fn choose<'t>(
+        &self,
+        tree: &'t StoredTree,
+        dir: &Path,
+        session: &mut Session,
+    ) -> Result<Vec<&'t str>, Failure> {
+        let (mut chosen, mut existing) = (Vec::new(), 0);
+        for (name, copies) in &tree.0 {
+            let path = dir.join(name);
+            let is_present = fs::symlink_metadata(&path).is_ok();
+            let absence = self.absence(copies)?;
+            let action = match (&absence, is_present) {
+                (Some(_), _) => "skip",
+                (None, false) => "restore",
+                (None, true) if self.replace => "replace",
+                (None, true) => "exists",
+            };
+            existing += usize::from(action == "exists");
+            chosen.extend(["restore", "replace"].contains(&action).then_some(name.as_str()));
+            let line = message(format_args!(
+                "{action:8}{}{}",
+                path.display(),
+                absence.unwrap_or_default()
+            ));
+            if self.dry_run {
+                writeln!(session.output, "{line}")?;
+            } else {
+                session.terminal.remark(line);
+            }
+        }
+        if existing > 0 && !self.only_missing {
+            return Err(Failure::usage(format!(
+                "nothing was restored, because files exist already ({existing}). Add --only-missing to \
+                 leave them alone, or --replace to keep each under another name"
+            )));
+        }
+        Ok(chosen)
+    }
+
+    /// Returns why a file is not restored, if it did not exist at the requested time.
+    fn absence(&self, copies: &[(String, FoundDatabase)]) -> Result<Option<String>, Failure> {
+        let (at, mut deletions) = (self.past.time(), Vec::new());
+        for (_, database) in copies {
+            deletions.push(database.deleted_at()?.filter(|time| at.is_none_or(|at| at >= *time)));
+        }
+        // A target that still has the file may know of its return. A pin is older than any deletion.
+        if let Some(Some(time)) = deletions.into_iter().min().filter(|_| self.pin.is_none()) {
+            return Ok(Some(format!("  deleted by {}", local_time(time))));
+        }
+        let is_later =
+            at.is_some_and(|at| copies.iter().all(|(_, database)| database.begins_after(at)));
+        let lacks_pin = self
+            .pin
+            .as_ref()
+            .is_some_and(|pin| copies.iter().all(|(_, database)| database.lacks_pin(pin)));
+        Ok(is_later
+            .then(|| "  has no backup from that time".to_owned())
+            .or(lacks_pin.then(|| "  has no such pin".to_owned())))
+    }
+
+    fn restore_member(
+        &self,
+        name: &str,
+        copies: &[(String, FoundDatabase)],
+        dir: &Path,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let (below, file) = (Path::new(name), dir.join(name));
+        let is_link = |part: &Path| !part.is_empty() && fs::read_link(dir.join(part)).is_ok();
+        let is_plain = name.split('/').count() == below.components().count()
+            && below.components().all(|part| matches!(part, Component::Normal(_)));
+        if !is_plain || below.ancestors().any(is_link) {
+            return Err(Failure::refused(
+                "its path has a link, or may lead out of the directory: restore it with -o FILE",
+            ));
+        }
+        copies.iter().try_for_each(|(_, database)| {
+            database.listed.as_ref().map(drop).map_err(Clone::clone)
+        })?;
+        // A target may have been added so recently that its first backup is not complete.
+        let has_backup = |(_, database): &&(String, FoundDatabase)| {
+            database.listed.as_ref().is_ok_and(|listed| listed.has_backup)
+        };
+        let complete = Vec::from_iter(copies.iter().filter(has_backup).map(|(url, _)| url.clone()));
+        let urls = if complete.is_empty() { vec![copies[0].0.clone()] } else { complete };
+        let advised =
+            advice!("quorlite restore --from {} -o {} --replace", urls[0], absolute(&file));
+        let keys = session.client.settings().identity_files.iter();
+        let advised = advised.and(keys.map(|key| advice!("--identity {}", key.display())));
+        let command = Self {
+            past: PointInTimeOptions::for_targets(&urls, self.past.time(), advised),
+            pin: self.pin.clone(),
+            common: UploadOptions { yes: true, ..self.common },
+            own_dirs: below.components().count(),
+            ..Self::default()
+        };
+        let on_existing = if self.replace { OnExisting::Replace } else { OnExisting::Refuse };
+        command.restore_to_file(&file, Some(on_existing), session)
+    }
+}

@@ -1,0 +1,81 @@
+//! Tests the targets that `ssh` and `rclone` reach.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use super::Machine;
+use crate::client::program::{RunOutput, quorlite_alone};
+use crate::support::skipping::skip_if_missing;
+
+/// A shell would run something for each part of this name.
+const ODD: &str = "-a b/'$(touch hit)';\"`touch hit`\"*.db";
+
+/// Like `ssh`, this gives its last argument to a shell in the home directory.
+const SSH: &str =
+    "#!/bin/sh\nfor line; do :; done\ncd \"$(dirname \"$0\")/..\" && exec sh -c \"$line\"\n";
+
+fn run(machine: &Machine, words: &[&str]) -> RunOutput {
+    let path = format!("{}:{}", machine.path("bin").display(), std::env::var("PATH").unwrap());
+    let call = quorlite_alone(&machine.path(""), words).environment("PATH", &path);
+    call.environment("RCLONE_CONFIG_NAS_TYPE", "local").run()
+}
+
+fn machine() -> Machine {
+    let machine = Machine::new("");
+    fs::create_dir(machine.path("bin")).unwrap();
+    fs::write(machine.path("bin/ssh"), SSH).unwrap();
+    fs::set_permissions(machine.path("bin/ssh"), fs::Permissions::from_mode(0o755)).unwrap();
+    machine
+}
+
+fn protect_and_restore(machine: &Machine, url: &str) {
+    let (file, once) =
+        (format!("apps/{ODD}"), || run(machine, &["protect", "--once", "apps", url]));
+    for _ in 0..2 {
+        machine.add_row(&file);
+        once().expect();
+    }
+    // The files are those of any other directory target.
+    machine.run(&["verify", "--all", &machine.url_of("far/away")]).expect();
+    fs::rename(machine.path("far/away"), machine.path("unmounted")).unwrap();
+    once().fails(3, "mount its disk");
+    fs::remove_dir_all(machine.path("apps")).unwrap();
+    run(machine, &["protect", "--once", "--restore-if-missing", "apps/", url])
+        .fails(3, "mount its disk");
+    fs::rename(machine.path("unmounted"), machine.path("far/away")).unwrap();
+    run(machine, &["restore", "--all", "--from", url, "-o", "apps"]).expect();
+    assert!(
+        machine.rows(&file) == 2
+            && !machine.path("hit").exists()
+            && !machine.path("far/away/hit").exists()
+    );
+}
+
+#[test]
+fn ssh_stores_any_name() {
+    protect_and_restore(&machine(), "ssh://user@nas:2222/~/far/away");
+}
+
+#[test]
+fn rclone_stores_any_name() {
+    if !skip_if_missing("rclone") {
+        let machine = machine();
+        protect_and_restore(
+            &machine,
+            &format!("rclone:nas:{}", machine.path("far/away").display()),
+        );
+    }
+}
+
+#[test]
+fn a_server_runs_neither_program_for_a_client() {
+    let server = crate::support::server::Server::fresh();
+    for url in ["ssh://nas/backups", "rclone:nas:backups"] {
+        let output = crate::client::program::quorlite(&server, &["backups", "add", url]).run();
+        assert!(
+            output.status != Some(0) && output.stderr.contains("it runs a command"),
+            "{}",
+            output.stderr
+        );
+    }
+}
