@@ -85,6 +85,7 @@ fn an_installation_is_complete_and_is_removed_completely() {
         "usr/bin/quorlited",
         "usr/lib/systemd/system/mount.d/quorlite.conf",
         "usr/lib/systemd/system/quorlite-disks.target",
+        "usr/lib/systemd/system/quorlite-protect.service",
         "usr/lib/systemd/system/quorlite-protect@.service",
         "usr/lib/systemd/system/quorlite.service",
         "usr/libexec/quorlite/prepare",
@@ -98,9 +99,9 @@ fn an_installation_is_complete_and_is_removed_completely() {
     assert_eq!(files(root), expected);
     let data = root.join("var/lib/quorlite");
     assert_eq!(fs::metadata(&data).unwrap().permissions().mode() & 0o777, 0o700);
-    let unit = fs::read_to_string(root.join(expected[6])).unwrap();
+    let unit = fs::read_to_string(root.join(expected[7])).unwrap();
     assert!(unit.contains("\nExecStart=/usr/bin/quorlited "), "{unit}");
-    assert!(fs::read_to_string(root.join(expected[10])).unwrap().contains(".TH quorlite"));
+    assert!(fs::read_to_string(root.join(expected[11])).unwrap().contains(".TH quorlite"));
     // A reinstall keeps the administrator's settings.
     fs::write(root.join(expected[0]), "QUORLITED_ARGS=\"-fk\"\n").unwrap();
     let printed = succeed(&script("install"), &install_flags);

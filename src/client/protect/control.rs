@@ -134,7 +134,7 @@ fn reply(status: u16, kind: &'static str, text: String) -> Reply {
     }
 }
 
-fn text(status: u16, text: impl ToString) -> Reply {
+fn text(status: u16, text: impl std::fmt::Display) -> Reply {
     reply(status, "text/plain; charset=utf-8", text.to_string())
 }
 
@@ -197,5 +197,5 @@ fn read_pin(request: &mut Request<'_>) -> Result<PinName, String> {
     let body = streams::read_prefix(&mut request.body, BODY_BYTES_MAX)
         .map_err(|error| error.to_string())?;
     let PinRequest { name } = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
-    PinName::parse(&name).map_err(|error| error.to_string())
+    PinName::parse(&name)
 }

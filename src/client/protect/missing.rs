@@ -1,10 +1,12 @@
-//! Restores a missing file, or a directory without databases, before its protection starts.
+//! Restores a missing file, or the files of a directory, before its protection starts.
 //!
 //! An application must not start with an empty database while a target may have its data. So each
 //! target must either have backups or be known to be new, and otherwise the restore waits.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use rustix::fs::{FlockOperation, flock};
 
 use crate::client::failure::{Failure, Status};
 use crate::client::point_in_time::{ArchiveOptions, temp_dir_in};
@@ -16,7 +18,8 @@ use crate::common::os::{self, fs};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::recovery::backup::protect::{
-    ProtectConfig, RootOptions, Supervisor, has_database, restore_advice,
+    Holdings, ProtectConfig, RootOptions, Supervisor, check_recorded_disk, has_database,
+    restore_advice,
 };
 use crate::recovery::backup::{TargetSpec, is_first_start};
 use crate::recovery::restore::building::rebuild;
@@ -81,7 +84,7 @@ fn restore(root: &mut RootOptions, session: &mut Session) -> Result<(), Failure>
         return Ok(());
     }
     let destination = RestoreDestination::resolve(&root.path)?;
-    destination.check_disk().map_err(|error| Failure::unreachable(error.to_string()))?;
+    check_disk(root, &destination, &destination.path)?;
     let mut sources = Vec::new();
     for target in &root.targets {
         let listed = StoredTree::list(target, session);
@@ -123,6 +126,16 @@ fn restore(root: &mut RootOptions, session: &mut Session) -> Result<(), Failure>
     }
 }
 
+/// A restore to a bare mount point would start the application on a copy that the disk later hides.
+fn check_disk(
+    root: &RootOptions,
+    destination: &RestoreDestination,
+    path: &Path,
+) -> Result<(), Failure> {
+    destination.check_disk().map_err(|error| Failure::unreachable(error.to_string()))?;
+    check_recorded_disk(root, path).map_err(|error| Failure::unreachable(error.to_string()))
+}
+
 fn is_new(target: &str) -> Result<bool, Failure> {
     let locations =
         Vec::from_iter(TargetSpec::read(Path::new(target))?.into_iter().map(|spec| spec.location));
@@ -136,17 +149,25 @@ fn restore_directory(root: &RootOptions, session: &mut Session) -> Result<(), Fa
     let dir: PathBuf = std::path::absolute(&root.path).map_err(failed)?.components().collect();
     let name =
         format!(".quorlite-restoring-{:08x}", crc32c::crc32c(dir.as_os_str().as_encoded_bytes()));
+    let destination = RestoreDestination::resolve(&dir.join(&name))?;
+    // Two containers may start together. Some network file systems have no such locks.
+    let turn = fs::File::open(&destination.existing_dir).ok();
+    turn.iter().for_each(|dir| flock(dir, FlockOperation::LockExclusive).unwrap_or_default());
     let marked = dir.ancestors().map(|dir| dir.join(&name)).find(|marker| fs::is_present(marker));
-    if marked.is_none() && has_database(root)? {
+    let is_in_use = marked.is_none() && has_database(root)?;
+    let holdings = (is_in_use && root.restores_each).then(|| Holdings::read(root));
+    if is_in_use && holdings.as_ref().is_none_or(|holdings| *holdings == Holdings::Complete) {
         return Ok(());
     }
-    let destination = RestoreDestination::resolve(&dir.join(&name))?;
-    destination.check_disk().map_err(|error| Failure::unreachable(error.to_string()))?;
-    let mut tree = StoredTree::default();
+    check_disk(root, &destination, os::parent_dir(&destination.path))?;
+    // The first start with existing data does not wait for a target.
+    let (mut tree, needs_targets) = (StoredTree::default(), holdings != Some(Holdings::Unknown));
     for target in &root.targets {
         let listed = StoredTree::list(target, session);
-        if listed.as_ref().is_ok_and(|listed| !listed.is_empty()) || !is_new(target)? {
+        if listed.as_ref().is_ok_and(|listed| !listed.is_empty()) {
             tree.merge(listed?.non_empty()?);
+        } else if needs_targets && !is_new(target)? {
+            listed?.non_empty()?;
         }
     }
     if tree.is_empty() {

@@ -169,6 +169,7 @@ impl ProtectCommand {
                 .map(|url| self.url_options.apply(url))
                 .collect::<Result<_, _>>()?;
             root.restores |= self.restore_if_missing || !self.command.is_empty();
+            root.restores_each = !self.command.is_empty();
             (root.state, root.superseding) = (self.state.clone(), superseding.clone());
         }
         let from_environment =
@@ -209,7 +210,7 @@ impl ProtectCommand {
             while let Some(milestone) = supervisor.next()? {
                 match milestone {
                     Milestone::Locked => {
-                        control = ControlSocket::serve(&socket, self.socket.is_some(), &overview)?
+                        control = ControlSocket::serve(&socket, self.socket.is_some(), &overview)?;
                     }
                     Milestone::Accepted => application.start(),
                 }

@@ -62,15 +62,17 @@ impl StoredTree {
         self.0.values().flatten().any(was_there)
     }
 
-    pub(in crate::client) fn non_empty(self) -> Result<Self, Failure> {
+    pub(in crate::client) fn non_empty(mut self) -> Result<Self, Failure> {
         if self.is_empty() {
             return Err(Failure::bad_file(
                 "there are no backups of any database there. Check the URL. If it is a disk, mount it",
             ));
         }
-        if self.0.contains_key(".") {
+        // A single file may have had the target before its directory.
+        if self.0.remove(".").is_some() && self.is_empty() {
             return Err(Failure::usage(
-                "the target has the backups of a single database, not those of a directory",
+                "the target has the backups of a single database, not those of a directory: name \
+                 that file in place of the directory, and leave out --all",
             ));
         }
         Ok(self)
@@ -111,12 +113,7 @@ impl RestoreCommand {
     ) -> Result<(), Failure> {
         let chosen = self.choose(tree, dir, session)?;
         if chosen.is_empty() || self.dry_run {
-            let text = "nothing was restored. A deleted file needs --at with an earlier time";
-            return if chosen.is_empty() && !self.only_missing {
-                Err(Failure::refused(text))
-            } else {
-                Ok(())
-            };
+            return Ok(());
         }
         if !self.common.yes && session::is_interactive()? {
             session::confirm("This writes the files that are marked restore or replace.")?;
@@ -179,6 +176,14 @@ impl RestoreCommand {
                 "nothing was restored, because files exist already ({existing}). Add --only-missing to \
                  leave them alone, or --replace to keep each under another name"
             )));
+        }
+        let is_for_newest = self.pin.is_none() && self.past.time().is_none();
+        if chosen.is_empty() && existing == 0 && !(self.only_missing && is_for_newest) {
+            return Err(Failure::refused(if self.pin.is_some() {
+                "nothing was restored, because no database has that pin"
+            } else {
+                "nothing was restored, because no database existed then: give another time in --at"
+            }));
         }
         Ok(chosen)
     }

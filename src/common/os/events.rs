@@ -5,7 +5,7 @@
 //! therefore be quick, and must not call this module.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
+use std::ffi::{CStr, OsStr};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -163,7 +163,7 @@ impl EventQueue {
         loop {
             match reader.next() {
                 Ok(event) => {
-                    let name = event.file_name().map_or_default(|name| name.to_bytes());
+                    let name = event.file_name().map_or_default(CStr::to_bytes);
                     all_flags |= event.events();
                     subscribers.notify(event.wd(), event.events(), OsStr::from_bytes(name));
                 }

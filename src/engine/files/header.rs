@@ -121,6 +121,7 @@ impl DatabaseHeader {
 }
 
 /// The big-endian number at an offset.
+#[inline]
 pub(in crate::engine) fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }

@@ -25,7 +25,7 @@ pub(crate) fn is_own(path: &Path) -> bool {
     };
     name.starts_with(".quorlite-")
         || name.starts_with('.') && name.ends_with(".quorlite")
-        || [COPYING, NEW_MIRROR].iter().any(|ending| name.ends_with(ending))
+        || [COPYING, NEW_MIRROR].iter().any(|ending| name.ends_with(ending)) && !fs::is_dir(path)
         || [OF_ANOTHER_CLUSTER, WITH_LOST_WRITES, CHANGED, BEFORE_RESTORE, OF_UNKNOWN_ORIGIN]
             .iter()
             .any(is_dated)

@@ -272,8 +272,11 @@ impl Header {
     ) -> ([u32; 2], bool) {
         let sum = checksum(self.big_endian, &frame[..8], before);
         let sum = checksum(self.big_endian, &frame[FRAME_HEADER_BYTES..], sum);
-        let salts = [word(frame, 8), word(frame, 12)];
-        (sum, salts == self.salts && sum == [word(frame, SUM_AT), word(frame, SUM_AT + 4)])
+        (sum, self.has_salts_of(frame) && sum == [word(frame, SUM_AT), word(frame, SUM_AT + 4)])
+    }
+
+    pub(in crate::engine) fn has_salts_of(&self, frame: &[u8]) -> bool {
+        [word(frame, 8), word(frame, 12)] == self.salts
     }
 
     fn from_bytes(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {

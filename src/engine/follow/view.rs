@@ -304,6 +304,24 @@ impl FileView {
         from_file.extend(pages);
         Ok(())
     }
+
+    /// Reads a page with a single call, for a hint. It may be torn, or a later version. `frame` must
+    /// have the size of a frame of the WAL.
+    pub(super) fn glimpse<'f>(&self, page: u32, frame: &'f mut [u8]) -> io::Result<&'f [u8]> {
+        let is_read = self.wal.as_ref().map_or(Ok(false), |wal| wal.glimpse_page(page, frame))?;
+        let bytes = &mut frame[wal::FRAME_HEADER_BYTES..];
+        if !(1..=self.pages).contains(&page) {
+            bytes.fill(0);
+        } else if !is_read {
+            let count =
+                read_up_to(self.file()?, u64::from(page - 1) * u64::from(self.page_bytes), bytes)?;
+            bytes[count..].fill(0);
+        }
+        if page == 1 && self.pages > 0 {
+            normalise(bytes, self.pages);
+        }
+        Ok(bytes)
+    }
 }
 
 /// These reads are not validated, so they may return later versions of the pages.

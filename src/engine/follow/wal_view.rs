@@ -150,12 +150,25 @@ impl WalView {
 
     /// Reads the last version of a page. Returns false if the database file must be read instead.
     pub(super) fn read_page(&self, page: u32, into: &mut [u8]) -> io::Result<bool> {
-        let Ok(at) = self.latest.binary_search_by_key(&page, |(page, _)| *page) else {
+        let (Some(number), mut frame) = (self.last_frame(page), Vec::new()) else {
             return Ok(false);
         };
-        let (number, mut frame) = (self.latest[at].1, Vec::new());
         let sum = self.frame(number, self.sum_before(number)?, &mut frame)?;
         Ok(sum.map(|_| into.copy_from_slice(&frame[FRAME_HEADER_BYTES..])).is_some())
+    }
+
+    /// Like [`Self::read_page`], but returns the whole frame and checks only its salts.
+    pub(super) fn glimpse_page(&self, page: u32, frame: &mut [u8]) -> io::Result<bool> {
+        let Some((number, file)) = self.last_frame(page).zip(self.file.as_ref()) else {
+            return Ok(false);
+        };
+        let count = read_up_to(file, frame_offset(self.header.page_bytes, number), frame)?;
+        Ok(count == frame.len() && self.header.has_salts_of(frame))
+    }
+
+    fn last_frame(&self, page: u32) -> Option<u32> {
+        let at = self.latest.binary_search_by_key(&page, |(page, _)| *page).ok()?;
+        Some(self.latest[at].1)
     }
 
     pub(super) fn written_pages(&self) -> impl Iterator<Item = u32> {

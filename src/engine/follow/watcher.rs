@@ -24,7 +24,7 @@ use super::view::{FileView, normalise};
 use super::wal_view::{NewFrames, WalView};
 use super::written::WrittenPages;
 use crate::engine::files::header::HEADER_BYTES;
-use crate::engine::state_pages::StatePages as _;
+use crate::engine::files::wal::FRAME_HEADER_BYTES;
 
 /// A poll that finds more pages records no hints, so that the next poll is not delayed.
 const HINTED_PAGES_MAX: usize = 4096;
@@ -224,20 +224,19 @@ fn record_hints(
     frames: &[u32],
     written: &WrittenPages,
 ) -> io::Result<()> {
-    let [mut old, mut new] = views.map(|view| vec![0; view.page_bytes as usize]);
+    let [mut old, mut new] =
+        views.map(|view| vec![0; FRAME_HEADER_BYTES + view.page_bytes as usize]);
     for page in frames.iter().filter(|_| frames.len() <= HINTED_PAGES_MAX) {
-        views[0].read(*page, &mut old)?;
-        views[1].read(*page, &mut new)?;
-        hints.record(*page, &old, &new);
+        hints.record(*page, views[0].glimpse(*page, &mut old)?, views[1].glimpse(*page, &mut new)?);
     }
+    let old = &mut old[FRAME_HEADER_BYTES..];
     for (page, original) in &written.originals {
         if original.len() == old.len() {
             old.copy_from_slice(original);
             if *page == 1 {
-                normalise(&mut old, views[0].pages);
+                normalise(old, views[0].pages);
             }
-            views[1].read(*page, &mut new)?;
-            hints.record(*page, &old, &new);
+            hints.record(*page, old, views[1].glimpse(*page, &mut new)?);
         }
     }
     Ok(())

@@ -86,7 +86,7 @@ impl TargetTasks {
         });
         let (probing, probed) = Gate::closed();
         // `protect` has probed its target, and its archives must not wait for the other driver.
-        let probing = Some(probing).filter(|_| host.member().is_some());
+        let probing = host.member().is_some().then_some(probing);
         let backups = status.requests.start_task(Duration::MAX, move || {
             probe_target(link.job());
             drop(probing);

@@ -137,7 +137,7 @@ fn a_deleted_file_keeps_its_backups_and_is_restored_only_for_an_earlier_time() {
 
 #[test]
 fn a_stated_retention_ends_the_backups_of_a_deleted_file_unless_one_is_pinned() {
-    let mut machine = machine(&["pinned.db"]);
+    let mut machine = machine(&["pinned.db", "stays.db"]);
     machine.url += "&keep=1s";
     let service = start(&machine, &[]);
     control(&machine, &["backups", "now", "--pin", "upgrade"]).expect();
@@ -148,7 +148,7 @@ fn a_stated_retention_ends_the_backups_of_a_deleted_file_unless_one_is_pinned() 
         .for_each(|name| fs::remove_file(machine.path(name)).unwrap());
     service.await_line("its backups were removed");
     assert_eq!(service.stop(), Some(0));
-    assert_eq!(listing(&machine), ["deleted pinned.db"]);
+    assert_eq!(listing(&machine), ["deleted pinned.db", "listed stays.db"]);
     machine.read(&["restore", "--all", "--pin", "upgrade", "-o", "back"]).expect();
     assert_eq!(machine.rows("back/pinned.db"), 1);
 }
@@ -202,7 +202,7 @@ fn a_bad_file_fails_the_status_and_affects_no_other() {
     let service = start(&machine, &[]);
     await_state(&machine, "bad.db", "failing");
     machine.add_row("apps/good.db");
-    control(&machine, &["backups", "sync"]).fails(1, "bad.db is corrupt");
+    control(&machine, &["backups", "sync", "-q"]).fails(1, "bad.db is corrupt");
     assert_eq!(machine.stored_rows(&machine.url_of("nas/good.db")), Some(2));
     let [status, doctor] = ["status", "doctor"].map(|word| control(&machine, &[word]));
     assert_eq!((status.status, doctor.status), (Some(4), Some(4)));
@@ -330,4 +330,71 @@ fn many_files_need_few_descriptors_and_lose_no_change() {
             (machine.stored_rows(&machine.url_of("nas/7.db")) == Some(rows)).then_some(())
         });
     }
+}
+
+#[test]
+fn an_emptied_directory_is_an_alarm_and_is_restored_before_a_command() {
+    let machine = machine(&["a.db", "b.db"]);
+    let once = || machine.run(&["protect", "--once", "apps", &machine.url]);
+    once().expect();
+    ["apps/a.db", "apps/b.db"].iter().for_each(|name| fs::remove_file(machine.path(name)).unwrap());
+    let output = once();
+    assert!(
+        output.status != Some(0) && output.stderr.contains("restore --all --from"),
+        "{}",
+        output.stderr
+    );
+    assert_eq!(listing(&machine), ["listed a.db", "listed b.db"]);
+    let has_both = || {
+        machine.run(&["protect", "apps", &machine.url, "--", "cat", "/dev/null"]).status == Some(0)
+            && ["apps/a.db", "apps/b.db"]
+                .iter()
+                .all(|name| fs::metadata(machine.path(name)).is_ok())
+    };
+    assert!(has_both());
+    fs::remove_file(machine.path("apps/b.db")).unwrap();
+    assert!(has_both(), "one file is missing");
+    fs::remove_file(machine.path("apps/b.db")).unwrap();
+    fs::remove_dir_all(machine.path("apps/.quorlite-state")).unwrap();
+    machine.run(&["protect", "apps", &machine.url, "--", "true"]);
+    assert!(fs::metadata(machine.path("apps/b.db")).is_ok(), "there is no state");
+}
+
+#[test]
+fn a_renamed_file_counts_as_deleted_only_once_its_new_name_has_a_backup() {
+    let machine = machine(&["a.db", "b.db"]);
+    let once = || machine.run(&["protect", "--once", "apps", &machine.url]);
+    once().expect();
+    fs::rename(machine.path("apps/b.db"), machine.path("apps/c.db")).unwrap();
+    // This keeps the directory of its backups from being created.
+    fs::write(machine.path("nas/c.db"), "").unwrap();
+    assert_ne!(once().status, Some(0));
+    fs::remove_file(machine.path("nas/c.db")).unwrap();
+    assert_eq!(listing(&machine), ["listed a.db", "listed b.db"]);
+    once().expect();
+    assert_eq!(listing(&machine), ["listed a.db", "deleted b.db", "listed c.db"]);
+}
+
+#[test]
+fn a_directory_can_follow_a_file_at_its_target_and_its_files_do_not_diverge() {
+    let machine = machine(&["a.db", "b.db"]);
+    machine.run(&["protect", "--once", "apps/a.db", &machine.url]).expect();
+    let service = start(&machine, &[]);
+    control(&machine, &["backups", "sync"]).expect();
+    assert!(!control(&machine, &["backups"]).expect().contains("diverged"));
+    assert_eq!(service.stop(), Some(0));
+    machine
+        .read(&["restore", "--all", "-o", "copy", "--only-missing", "--pin", "typo"])
+        .fails(1, "that pin");
+    machine.read(&["restore", "--all", "-o", "copy"]).expect();
+    assert!(fs::metadata(machine.path("copy/b.db")).is_ok());
+}
+
+#[test]
+fn a_command_that_creates_a_directory_in_place_of_the_file_fails() {
+    let machine = machine(&["a.db"]);
+    fs::create_dir_all(machine.path("nas")).unwrap();
+    fs::write(machine.path("nas/.quorlite-new"), "").unwrap();
+    let output = machine.run(&["protect", "data", &machine.url, "--", "mv", "apps", "data"]);
+    assert_eq!(output.status, Some(2), "{}", output.stderr);
 }

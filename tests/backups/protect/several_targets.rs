@@ -14,7 +14,7 @@ fn a_target_that_is_away_holds_up_no_other_and_catches_up_from_the_log() {
     let machine = Machine::new(SCHEMA);
     let other = machine.url_of("other");
     let await_rows = |url: &str, rows| {
-        eventually(url, WAIT_MAX, || (machine.stored_rows(url) == Some(rows)).then_some(()))
+        eventually(url, WAIT_MAX, || (machine.stored_rows(url) == Some(rows)).then_some(()));
     };
     machine.set_target_available(false);
     let service = machine.start(&[&other]);

@@ -133,29 +133,24 @@ impl RemoteBackend {
         ExternalCommand { words, timeout: TIMEOUT, stop: self.stop.clone() }
     }
 
-    /// Starts a command, and waits for its first output or its end.
-    fn start(
-        &self,
-        operation: Operation<'_>,
-        name: &str,
-    ) -> Result<BufReader<BoxedReader>, BackendError> {
-        let mut output = BufReader::new(self.command(operation).output(&[])?);
-        let Err(error) = output.fill_buf() else {
-            *os::lock(&self.seen_at) = Some(os::now());
-            return Ok(output);
-        };
-        let is_root = matches!(operation, Operation::Stat(""));
-        match command::exit_status(&error) {
-            Some(NO_DIRECTORY | NO_FILE) if is_root => Err(self.missing_root()),
-            Some(NO_DIRECTORY) if self.program.reports_missing_root() => Err(self.missing_root()),
-            Some(NO_FILE) if self.program.reports_missing_root() => Err(self.missing(name)),
-            Some(NO_DIRECTORY | NO_FILE) => self.check().and(Err(self.missing(name))),
-            _ => Err(BackendError::Temporary(format!("{}: {error}", self.locate(name)))),
-        }
+    fn run(&self, operation: Operation<'_>, name: &str) -> Result<String, BackendError> {
+        let output = io::read_to_string(self.command(operation).output(&[])?)
+            .map_err(|error| self.failure(operation, name, &error))?;
+        *os::lock(&self.seen_at) = Some(os::now());
+        Ok(output)
     }
 
-    fn run(&self, operation: Operation<'_>, name: &str) -> Result<String, BackendError> {
-        Ok(io::read_to_string(self.start(operation, name)?)?)
+    fn failure(&self, operation: Operation<'_>, name: &str, error: &io::Error) -> BackendError {
+        let is_root = matches!(operation, Operation::Stat(""));
+        match command::exit_status(error) {
+            Some(NO_DIRECTORY | NO_FILE) if is_root => self.missing_root(),
+            Some(NO_DIRECTORY) if self.program.reports_missing_root() => self.missing_root(),
+            Some(NO_FILE) if self.program.reports_missing_root() => self.missing(name),
+            Some(NO_DIRECTORY | NO_FILE) => {
+                self.check().err().unwrap_or_else(|| self.missing(name))
+            }
+            _ => BackendError::Temporary(format!("{}: {error}", self.locate(name))),
+        }
     }
 
     fn listing(
@@ -268,9 +263,11 @@ impl StorageBackend for RemoteBackend {
     }
 
     fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
-        let output = self.start(Operation::Read(&self.path(name)), name)?;
+        let path = self.path(name);
+        let read = Operation::Read(&path);
+        let mut output = BufReader::new(self.command(read).output(&[])?);
         // For a missing object of a bucket, `rclone` prints nothing.
-        if output.buffer().is_empty() {
+        if output.fill_buf().map_err(|error| self.failure(read, name, &error))?.is_empty() {
             return self.stat(name).map(|_| Box::new(io::empty()) as BoxedReader);
         }
         Ok(Box::new(output))
@@ -286,7 +283,7 @@ impl StorageBackend for RemoteBackend {
 
     fn list_with_dirs(&self, dir: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
         let mut files = self.entries(dir)?;
-        files.retain(|file| !file.name.starts_with(TEMP_PREFIX));
+        files.retain(|file| !file.name.starts_with(TEMP_PREFIX) || file.name.ends_with('/'));
         files.iter_mut().for_each(|file| file.name.insert_str(0, dir));
         Ok(Some(files))
     }

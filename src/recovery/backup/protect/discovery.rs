@@ -63,13 +63,14 @@ pub(super) fn parse_patterns(patterns: &[String]) -> Result<Vec<Pattern>, Protec
     patterns.iter().map(parse).collect()
 }
 
-/// A pattern without a slash applies to each name, and any other to the path below the root.
+/// A pattern without a slash applies to each name, and any other to the path below the root. One
+/// that begins with a slash also applies to the whole path.
 fn is_match(pattern: &Pattern, below: &Path, whole: &Path) -> bool {
     let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
     let matches = |path: &Path| pattern.matches_path_with(path, options);
     match pattern.as_str().find('/') {
         None => below.iter().map(Path::new).any(matches),
-        Some(0) => whole.ancestors().any(matches),
+        Some(0) => whole.ancestors().chain(Path::new("/").join(below).ancestors()).any(matches),
         Some(_) => below.ancestors().any(matches),
     }
 }
@@ -169,7 +170,7 @@ impl Discovery {
         let mut pending = vec![start];
         while let Some(path) = pending.pop() {
             match self.examine(&path, &mut pending) {
-                Ok(true) => self.add(path, found),
+                Ok(true) => self.add(&path, found),
                 Err(error)
                     if !matches!(
                         error.kind(),
@@ -188,13 +189,13 @@ impl Discovery {
         }
     }
 
-    fn add(&mut self, path: PathBuf, found: &mut BTreeSet<String>) {
+    fn add(&mut self, path: &Path, found: &mut BTreeSet<String>) {
         let name = path.strip_prefix(&self.path).ok().and_then(Path::to_str);
         if let Some(name) = name.filter(|name| !name.contains(char::is_control)) {
             found.insert(name.to_owned());
         } else {
             let text = "has a name that is not UTF-8, or has control characters: rename it";
-            self.problems.insert(path.clone(), format!("{path:?} {text}"));
+            self.problems.insert(path.to_owned(), format!("{path:?} {text}"));
         }
     }
 

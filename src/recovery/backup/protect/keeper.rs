@@ -2,11 +2,13 @@
 //! deletion. A failure concerns only this file.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
+use super::census::Absence;
 use super::confirmation::Confirmation;
 use super::deletion;
 use super::error::{ProtectError, Reporter};
@@ -44,6 +46,7 @@ pub(super) struct KeptFile {
     pub(super) keeper: Mutex<FileKeeper>,
     pub(super) report: Arc<Mutex<FileReport>>,
     mailbox: Mailbox<(), ()>,
+    has_new_mounts: AtomicBool,
 }
 
 /// The result of the last turn.
@@ -67,6 +70,8 @@ pub(super) struct FileKeeper {
     /// `--supersede` applies only to the first start.
     has_started: bool,
     has_existed: bool,
+    /// As in its [`Tenancy`].
+    is_stored: bool,
     reporter: Reporter,
     report: Arc<Mutex<FileReport>>,
 }
@@ -81,32 +86,57 @@ enum Phase {
 impl Task for Arc<KeptFile> {
     fn turn(&mut self, _: &dyn Fn() -> bool) -> Duration {
         self.mailbox.nudge().take();
-        os::lock(&self.keeper).turn()
+        let mut keeper = os::lock(&self.keeper);
+        if self.has_new_mounts.swap(false, Ordering::Relaxed) {
+            keeper.update_tenancy();
+        }
+        keeper.turn()
     }
 }
 
 impl KeptFile {
     pub(super) fn new(root: &Arc<Root>, workers: &Arc<Workers>, below: Option<Arc<str>>) -> Self {
         let (mailbox, report) = (Mailbox::new(&workers.rounds), Arc::<Mutex<_>>::default());
+        let path = root.file(below.as_deref());
+        let is_stored = below.as_ref().is_some_and(|name| {
+            let known = Tenancy::read(&root.state_of(Some(name)));
+            let is_stored = known.is_some_and(|known| known.is_stored);
+            os::lock(&root.census).record(name, is_stored);
+            is_stored
+        });
         let keeper = FileKeeper {
             root: Arc::clone(root),
             workers: Arc::clone(workers),
-            below: below.clone(),
+            below,
             nudge: mailbox.nudge().clone(),
             phase: Phase::Waiting(0, os::now()),
             missed_at: None,
             has_started: false,
             has_existed: false,
+            is_stored,
             reporter: Reporter::default(),
             report: Arc::clone(&report),
         };
-        Self { path: root.file(below.as_deref()), keeper: Mutex::new(keeper), report, mailbox }
+        Self { path, keeper: Mutex::new(keeper), report, mailbox, has_new_mounts: false.into() }
     }
 
     /// Gives the keeper turns until the result is dropped.
     pub(super) fn start(self: &Arc<Self>) -> TaskHandle {
         let file = Arc::clone(self);
         self.mailbox.start_task(Duration::ZERO, || file)
+    }
+
+    /// Returns the files that exist, and the others. A command handles those last, because a deletion
+    /// waits for the backups of new files.
+    pub(super) fn split_missing(
+        files: impl Iterator<Item = Arc<Self>>,
+    ) -> (Vec<Arc<Self>>, Vec<Arc<Self>>) {
+        files.partition(|file| fs::is_present(&file.path))
+    }
+
+    pub(super) fn report_new_mounts(&self) {
+        self.has_new_mounts.store(true, Ordering::Relaxed);
+        self.nudge();
     }
 
     pub(super) fn nudge(&self) {
@@ -137,7 +167,9 @@ impl FileKeeper {
                 self.root.retry_pause()
             });
         };
-        self.missed_at = None;
+        if self.missed_at.take().is_some() {
+            self.update_tenancy();
+        }
         self.publish();
         pause
     }
@@ -174,11 +206,7 @@ impl FileKeeper {
             return Err(ProtectError::Usage(format!("{} {text}", options.name())));
         }
         (self.has_existed, self.missed_at) = (true, None);
-        if let Some(name) = options.below.as_deref() {
-            root.check_present()?;
-            let mount = state_dir::mount_of(&options.file);
-            Tenancy { name: name.to_owned(), mount, deleted_at: None }.save(&dir)?;
-        }
+        self.save_tenancy()?;
         let nudge = self.nudge.clone();
         let wake = Arc::new(move || nudge.send());
         let source =
@@ -191,6 +219,36 @@ impl FileKeeper {
         Ok(())
     }
 
+    /// Records that a file of a directory exists, and on which disk.
+    fn save_tenancy(&self) -> Result<(), ProtectError> {
+        let (root, is_stored, Some(name)) = (&self.root, self.is_stored, &self.below) else {
+            return Ok(());
+        };
+        root.check_present()?;
+        os::lock(&root.census).record(name, is_stored);
+        let mount = state_dir::mount_of(&root.file(Some(name)));
+        let tenancy = Tenancy { name: name.to_string(), mount, is_stored, deleted_at: None };
+        // The mount point of a file that has just gone is not that of its disk.
+        Ok(if is_gone(root, Some(name)) {
+            Ok(())
+        } else {
+            tenancy.save(&root.state_of(Some(name)))
+        }?)
+    }
+
+    fn update_tenancy(&self) {
+        if let Err(error) = self.save_tenancy() {
+            log::debug!("cannot update the record of {}: {error}", self.name());
+        }
+    }
+
+    /// Records that the targets can restore the file.
+    pub(super) fn mark_stored(&mut self) {
+        if !std::mem::replace(&mut self.is_stored, true) {
+            self.update_tenancy();
+        }
+    }
+
     /// Concludes that a file of a directory was deleted, once it has been missing for `grace`, as a
     /// file that is being replaced is not. Returns the pause until the next turn.
     fn handle_absence(&mut self, grace: Duration) -> Result<Duration, ProtectError> {
@@ -201,16 +259,30 @@ impl FileKeeper {
         let mut tenancy = Tenancy::read(&dir);
         root.check_present()?;
         if let Some(tenancy) = tenancy.as_mut().filter(|tenancy| tenancy.deleted_at.is_none()) {
-            state_dir::check_mounted(&root.file(Some(&name)), tenancy.mount.as_deref(), &dir)?;
+            root.check_visible(&name, tenancy.mount.as_deref())?;
             if let Some(wait) =
                 grace.checked_sub(os::since(missed_at)).filter(|wait| !wait.is_zero())
             {
                 return Ok(wait);
             }
+            let absence = os::lock(&root.census).judge(|name| is_gone(&root, Some(name)));
+            match absence {
+                Absence::OfAll => return Err(emptied(&root, &self.name())),
+                Absence::MayBeRename => return Ok(root.retry_pause()),
+                Absence::Deletion => {}
+            }
+            // The last sighting lets `--at` reach the time just before the deletion.
+            if let Phase::Running(running) = &self.phase {
+                let is_working =
+                    |target: &&Arc<Confirmation>| target.known_problem(Probe::Heartbeat).is_none();
+                for target in running.uploads.joined.values().filter(is_working) {
+                    target.send_sign_of_life().ok();
+                }
+            }
             // Dropping the tasks uploads the last entry.
             self.phase = Phase::Waiting(0, os::now());
             deletion::announce(&root, &name, time)?;
-            tenancy.deleted_at = Some(time);
+            (tenancy.deleted_at, tenancy.is_stored, self.is_stored) = (Some(time), false, false);
             tenancy.save(&dir)?;
             self.reporter = Reporter::default();
             log::info!("{}: the file was deleted, and its backups stay", self.name());
@@ -259,6 +331,9 @@ impl FileKeeper {
             targets.iter().all(|target| target.status.archive(|log| log.can_restore(0)));
         let is_protected = problem.is_none() && can_restore;
         *os::lock(&self.report) = FileReport { problems, targets, is_protected, deleted_at: None };
+        if is_protected {
+            self.mark_stored();
+        }
         if let Some(problem) = problem {
             self.reporter.report_problem(&name, &problem);
         } else if is_protected && self.reporter.report_success(&name, "the file is protected") {
@@ -281,16 +356,16 @@ impl FileKeeper {
         let result = if let Phase::Running(running) = &mut self.phase {
             let recorded = running.record_now();
             running.uploads.join_now();
+            self.update_tenancy();
             recorded
         } else {
             self.start()
         };
         self.publish();
         self.nudge.send();
+        let is_awaited = self.root.options.restores && self.below.is_none() && !self.has_existed;
         match result {
-            Err(_) if self.root.options.restores && self.below.is_none() && !self.has_existed => {
-                Ok(false)
-            }
+            Err(_) if is_awaited && !fs::is_present(&self.root.options.path) => Ok(false),
             result => result.map(|()| true),
         }
     }
@@ -306,6 +381,7 @@ impl FileKeeper {
         let mut targets = running.uploads.joined.values();
         let is_well = targets.all(|target| target.known_problem(Probe::Heartbeat).is_none());
         if finished.is_ok() {
+            self.mark_stored();
             self.root
                 .destinations
                 .iter()
@@ -320,6 +396,14 @@ impl FileKeeper {
         self.phase = Phase::Ended;
         *os::lock(&self.report) = FileReport::default();
     }
+}
+
+fn emptied(root: &Root, name: &str) -> ProtectError {
+    ProtectError::Place(format!(
+        "{name} is missing, and so is every other database of its directory, so it does not count as \
+         deleted. To get them back, run: {}",
+        root.options.restore_all_advice()
+    ))
 }
 
 /// Whether a file of a directory is missing, or has become something that is left out, such as a link.

@@ -17,6 +17,7 @@
 //! | `state_dir`, `tenancy` | the lock and the records of a root; those of a file in a directory |
 //! | `tree`, `discovery` | the files of a root; finds the databases in a directory |
 //! | `keeper`, `deletion` | the life of one file: waiting, running or deleted |
+//! | `census` | whether the other files allow an absence to count as a deletion |
 //! | `start` | whether the file may continue the backups at its targets |
 //! | `running`, `schedule` | the polls and the rounds of a file, and their times |
 //! | `uploads`, `confirmation` | the tasks of its targets; whether a restore would give the file |
@@ -29,6 +30,7 @@
 //! | `reserve` | the disk space that is left to the application |
 //! | `error` | why a file is not protected, and how that is logged |
 
+mod census;
 mod config;
 mod confirmation;
 mod deletion;
@@ -63,5 +65,5 @@ pub(crate) use self::discovery::has_database;
 pub(crate) use self::error::ProtectError;
 pub(crate) use self::options::{RootOptions, Superseding, restore_advice};
 pub(crate) use self::overview::{FileCommand, FileStatus, Overview};
-pub(crate) use self::state_dir::default_parent;
+pub(crate) use self::state_dir::{Holdings, check_recorded_disk, default_parent};
 pub(crate) use self::supervisor::{Milestone, Supervisor};

@@ -36,6 +36,11 @@ pub(crate) struct RootOptions {
     pub(crate) superseding: Superseding,
     /// Whether missing data is restored first. The application may then have yet to create it.
     pub(crate) restores: bool,
+    /// Whether that includes the files that a directory lacks next to others, as before a command.
+    pub(crate) restores_each: bool,
+    /// Whether a file must stay on its disk, as a directory always must. The service for a single file
+    /// has its own record of that.
+    pub(crate) keeps_disk: bool,
 }
 
 /// The files that are declared to replace whatever their targets hold.
@@ -70,6 +75,12 @@ impl RootOptions {
     pub(crate) fn new(path: PathBuf, targets: Vec<String>) -> Self {
         let is_directory = fs::is_dir(&path) || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         Self { path, is_directory, targets, ..Self::default() }
+    }
+
+    pub(super) fn restore_all_advice(&self) -> Advice {
+        let specs = TargetSpec::read(Path::new(&self.targets[0])).unwrap_or_default();
+        advice!("quorlite restore --all --from {} -o {}", self.targets[0], absolute(&self.path))
+            .and([TargetSpec::restore_options(&specs)])
     }
 }
 

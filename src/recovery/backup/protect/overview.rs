@@ -140,7 +140,14 @@ impl Overview {
                 location
             })
         };
-        inventory(self.statuses().flat_map(locations), || None, &Stop::default())
+        // Only the timelines of one file can be compared.
+        let mut all = BackupInventory::default();
+        for file in self.statuses() {
+            let own = inventory(locations(file), || None, &Stop::default());
+            all.has_rivals |= own.has_rivals;
+            all.targets.extend(own.targets);
+        }
+        all
     }
 
     pub(super) fn is_protected(&self) -> bool {
@@ -168,10 +175,12 @@ impl Overview {
         let run = |file: &Arc<KeptFile>| {
             if keep_waiting() { run(file, command, keep_waiting) } else { Vec::new() }
         };
-        os::for_each_parallel(&self.files(), COMMANDED_MAX, run, |_, own| {
-            outcomes.extend(own);
-            Ok::<_, std::io::Error>(())
-        })?;
+        for files in <[_; 2]>::from(KeptFile::split_missing(self.files().into_iter())) {
+            os::for_each_parallel(&files, COMMANDED_MAX, run, |_, own| {
+                outcomes.extend(own);
+                Ok::<_, std::io::Error>(())
+            })?;
+        }
         Ok(outcomes)
     }
 }
@@ -197,7 +206,13 @@ fn run(
         Ok(true) => {
             Vec::from_iter(report.problems.into_iter().map(|finding| failure(&name, finding.text)))
         }
-        Ok(false) => return vec![outcome(&name, "absent")],
+        Ok(false) if matches!(command, FileCommand::Unpin(_)) => {
+            return vec![outcome(
+                &name,
+                "not changed, because the file is gone; unpin it with --from URL/NAME",
+            )];
+        }
+        Ok(false) => return vec![outcome(&name, "the file is gone")],
         Err(error) => return vec![failure(&name, error.to_string())],
     };
     let backups =
@@ -218,6 +233,10 @@ fn run(
             Ok(backups.unpin(pin).map_or_else(|_| Vec::new(), |answer| answer.targets))
         }
     };
+    let is_synced = |own: &Vec<TargetOutcome>| own.iter().any(|target| target.result == "synced");
+    if own.as_ref().is_ok_and(is_synced) {
+        os::lock(&file.keeper).mark_stored();
+    }
     match own {
         Ok(own) => outcomes.extend(
             own.into_iter()

@@ -2,9 +2,10 @@
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::census::Census;
 use super::destination::{self, Destination, RETRY_MAX};
 use super::error::ProtectError;
 use super::options::{FileOptions, ProcessFacts, RootOptions};
@@ -31,6 +32,7 @@ pub(super) struct Root {
     pub(super) every: Duration,
     /// The disk space that temporary files must leave to the application.
     pub(super) min_free: os::FreeMargin,
+    pub(super) census: Mutex<Census>,
     _reserve: Arc<SpaceReserve>,
 }
 
@@ -68,6 +70,7 @@ impl Root {
             path,
             every: destinations.iter().map(|target| target.every).min().unwrap_or(RETRY_MAX),
             destinations,
+            census: Mutex::default(),
             _reserve: SpaceReserve::hold(&state.dir, min_free.clone()),
             min_free,
             state,
@@ -99,6 +102,37 @@ impl Root {
             )));
         }
         if self.options.is_directory { self.state.check_disk(&self.path) } else { Ok(()) }
+    }
+
+    /// Fails if the missing file `name`, which was on the disk at `mount`, may only be out of sight.
+    pub(super) fn check_visible(
+        &self,
+        name: &str,
+        mount: Option<&str>,
+    ) -> Result<(), ProtectError> {
+        let (file, record) = (self.file(Some(name)), self.state_of(Some(name)));
+        state_dir::check_mounted(&file, mount, &record)?;
+        let is_over = |now: &String| {
+            Some(now.as_str()) != mount
+                && Path::new(now) != self.path
+                && Path::new(now).starts_with(&self.path)
+        };
+        let (name, record) = (file.display(), record.display());
+        if let Some(now) = state_dir::mount_of(&file).filter(is_over) {
+            return Err(ProtectError::Place(format!(
+                "{name} is hidden by the disk at {now}. Unmount that disk. If the file is gone for \
+                 good, stop protect and remove {record}"
+            )));
+        }
+        let is_outside = |real: &PathBuf| fs::is_file(real) && !real.starts_with(&self.path);
+        if let Some(real) = fs::canonicalize(&file).ok().filter(is_outside) {
+            return Err(ProtectError::Place(format!(
+                "{name} now leads through a link, which is not followed. Protect {} instead, and \
+                 exclude the link",
+                real.display()
+            )));
+        }
+        Ok(())
     }
 
     /// Opens a file's place at a target, and creates its directory. Fails if that disk is missing.

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::error::ProtectError;
 use super::options::{RootOptions, Superseding};
+use super::tenancy::Tenancy;
 use crate::common::disk::durable;
 use crate::common::disk::lock::{DirectoryLock, LockError};
 use crate::common::os::{self, MountTable, fs};
@@ -29,7 +30,7 @@ struct RootRecord {
     path: String,
     /// The ids of the targets.
     targets: BTreeSet<String>,
-    /// The mount point of a root that is a directory.
+    /// The mount point of a root that must stay on its disk.
     mount: Option<String>,
 }
 
@@ -71,6 +72,45 @@ pub(super) fn check_mounted(
     Ok(())
 }
 
+/// Fails if a state elsewhere records a missing disk for the root, whose canonical path is `path`.
+pub(crate) fn check_recorded_disk(root: &RootOptions, path: &Path) -> Result<(), ProtectError> {
+    let states = root.state.iter().flat_map(fs::read_dir).flatten().flatten();
+    states.map(|entry| entry.path()).try_for_each(|dir| {
+        let record = read_record(&dir);
+        let known = record.mount.as_deref().filter(|_| Path::new(&record.path) == path);
+        check_mounted(path, known, &dir.join(RECORD))
+    })
+}
+
+/// What the state of a directory knows about the databases that belong in it.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Holdings {
+    /// None is missing, or a running process looks after them.
+    Complete,
+    Lacking,
+    /// There is no state.
+    Unknown,
+}
+
+impl Holdings {
+    pub(crate) fn read(root: &RootOptions) -> Self {
+        let parent = root.state.clone().unwrap_or_else(|| default_parent(&root.path, true));
+        let path = fs::canonicalize(&root.path).unwrap_or_default();
+        let mut states =
+            fs::read_dir(parent).into_iter().flatten().flatten().map(|entry| entry.path());
+        let Some(dir) = states.find(|dir| Path::new(&read_record(dir).path) == path) else {
+            return Self::Unknown;
+        };
+        let is_lost =
+            |known: Tenancy| known.deleted_at.is_none() && !fs::is_present(&path.join(known.name));
+        if Tenancy::all(&dir).any(is_lost) && StateDir::take(dir).is_ok() {
+            Self::Lacking
+        } else {
+            Self::Complete
+        }
+    }
+}
+
 /// Creates a directory of the state, but not its parent.
 pub(super) fn create(dir: &Path) -> io::Result<()> {
     match fs::DirBuilder::new().mode(STATE_MODE).create(dir) {
@@ -107,7 +147,7 @@ impl StateDir {
         check_same_root(root, &known, path)?;
         check_mounted(path, known.mount.as_deref().filter(|_| known.path == name), &record_path)?;
         let targets = known.targets.iter().chain(ids).cloned().collect();
-        let mount = root.is_directory.then(|| mount_of(path)).flatten();
+        let mount = (root.is_directory || root.keeps_disk).then(|| mount_of(path)).flatten();
         let record = RootRecord { path: name, targets, mount };
         if record != known {
             durable::replace(&record_path, json!(record).to_string().as_bytes())?;
@@ -199,7 +239,7 @@ pub(super) fn real_path(root: &RootOptions) -> Result<PathBuf, ProtectError> {
         return found.ok_or_else(|| {
             ProtectError::Place(format!(
                 "{name} is missing, or its disk is not mounted. Mount that disk. If the directory is \
-                 lost, get it back with `quorlite restore --all`"
+                 lost, get it back with `{}`", root.restore_all_advice()
             ))
         });
     }

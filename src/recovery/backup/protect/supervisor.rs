@@ -18,6 +18,7 @@ use super::pulse::Pulse;
 use super::state_dir::two_roots;
 use super::tree::RootWatch;
 use crate::common::os::{self, fs};
+use crate::recovery::backup::heartbeat::MonitorHeartbeat;
 use crate::recovery::backup::shared::destination::TargetDestination;
 use crate::recovery::driver::Driver;
 
@@ -223,7 +224,8 @@ impl Supervisor {
         errors.retain(|error| !(are_covered && matches!(error, ProtectError::InUse { .. })));
         errors.extend(self.roots.iter().flat_map(RootWatch::doubts));
         let mut errors = Vec::from_iter(errors.into_iter().map(|error| (String::new(), error)));
-        let files = Vec::from_iter(self.roots.iter_mut().flat_map(RootWatch::take_files));
+        let (files, missing) =
+            KeptFile::split_missing(self.roots.iter_mut().flat_map(RootWatch::take_files));
         let (mut failed, mut is_well) = (BTreeMap::new(), true);
         let mut collect = |file: &Arc<KeptFile>, result: Result<bool, ProtectError>| {
             match result {
@@ -234,17 +236,18 @@ impl Supervisor {
         };
         let catch_up = |file: &Arc<KeptFile>| os::lock(&file.keeper).catch_up().map(|_| true);
         let finish = |file: &Arc<KeptFile>| os::lock(&file.keeper).finish();
+        let once = |file: &Arc<KeptFile>| catch_up(file).and(finish(file));
         if self.process.is_once {
-            let once = |file: &Arc<KeptFile>| catch_up(file).and(finish(file));
-            os::for_each_parallel(&files, ONCE_MAX, once, collect)?;
+            os::for_each_parallel(&files, ONCE_MAX, once, &mut collect)?;
         } else {
             // All last commits are on their way before any confirmation, which takes much longer.
             os::for_each_parallel(&files, FINISHING_MAX, catch_up, &mut collect)?;
-            os::for_each_parallel(&files, FINISHING_MAX, finish, collect)?;
+            os::for_each_parallel(&files, FINISHING_MAX, finish, &mut collect)?;
         }
+        os::for_each_parallel(&missing, ONCE_MAX, once, collect)?;
         errors.extend(failed);
         if errors.is_empty() && is_well && self.process.is_once {
-            pulse.iter().for_each(|heartbeat| heartbeat.call_now());
+            pulse.iter().for_each(MonitorHeartbeat::call_now);
         }
         summarise(errors, self.process.is_for_one_file)
     }

@@ -23,6 +23,8 @@ pub(super) struct Tenancy {
     pub(super) name: String,
     /// The mount point of the file's disk.
     pub(super) mount: Option<String>,
+    /// Whether the file has had a backup since it appeared.
+    pub(super) is_stored: bool,
     /// When the file was found to be deleted, once all targets have been told.
     pub(super) deleted_at: Option<i64>,
 }
@@ -36,10 +38,10 @@ impl Tenancy {
         serde_json::from_slice(&fs::read(dir.join(RECORD)).ok()?).ok()
     }
 
-    /// The names of the files that a root's state directory knows of.
-    pub(super) fn names(state: &Path) -> impl Iterator<Item = String> {
+    /// The files that a root's state directory knows of.
+    pub(super) fn all(state: &Path) -> impl Iterator<Item = Self> + use<> {
         let dirs = fs::read_dir(state.join(FILES)).into_iter().flatten().flatten();
-        dirs.filter_map(|dir| Some(Self::read(&dir.path())?.name))
+        dirs.filter_map(|dir| Self::read(&dir.path()))
     }
 
     /// Creates `dir` if necessary.

@@ -86,7 +86,7 @@ impl RootWatch {
             let found = discovery.find(is_thorough);
             self.add(found);
             if has_new_mounts {
-                os::lock(&self.report).files.values().for_each(|file| file.nudge());
+                os::lock(&self.report).files.values().for_each(|file| file.report_new_mounts());
             }
         }
         let is_waiting = matches!(opened, Err(ProtectError::InUse { .. }));
@@ -117,8 +117,9 @@ impl RootWatch {
         let empty = is_empty.then(|| {
             format!(
                 "{} has no SQLite database yet. If it is a mount point, mount its disk. If its data is \
-                 lost, get it back with `quorlite restore --all`",
-                self.options.path.display()
+                 lost, get it back with `{}`",
+                self.options.path.display(),
+                self.options.restore_all_advice()
             )
         });
         discovery.problems.values().cloned().chain(empty).map(ProtectError::Place).collect()
@@ -142,7 +143,8 @@ impl RootWatch {
                 ((!self.process.is_once).then(|| root.retry_pause()), self.workers.notices.clone());
             let discovery = Discovery::new(&self.options, root.path.clone(), pause, notices)?;
             let is_wanted = |name: &String| !discovery.is_left_out(&root.path.join(name));
-            names = Tenancy::names(&root.state.dir).filter(is_wanted).collect();
+            names =
+                Tenancy::all(&root.state.dir).map(|known| known.name).filter(is_wanted).collect();
             (self.discovery, self.mount) = (Some(discovery), mount_of(&root.path));
         }
         self.root = Some(root);

@@ -89,11 +89,7 @@ impl StoredState {
 
     /// Whether this state received all writes of `old` through a restore or a takeover.
     pub(crate) fn has_all_of(&self, old: &TimelineStates<'_>) -> bool {
-        let (version, head) = (&self.data_version, &old.head().data_version);
-        // Without the decryption key, any entry of a log may be a write.
-        let unread = old.logs().filter(|log| log.may_be_later).map(|log| log.backup.index);
-        let end =
-            TermRange { last: unread.fold(head.changed.index, u64::max), ..head.term_range() };
+        let (version, head, end) = (&self.data_version, &old.head().data_version, old.last_write());
         version.has_loaded(&head.cluster, end)
             || self.backup.standing.replaces.contains(&head.cluster) && version.includes(end, true)
     }
@@ -109,6 +105,22 @@ impl TimelineStates<'_> {
     /// valid.
     pub(crate) fn continues(&self, old: &Self) -> bool {
         self.0.iter().any(|state| state.has_all_of(old)) && self.outranks(old)
+    }
+
+    /// Whether this timeline has loaded writes of the cluster of `old` that come after its end, as
+    /// from a second target that was further ahead.
+    pub(crate) fn begins_beyond(&self, old: &Self) -> bool {
+        let (cluster, end) = (&old.head().data_version.cluster, old.last_write().last);
+        let ancestors = self.0.iter().flat_map(|state| &state.data_version.lineage.ancestors);
+        let mut sources = ancestors.filter_map(Ancestor::as_source);
+        sources.any(|(name, loaded)| name == cluster && loaded.last > end)
+    }
+
+    fn last_write(&self) -> TermRange {
+        let head = &self.head().data_version;
+        // Without the decryption key, any entry of a log may be a write.
+        let unread = self.logs().filter(|log| log.may_be_later).map(|log| log.backup.index);
+        TermRange { last: unread.fold(head.changed.index, u64::max), ..head.term_range() }
     }
 
     /// Whether this timeline's claim on `old` is void only because of a later sign of life.

@@ -96,6 +96,9 @@ impl<'a> RankedTimelines<'a> {
         let mut same_data = Vec::from_iter(self.timeline_of(source).filter(is_last));
         for (archive, new) in all.iter().filter_map(|other| Some((other, self.timeline_of(other)?)))
         {
+            if same_data.iter().any(|old| new.begins_beyond(old)) {
+                return false;
+            }
             if archive.first_time() > time && same_data.iter().any(|old| new.continues(old)) {
                 return has_plausible_start(archive, all)
                     && !may_follow_unseen_changes(archive, source)
