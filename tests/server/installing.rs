@@ -113,7 +113,7 @@ fn an_installation_is_complete_and_is_removed_completely() {
     fs::write(data.join("precious"), "").unwrap();
     let uninstall_flags = ["--destdir", destdir, "--prefix", "/usr"];
     succeed(&script("uninstall"), &uninstall_flags);
-    let kept = [expected[0], expected[12], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
+    let kept = [expected[0], expected[13], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
     assert_eq!(files(root), kept);
     succeed(&script("install"), &install_flags);
     // A purge must not delete foreign files, such as backups, in the data directory.

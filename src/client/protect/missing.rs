@@ -155,13 +155,17 @@ fn restore_directory(root: &RootOptions, session: &mut Session) -> Result<(), Fa
     turn.iter().for_each(|dir| flock(dir, FlockOperation::LockExclusive).unwrap_or_default());
     let marked = dir.ancestors().map(|dir| dir.join(&name)).find(|marker| fs::is_present(marker));
     let is_in_use = marked.is_none() && has_database(root)?;
-    let holdings = (is_in_use && root.restores_each).then(|| Holdings::read(root));
-    if is_in_use && holdings.as_ref().is_none_or(|holdings| *holdings == Holdings::Complete) {
+    if is_in_use && !root.restores_each {
+        return Ok(());
+    }
+    let holdings = Holdings::read(root).map_err(|error| Failure::unreachable(error.to_string()))?;
+    if is_in_use && holdings == Holdings::Complete {
         return Ok(());
     }
     check_disk(root, &destination, os::parent_dir(&destination.path))?;
     // The first start with existing data does not wait for a target.
-    let (mut tree, needs_targets) = (StoredTree::default(), holdings != Some(Holdings::Unknown));
+    let (mut tree, needs_targets) =
+        (StoredTree::default(), !is_in_use || holdings != Holdings::Unknown);
     for target in &root.targets {
         let listed = StoredTree::list(target, session);
         if listed.as_ref().is_ok_and(|listed| !listed.is_empty()) {

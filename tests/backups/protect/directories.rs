@@ -188,6 +188,10 @@ fn an_unmounted_disk_is_an_alarm_and_no_deletion() {
     }
     machine.run(&["protect", "--once", "apps", &machine.url]).fails(8, "is not mounted");
     assert_eq!(listing(&machine), ["listed v/y.db", "listed x.db"]);
+    let container = machine.protect("protect.log", &["apps", &machine.url, "--", "true"]);
+    container.await_line("waiting to restore");
+    assert!(!machine.path("apps/v/y.db").exists());
+    drop(container);
     machine
         .run(&["protect", "--once", "apps/v", &machine.url_of("other")])
         .fails(8, "mount its disk");

@@ -93,21 +93,27 @@ pub(crate) enum Holdings {
 }
 
 impl Holdings {
-    pub(crate) fn read(root: &RootOptions) -> Self {
+    /// Fails if a missing database is on a disk that is not mounted.
+    pub(crate) fn read(root: &RootOptions) -> Result<Self, ProtectError> {
         let parent = root.state.clone().unwrap_or_else(|| default_parent(&root.path, true));
         let path = fs::canonicalize(&root.path).unwrap_or_default();
         let mut states =
             fs::read_dir(parent).into_iter().flatten().flatten().map(|entry| entry.path());
         let Some(dir) = states.find(|dir| Path::new(&read_record(dir).path) == path) else {
-            return Self::Unknown;
+            return Ok(Self::Unknown);
         };
-        let is_lost =
-            |known: Tenancy| known.deleted_at.is_none() && !fs::is_present(&path.join(known.name));
-        if Tenancy::all(&dir).any(is_lost) && StateDir::take(dir).is_ok() {
+        let is_lost = |known: &Tenancy| {
+            known.deleted_at.is_none() && !fs::is_present(&path.join(&known.name))
+        };
+        let lost = Vec::from_iter(Tenancy::all(&dir).filter(is_lost));
+        for Tenancy { name, mount, .. } in &lost {
+            check_mounted(&path.join(name), mount.as_deref(), &Tenancy::dir(&dir, name))?;
+        }
+        Ok(if !lost.is_empty() && StateDir::take(dir).is_ok() {
             Self::Lacking
         } else {
             Self::Complete
-        }
+        })
     }
 }
 
