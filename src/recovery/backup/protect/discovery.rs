@@ -64,13 +64,13 @@ pub(super) fn parse_patterns(patterns: &[String]) -> Result<Vec<Pattern>, Protec
 }
 
 /// A pattern without a slash applies to each name, and any other to the path below the root. One
-/// that begins with a slash also applies to the whole path.
+/// that begins with a slash applies to the whole path.
 fn is_match(pattern: &Pattern, below: &Path, whole: &Path) -> bool {
     let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
     let matches = |path: &Path| pattern.matches_path_with(path, options);
     match pattern.as_str().find('/') {
         None => below.iter().map(Path::new).any(matches),
-        Some(0) => whole.ancestors().chain(Path::new("/").join(below).ancestors()).any(matches),
+        Some(0) => whole.ancestors().any(matches),
         Some(_) => below.ancestors().any(matches),
     }
 }
