@@ -10,9 +10,10 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::client::failure::{Failure, Status};
 use crate::client::point_in_time::{ArchiveOptions, temp_dir_in};
+use crate::client::restore::RestoreCommand;
 use crate::client::restore::destination::RestoreDestination;
-use crate::client::restore::{RestoreCommand, StoredTree};
 use crate::client::session::Session;
+use crate::client::targets::stored_tree::StoredTree;
 use crate::common::disk::durable;
 use crate::common::os::{self, fs};
 use crate::common::util::advice::advice;

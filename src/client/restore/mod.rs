@@ -76,7 +76,6 @@ use crate::common::util::target_url::url_in;
 use crate::engine::check::upload::Kind;
 use crate::recovery::restore::PinName;
 
-pub(super) use all::StoredTree;
 pub(super) use boot::BootCommand;
 pub(super) use undo::UndoCommand;
 

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::configure::{self, AddTargetOptions};
 use super::pins;
+use super::stored_tree::StoredTree;
 use super::sync::{SyncOptions, WORK_MAX};
 use super::verify_all::FleetCheck;
 use crate::client::command_line::values::read_duration;
@@ -25,7 +26,6 @@ use crate::client::connection::{ClientCall, ConnectionSettings, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::screen::message;
 use crate::client::point_in_time::{self, FoundTargets, config_file, targets_required};
-use crate::client::restore::StoredTree;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::common::util::advice::advice;

@@ -15,9 +15,9 @@ use glob::{MatchOptions, Pattern};
 
 use super::destination::read_specs;
 use super::error::ProtectError;
+use super::notice::Notice;
 use super::options::RootOptions;
 use super::schedule::SCAN_SHARE;
-use super::supervisor::Notice;
 use crate::common::os::events::{self, EventHandler, Subscription, WatchFlags};
 use crate::common::os::fs::{self, File};
 use crate::common::os::{self, MountTable};

@@ -11,7 +11,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `options`, `config` | the user's options, and the file that lists them for several roots |
-//! | `supervisor` | opens the roots, starts a keeper for each file, and ends them all |
+//! | `supervisor`, `notice` | opens the roots, and starts and ends their keepers; its messages |
 //! | `overview`, `pulse` | the status and the commands of a running process; its heartbeat |
 //! | `root`, `destination` | what the files of a root share; one of its targets |
 //! | `state_dir`, `tenancy` | the lock and the records of a root; those of a file in a directory |
@@ -41,6 +41,7 @@ mod error;
 mod journal;
 mod judge;
 mod keeper;
+mod notice;
 mod options;
 mod overview;
 mod past_states;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::confirmation::Confirmation;
 use super::keeper::KeptFile;
-use super::supervisor::Notice;
+use super::notice::Notice;
 use super::tree::RootReport;
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::os;

@@ -1,7 +1,7 @@
 //! Runs a `protect` process: opens its roots, gives each of their files a keeper, and ends them all.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use super::destination::{self, Destination, RETRY_MAX};
 use super::discovery;
 use super::error::{ProtectError, naming};
 use super::keeper::{KeptFile, Workers};
+use super::notice::Notice;
 use super::options::{ProcessFacts, RootOptions, restore_advice};
 use super::overview::Overview;
 use super::pulse::Pulse;
@@ -34,18 +35,6 @@ const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
 /// The longest wait for the first attempt to start, which includes a copy of a new file.
 const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(10);
-
-pub(super) enum Notice {
-    /// Something has happened in a directory.
-    Changed,
-    /// A keeper has tried to start. An error ends the process.
-    Tried(Result<(), ProtectError>),
-    /// No target has backups of this deleted file any more.
-    Forgotten(PathBuf),
-    /// Asks for a look at all roots, and is answered after it.
-    Refresh(oneshot::Sender<()>),
-    Finish,
-}
 
 /// What the caller of [`Supervisor::next`] may want to act on. Each occurs once.
 pub(crate) enum Milestone {
