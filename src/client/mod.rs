@@ -38,6 +38,7 @@
 //! | `bench`           | benchmarks                                                  |
 //! | `shell`           | the interactive shell                                       |
 
+mod answers;
 mod backup;
 mod bench;
 mod command_line;

@@ -8,11 +8,11 @@ use std::io::Write;
 use serde_json::json;
 
 use super::write_aligned;
+use crate::client::answers;
 use crate::client::connection::ClientCall;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::settings::settings_call;
-use crate::client::targets::backups;
 use crate::common::findings::AcceptedFinding;
 use crate::common::findings::check::{DoctorReport, HealthCheck, ListedAcceptance, ListedFinding};
 use crate::common::util::advice::{Advice, advice};
@@ -51,7 +51,7 @@ impl DoctorCommand {
         }
         let response = session.client.send(ClientCall::get("doctor"))?;
         let report = response.json()?;
-        let judgement: DoctorReport = backups::read(&report)?;
+        let judgement: DoctorReport = answers::read(&report)?;
         if self.json {
             writeln!(session.output, "{report:#}")?;
         } else {
@@ -81,7 +81,7 @@ impl DoctorCommand {
         if self.json {
             writeln!(session.output, "{finding:#}")?;
         } else {
-            let AcceptedFinding { check, text } = backups::read(&finding)?;
+            let AcceptedFinding { check, text } = answers::read(&finding)?;
             session.terminal.remark(format_args!("{result}: {check}: {text}"));
         }
         Ok(session.output.flush()?)

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::api::cluster::messages::{ListedMember, MemberList, RecoveryResponse, RecoveryStage};
+use crate::client::answers::read;
 use crate::client::command_line::values::{BadValue, read_duration};
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
-use crate::client::targets::backups::read;
 use crate::client::terminal::warn;
 
 /// Lists the members, with a short timeout for nodes that are down.

@@ -10,10 +10,10 @@ use serde_json::json;
 
 use super::write_aligned;
 use crate::api::running::messages::{KilledWork, WorkList, WorkRow};
+use crate::client::answers;
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::targets::backups;
 use crate::client::terminal;
 use crate::common::duration;
 
@@ -88,7 +88,7 @@ impl KillCommand {
 
 fn request<T: DeserializeOwned>(call: ClientCall<'_>, session: &mut Session) -> Result<T, Failure> {
     let response = session.client.send(call)?;
-    backups::read(&response.json()?)
+    answers::read(&response.json()?)
 }
 
 fn cells(work: &WorkRow) -> Vec<String> {

@@ -19,6 +19,7 @@ use serde_json::json;
 use crate::api::cluster::messages::{
     LastScrub, PageOffer, PageOutcome, ScrubComparison, ScrubFinding, ScrubState, SkippedTable,
 };
+use crate::client::answers::read;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
@@ -26,7 +27,6 @@ use crate::client::input::inspect;
 use crate::client::input::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
-use crate::client::targets::backups::read;
 use crate::client::terminal;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;

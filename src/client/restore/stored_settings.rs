@@ -13,6 +13,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::client::answers;
 use crate::client::connection::Scheme;
 use crate::client::failure::Failure;
 use crate::client::input::sidecar::Sidecar;
@@ -21,7 +22,6 @@ use crate::client::point_in_time::ArchiveOptions;
 use crate::client::point_in_time::live_cluster;
 use crate::client::session::{Session, confirm, is_interactive};
 use crate::client::settings::settings_call;
-use crate::client::targets::backups;
 use crate::client::terminal::{show_logged_warnings, warn};
 use crate::common::auth::AnonymousAccess;
 use crate::common::settings::routes::{NEEDS_LOGIN, RestoredSettings};
@@ -358,5 +358,5 @@ fn send(
         body["with_load"] = true.into();
     }
     let answer = settings_call::change("POST", "settings/restore", &body, session)?;
-    Ok((backups::read(&answer)?, answer))
+    Ok((answers::read(&answer)?, answer))
 }

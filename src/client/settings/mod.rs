@@ -19,8 +19,8 @@ use super::node::write_aligned;
 use super::output::screen::message;
 use super::restore::stored_settings;
 use super::session::{Session, confirm, is_interactive};
-use super::targets::backups;
 use super::terminal::warn;
+use crate::client::answers;
 use crate::common::settings::routes::{ImportReport, ImportRequest, SettingList, ValueRequest};
 use crate::common::settings::{CDC_OFF, Setting};
 use crate::integrations::cdc::{self, CdcConfigError};
@@ -117,7 +117,7 @@ impl SettingsCommand {
                 ));
             }
         };
-        let SettingList { settings, warnings } = backups::read(&answer)?;
+        let SettingList { settings, warnings } = answers::read(&answer)?;
         warnings.iter().map(message).for_each(warn);
         if self.json {
             return Ok(writeln!(session.output, "{answer}")?);
@@ -145,7 +145,7 @@ impl SettingsCommand {
         let dry_run = node.is_none();
         let request = ImportRequest::<()> { node, dry_run, force, allow_cleartext, files: None };
         let answer = settings_call::change("POST", "settings/import", &json!(request), session)?;
-        Ok((backups::read(&answer)?, answer))
+        Ok((answers::read(&answer)?, answer))
     }
 
     fn import(&self, session: &mut Session) -> Result<(), Failure> {

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::{secrets, settings_call};
+use crate::client::answers;
 use crate::client::connection::first_line;
 use crate::client::failure::{Failure, Status};
 use crate::client::node::write_aligned;
 use crate::client::output::screen::message;
 use crate::client::session::Session;
-use crate::client::targets::backups;
 use crate::client::terminal::warn;
 use crate::common::auth::{NewSecret, hash_chosen};
 use crate::common::os::fs::File;
@@ -172,7 +172,7 @@ impl UsersCommand {
         session: &mut Session,
     ) -> Result<(), Failure> {
         // The secret must be printed even if the response cannot be parsed.
-        let ChangedUser { warnings, is_first, .. } = backups::read(&answer).unwrap_or_default();
+        let ChangedUser { warnings, is_first, .. } = answers::read(&answer).unwrap_or_default();
         warnings.iter().map(message).for_each(warn);
         let name = self.name.as_deref().unwrap_or("NAME");
         if is_first {
@@ -214,7 +214,7 @@ impl UsersCommand {
             return Ok(writeln!(session.output, "{answer}")?);
         }
         let mut rows = vec![["NAME", "PERMS", "TOKENS", "FROM"].map(str::to_owned).to_vec()];
-        let UserList { users, .. } = backups::read(&answer)?;
+        let UserList { users, .. } = answers::read(&answer)?;
         for ListedUser { username, perms, tokens, source } in users {
             let perms = if perms.is_empty() { "-".to_owned() } else { perms.join(",") };
             rows.push([username, perms, tokens.to_string(), source].map(message).to_vec());

@@ -13,7 +13,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::configure::{self, AddTargetOptions};
@@ -21,6 +20,7 @@ use super::pins;
 use super::stored_tree::StoredTree;
 use super::sync::{SyncOptions, WORK_MAX};
 use super::verify_all::FleetCheck;
+use crate::client::answers::read;
 use crate::client::command_line::values::read_duration;
 use crate::client::connection::{ClientCall, ConnectionSettings, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
@@ -260,11 +260,6 @@ fn warn_of_errors<'t>(
         result = Err(Failure::silent(status));
     }
     result
-}
-
-/// Deserialises a JSON response without consuming it, so that `--json` can print it unchanged.
-pub(crate) fn read<'a, T: Deserialize<'a>>(response: &'a Value) -> Result<T, Failure> {
-    T::deserialize(response).map_err(|_| Failure::not_of_this_api())
 }
 
 /// Sends a POST to `route` if `is_backup_now` is set, and otherwise a GET. Returns the JSON report.

@@ -12,9 +12,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::backups;
 use super::sync::SyncOptions;
 use super::url_options::UrlOptions;
+use crate::client::answers;
 use crate::client::command_line::values::read_duration;
 use crate::client::failure::Failure;
 use crate::client::output::screen::message;
@@ -119,7 +119,7 @@ impl AddTargetOptions {
         drop(waiting);
         let added = answer?;
         targets.notices.iter().for_each(warn);
-        let changed: ChangedTargets = backups::read(&added)?;
+        let changed: ChangedTargets = answers::read(&added)?;
         // With `--json`, `report` prints only warnings, because a single document follows at the
         // end.
         let announce = |session: &mut Session| changed.report(as_json, session);
@@ -175,7 +175,7 @@ pub(crate) fn remove(label: &str, as_json: bool, session: &mut Session) -> Resul
     if as_json {
         writeln!(session.output, "{answer}")?;
     }
-    backups::read::<ChangedTargets>(&answer)?.report(as_json, session)?;
+    answers::read::<ChangedTargets>(&answer)?.report(as_json, session)?;
     session.terminal.remark("The backups that are there stay until you delete them.");
     Ok(())
 }
@@ -186,7 +186,7 @@ pub(crate) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> 
     if as_json {
         return Ok(writeln!(session.output, "{answer}")?);
     }
-    let TargetsInEffect { targets } = backups::read(&answer)?;
+    let TargetsInEffect { targets } = answers::read(&answer)?;
     if targets.is_empty() {
         session.terminal.remark("There is no target. Add one with: quorlite backups add URL");
     }

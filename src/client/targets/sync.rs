@@ -16,7 +16,7 @@ use crossbeam_channel::bounded;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
-use super::backups::read;
+use crate::client::answers::read;
 use crate::client::connection::{
     CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
