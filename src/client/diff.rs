@@ -10,10 +10,13 @@ use std::path::{Path, PathBuf};
 use super::connection::{CallBody, ClientCall, ServerResponse, SideEffect, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::input::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
+use super::input::sidecar::Sidecar;
+use super::input::{SQLITE_MAGIC, inspect};
 use super::point_in_time::{ArchiveOptions, FoundState};
 use super::session::Session;
 use crate::engine::compare::report::{DiffAnswer, DiffRequest};
 use crate::engine::compare::{Comparison, DiffError};
+use crate::engine::write::mirror::with_suffix;
 use crate::recovery::restore::{Moment, Point};
 
 pub(super) use crate::engine::compare::report::{json, write};
@@ -21,11 +24,13 @@ pub(super) use crate::engine::compare::report::{json, write};
 /// Help text below the options.
 const DETAILS: &str = "\
 A and B can each be a SQLite file, a dump, or the word live for the cluster's database. Files may be
-compressed with gzip or zstd. at:TIME and before:ENTRY select a point in time, from the cluster or
-from the archive in --from. Without --exit-code, the status is 0 even if the databases differ.
+compressed with gzip or zstd, or in use by an application. at:TIME and before:ENTRY select a point in
+time, from the cluster or from the archive in --from. Without --exit-code, the status is 0 even if the
+databases differ.
 
   quorlite diff monday.db live
   quorlite diff at:10:42 live
+  quorlite diff at:10:42 app.db --from s3://bucket/app
   quorlite diff old.db new.db --sql --table users
 
 More: quorlite help restore";
@@ -83,7 +88,8 @@ impl DiffCommand {
         [old, new]: [&DiffSide<'_>; 2],
         session: &mut Session,
     ) -> Result<bool, Failure> {
-        let (old, new) = (old.open(session)?, new.open(session)?);
+        let is_of_file = old.is_protected_file() || new.is_protected_file();
+        let (old, new) = (old.open(is_of_file, session)?, new.open(is_of_file, session)?);
         let waiting = session.terminal.spinner("comparing");
         let comparison = Comparison::exact([&old.path, &new.path], &self.tables)
             .map_err(|error| failure(error, &format!("{} or {}", old.name, new.name)))?;
@@ -191,13 +197,37 @@ impl<'a> DiffSide<'a> {
         }
     }
 
-    fn open(&self, session: &mut Session) -> Result<LocalDatabase, Failure> {
+    /// Whether this side is known to come from an application's file.
+    fn is_protected_file(&self) -> bool {
         match self {
+            Self::Historical(FoundState::Archive(state)) => state.archive.is_protected_file(),
+            Self::File(path) => {
+                Sidecar::read(path).is_some_and(|sidecar| sidecar.facts.settings.is_protected_file)
+            }
+            Self::Live | Self::Historical(FoundState::Node(_)) => false,
+        }
+    }
+
+    /// If one side `is_of_file`, the other one belongs to the same application.
+    fn open(&self, is_of_file: bool, session: &mut Session) -> Result<LocalDatabase, Failure> {
+        match self {
+            Self::File(path) if may_be_in_use(path, is_of_file) => {
+                LocalDatabase::in_use(path, session.terminal)
+            }
+            Self::File(path) if is_of_file => LocalDatabase::intact(path, session),
             Self::Live => LocalDatabase::live(session),
             Self::Historical(state) => state.open(session),
             Self::File(path) => LocalDatabase::verified(path, OnBrokenIndex::Reindex, session),
         }
     }
+}
+
+/// Whether a program may write to this database. A backup is instead compared with its sidecar.
+fn may_be_in_use(path: &Path, is_of_file: bool) -> bool {
+    let Ok(real) = path.canonicalize() else { return false };
+    let has_journal = ["-wal", "-journal"].iter().any(|ending| with_suffix(&real, ending).exists());
+    let is_backup = Sidecar::read(&real).is_some_and(|sidecar| sidecar.facts.sequence != Some(0));
+    inspect::starts_with(&real, SQLITE_MAGIC) && (has_journal || is_of_file) && !is_backup
 }
 
 impl From<DiffError> for Failure {

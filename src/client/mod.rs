@@ -30,6 +30,7 @@
 //! | `backup`          | the commands `backup` and `dump`                            |
 //! | `restore`         | the commands `restore`, `boot` and `undo`                   |
 //! | `revert`          | reverts earlier writes and keeps later ones                 |
+//! | `application_file` | the destination of `--into`                                |
 //! | `diff`            | compares two databases                                      |
 //! | `history`         | lists the statements that changed the database              |
 //! | `point_in_time`   | fetches a historical state from the cluster or an archive   |
@@ -39,6 +40,7 @@
 //! | `shell`           | the interactive shell                                       |
 
 mod answers;
+mod application_file;
 mod backup;
 mod bench;
 mod command_line;

@@ -19,13 +19,13 @@ pub(crate) trait StatePages: Send + Sync {
 }
 
 /// A database in a temporary file.
-pub(super) struct FileState {
+pub(crate) struct FileState {
     file: CheckedFile,
     page_bytes: u32,
 }
 
 impl FileState {
-    pub(super) fn new(file: CheckedFile) -> io::Result<Self> {
+    pub(crate) fn new(file: CheckedFile) -> io::Result<Self> {
         let mut header = [0; HEADER_BYTES];
         file.read_at(&mut header, 0)?;
         let page_bytes = DatabaseHeader::parse(&header).map_err(io::Error::other)?.page_bytes;

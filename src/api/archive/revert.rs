@@ -41,8 +41,8 @@ use crate::engine::virtual_file::{TempCopy, VirtualDatabase};
 use crate::node::{Accept, Format, Level, WriteOptions};
 use crate::recovery::restore::{Archive, Moment};
 use crate::recovery::revert::{
-    CheckedFile, DryRun, LoggedCommand, NewestCommands, PlannedRevert, RefusalKind, Resolution,
-    RevertError, RevertFailure, RevertHost, RevertOptions, RevertRefusal, RevertReport,
+    CheckedFile, DryRun, LoggedCommand, NewestCommands, PlannedRevert, RefusalKind, Rehearsed,
+    Resolution, RevertError, RevertFailure, RevertHost, RevertOptions, RevertRefusal, RevertReport,
     RevertSource, RevertStep, RevertTarget,
 };
 
@@ -302,6 +302,7 @@ fn options(params: &Params) -> Result<RevertOptions, ApiError> {
         })
     };
     Ok(RevertOptions {
+        tables: Vec::new(),
         resolutions: Resolution::ALL.into_iter().filter(is_set).collect(),
         conflicts: params.has(QueryFlag::Conflicts),
         whole_command: params.has(QueryFlag::WholeCommand),
@@ -349,12 +350,12 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         VirtualDatabase::from_file(file).map(TempCopy::Virtual).map_err(temp_db::failed)
     }
 
-    fn copy_live(&mut self) -> Result<PathBuf, ApiError> {
+    fn copy_live(&mut self) -> Result<TempCopy, ApiError> {
         let mut live = self.call.node.backup(&Format::Binary, false)?;
         self.bytes = live.length.unwrap_or(0);
         let copy = self.temp_path()?;
         let copied = File::create(&copy).and_then(|mut file| io::copy(&mut live.source, &mut file));
-        copied.map(|_| copy).map_err(temp_db::write_failed(self.call.node.folder()))
+        copied.map(|_| TempCopy::File(copy)).map_err(temp_db::write_failed(self.call.node.folder()))
     }
 
     fn temp_path(&mut self) -> Result<PathBuf, ApiError> {
@@ -389,7 +390,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         Ok(())
     }
 
-    fn apply(&mut self, script: &Path) -> NodeResult<Option<u64>> {
+    fn apply(&mut self, script: &Path, _: &Rehearsed) -> NodeResult<Option<u64>> {
         let RouteCall { api, node, .. } = self.call;
         let file = CheckedFile::find(script).expect("the plan keeps its script");
         // Truncate the script once it has been read: the node then has its own copy, and the write

@@ -51,6 +51,12 @@ pub(super) enum DownloadError {
     Failed(Failure),
 }
 
+impl From<Failure> for DownloadError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
 /// Passes the body to `write` in chunks. On error the written bytes are not a valid backup.
 pub(super) fn copy(
     response: &mut ServerResponse,
@@ -58,15 +64,28 @@ pub(super) fn copy(
     terminal: Terminal,
     write: ChunkSink<'_>,
 ) -> Result<Downloaded, DownloadError> {
-    let bad = |text: &str| Err(DownloadError::Failed(Failure::bad_file(text)));
     let announced = response.length();
     if announced.is_none() && response.header("transfer-encoding").is_none() {
         return bad("the server does not say where the backup ends, so it may be incomplete");
     }
     let headers = DIGEST_HEADERS.iter().filter_map(|name| response.header(name));
     let digests: Vec<String> = headers.flat_map(digests_in).collect();
+    copy_stream(&mut response.reader(), (announced, &digests), spec, terminal, write)
+}
+
+fn bad<T>(text: &str) -> Result<T, DownloadError> {
+    Err(DownloadError::Failed(Failure::bad_file(text)))
+}
+
+/// Like [`copy`], for any source, with the length and the digests that it has announced.
+pub(super) fn copy_stream(
+    mut reader: &mut dyn Read,
+    (announced, digests): (Option<u64>, &[String]),
+    spec: &BackupSpec,
+    terminal: Terminal,
+    write: ChunkSink<'_>,
+) -> Result<Downloaded, DownloadError> {
     let progress = terminal.progress("copying", announced);
-    let mut reader = response.reader();
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut hasher = BackgroundQueue::default();
     let mut hashing = hasher.start("hash", || (Sha256::new(), vec![0; BUFFER_BYTES]));

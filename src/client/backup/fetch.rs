@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::delta::DeltaBase;
 use super::destination::{FileDestination, PartFile};
-use super::download::{self, DownloadError, Downloaded};
+use super::download::{self, ChunkSink, DownloadError, Downloaded};
 use super::encryptor::BackupEncryptor;
 use super::options::SharedBackupOptions;
 use super::source::BackupSpec;
@@ -63,7 +63,7 @@ pub(super) struct BackupHeaders {
     /// Identifies the backup's data, for comparison with other backups.
     pub(super) version: DataVersion,
     /// The address of the node that served the backup.
-    pub(super) node: String,
+    pub(super) node: Option<String>,
     pub(super) taken_at: Timestamp,
     pub(super) settings: SourceSettings,
 }
@@ -162,6 +162,23 @@ impl BackupRequest<'_> {
         known: Option<&Sidecar>,
     ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
         let (mut attempt, mut known_etag) = (1, known.and_then(Sidecar::etag));
+        if let Some(path) = &self.options.input {
+            let local = self.copy_input(path)?;
+            let headers = self.local_headers(&local)?;
+            if known_etag == headers.etag.as_deref() {
+                return Ok(None);
+            }
+            let target = destination.target(headers.taken_at);
+            if target.canonicalize().is_ok_and(|target| target.to_string_lossy() == local.path()) {
+                return Err(Failure::usage(
+                    "the backup would replace its database: give -o another name",
+                ));
+            }
+            part.check_target(&target, self.spec)?;
+            let copy =
+                |write: ChunkSink<'_>| self.write_local(&local, (self.terminal, true), write);
+            return Ok(Some((headers, self.fill(part, 0, destination, copy)?)));
+        }
         loop {
             let taken_at = now();
             let mut response =
@@ -176,7 +193,12 @@ impl BackupRequest<'_> {
                 continue;
             }
             part.check_target(&destination.target(taken_at), self.spec)?;
-            match self.fill(part, &mut response, destination) {
+            let length = response.length().unwrap_or(0);
+            let copy = |write: ChunkSink<'_>| match &self.base {
+                Some(base) => self.patch(base, &mut response, destination, write),
+                None => download::copy(&mut response, self.spec, self.terminal, write),
+            };
+            match self.fill(part, length, destination, copy) {
                 Ok(downloaded) => return Ok(Some((headers, downloaded))),
                 Err(DownloadError::Truncated(_, reason)) if attempt < ATTEMPTS => {
                     let text =
@@ -215,29 +237,27 @@ impl BackupRequest<'_> {
         )))
     }
 
-    /// Empties `part` and writes the response into it, through an encryptor if there are
-    /// recipients.
-    fn fill(
+    /// Empties `part` and has `copy` write into it, through an encryptor if there are recipients.
+    /// `length` is 0 if it is not known.
+    fn fill<E: From<Failure>>(
         &self,
         part: &mut PartFile,
-        response: &mut ServerResponse,
+        length: u64,
         destination: &FileDestination,
-    ) -> Result<Downloaded, DownloadError> {
+        copy: impl FnOnce(ChunkSink<'_>) -> Result<Downloaded, E>,
+    ) -> Result<Downloaded, E> {
         let path = part.path().to_owned();
         let failed = |error| Failure::unwritable(&path, &error);
         part.encryptor = None;
         let PartFile { file, encryptor, .. } = part;
-        let emptied = file.set_len(0).and_then(|()| file.rewind());
-        emptied.map_err(|error| DownloadError::Failed(failed(error)))?;
+        file.set_len(0).and_then(|()| file.rewind()).map_err(failed)?;
         let check_space = |bytes: u64| self.check_disk_space(destination, bytes);
-        check_space(response.length().unwrap_or(0)).map_err(DownloadError::Failed)?;
+        check_space(length)?;
         if let Some(recipients) = self.recipients {
-            let plain = (!self.options.no_verify)
-                .then(|| private_dir::make_file(response.length().unwrap_or(0)));
-            let plain = plain.transpose().map_err(DownloadError::Failed)?;
-            let output = file.try_clone().map_err(|error| DownloadError::Failed(failed(error)))?;
-            let started = BackupEncryptor::start(recipients, output, Some(&path), plain);
-            *encryptor = Some(started.map_err(DownloadError::Failed)?);
+            let plain =
+                (!self.options.no_verify).then(|| private_dir::make_file(length)).transpose()?;
+            let output = file.try_clone().map_err(failed)?;
+            *encryptor = Some(BackupEncryptor::start(recipients, output, Some(&path), plain)?);
         }
         let (mut unchecked, mut write_behind) = (0, WriteBehind::measuring());
         let mut write = |chunk: &[u8]| {
@@ -252,11 +272,8 @@ impl BackupRequest<'_> {
                 None => file.write_all(chunk).map_err(failed),
             }
         };
-        let downloaded = match &self.base {
-            Some(base) => self.patch(base, response, destination, &mut write),
-            None => download::copy(response, self.spec, self.terminal, &mut write),
-        }?;
-        encryptor.as_mut().map_or(Ok(()), BackupEncryptor::end).map_err(DownloadError::Failed)?;
+        let downloaded = copy(&mut write)?;
+        encryptor.as_mut().map_or(Ok(()), BackupEncryptor::end)?;
         Ok(downloaded)
     }
 
@@ -295,7 +312,7 @@ impl BackupRequest<'_> {
             term: number("x-quorlite-raft-term"),
             etag: response.header("etag").map(str::to_owned),
             version: DataVersion::from_etag(response.header("etag").unwrap_or_default(), &lineage),
-            node: node.to_owned(),
+            node: Some(node.to_owned()),
             taken_at,
             settings: SourceSettings::from_header(response.header(SourceSettings::HEADER)),
         }
@@ -310,7 +327,7 @@ pub(super) fn truncated(reason: &str) -> Failure {
     Failure::unreachable(format!("the server ended the backup early: {reason}"))
 }
 
-fn now() -> Timestamp {
+pub(super) fn now() -> Timestamp {
     let seconds = i64::try_from(os::wall_clock().as_secs()).unwrap_or(0);
     // A clock beyond the year 9999 is treated as unset.
     Timestamp::from_second(seconds).unwrap_or(Timestamp::UNIX_EPOCH)

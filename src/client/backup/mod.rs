@@ -22,6 +22,7 @@
 //! | temp_names  | safe temporary names in shared directories                      |
 //! | run         | the steps of one backup                                         |
 //! | fetch       | the request and its retries                                     |
+//! | local_file  | `--in`, which reads an application's file instead               |
 //! | report      | the sidecar and the summary                                     |
 //! | pattern     | file name patterns                                              |
 //! | retention   | lists existing backups, and selects and prunes old ones         |
@@ -33,6 +34,7 @@ mod download;
 mod encryptor;
 mod fetch;
 mod leader;
+mod local_file;
 mod options;
 mod pattern;
 mod preserve;

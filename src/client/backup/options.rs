@@ -54,6 +54,9 @@ pub(super) struct SharedBackupOptions {
     /// Print the result as a JSON object
     #[arg(long)]
     pub(super) json: bool,
+    /// Back up this SQLite file, which its application may be writing, instead of a cluster
+    #[arg(long = "in", value_name = "FILE", conflicts_with_all = ["from", "max_age", "incomplete"])]
+    pub(super) input: Option<PathBuf>,
     /// Whether to transfer only what the old backup lacks. `dump` has no such option.
     #[arg(skip)]
     pub(super) is_delta: bool,
@@ -89,7 +92,10 @@ Exit status:
  10  nothing changed (--exit-unchanged)
 
 A nightly backup that keeps the last seven (in a crontab, write \\% for each %):
-  quorlite backup -q -o 'app-%Y%m%d.db' --keep 7 --if-changed";
+  quorlite backup -q -o 'app-%Y%m%d.db' --keep 7 --if-changed
+
+--in needs no server, and space for a copy in TMPDIR. A file that has been replaced counts as another
+database, so the backups of its predecessor stay.";
 
 /// Help text below the options of `dump`.
 const DUMP_HELP: &str = "\
@@ -115,7 +121,7 @@ pub(in crate::client) struct BackupCommand {
     #[arg(long)]
     vacuum: bool,
     /// Transfer only the pages that differ from FILE, or from the newest backup of a pattern
-    #[arg(long, conflicts_with_all = ["vacuum", "compress"])]
+    #[arg(long, conflicts_with_all = ["vacuum", "compress", "input"])]
     delta: bool,
     /// With --fmt sql: include only these tables, with their indexes and triggers
     #[arg(long, value_name = "TABLE,...", value_delimiter = ',')]

@@ -20,10 +20,12 @@ use super::recovery::{how_to_compare, how_to_restore};
 use super::source::is_dump;
 use crate::client::connection::ConnectionSettings;
 use crate::client::input::inspect;
+use crate::client::input::local::LIVE;
 use crate::client::input::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::common::encrypt::is_encrypted;
 use crate::common::os::fs::{self, File, Metadata};
+use crate::common::util::advice::absolute;
 use crate::engine::check::upload;
 use crate::engine::files::own_names;
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
@@ -83,11 +85,12 @@ impl PreserveReason {
         }
     }
 
-    /// Returns the reason as a phrase that follows the file's name in a message.
-    pub(super) fn phrase(self) -> &'static str {
-        match self {
-            PreserveReason::OtherCluster => "is a backup of another cluster",
-            PreserveReason::Ahead => "has writes that the cluster has lost",
+    /// Returns the reason as a phrase that follows the file's name in a message. `source` is what the
+    /// backups are taken of.
+    pub(super) fn phrase(self, source: &str) -> String {
+        String::from(match self {
+            PreserveReason::OtherCluster => return format!("is a backup of another {source}"),
+            PreserveReason::Ahead => return format!("has writes that the {source} has lost"),
             PreserveReason::Replaced => "is replaced by a restore",
             PreserveReason::Changed => "has changed since it was taken",
             PreserveReason::Unknown => "is not known to be an earlier backup of this database",
@@ -95,7 +98,7 @@ impl PreserveReason {
                 "has a sidecar that is too old to prove that the cluster has its writes, which is \
                  expected once after an upgrade"
             }
-        }
+        })
     }
 
     /// Returns the suffix for the new name.
@@ -159,7 +162,7 @@ impl PreservedFile {
 
     /// Builds the error for an old file that must be kept but could not get its new name.
     pub(in crate::client) fn failure(&self, error: &io::Error, advice: &str) -> io::Error {
-        let (reason, path) = (self.reason.phrase(), self.path.display());
+        let (reason, path) = (self.reason.phrase("cluster"), self.path.display());
         let text = format!("it {reason}, and cannot be kept as {path}: {error}; {advice}");
         io::Error::new(error.kind(), text)
     }
@@ -173,15 +176,24 @@ impl PreservedFile {
             PreserveReason::Changed
             | PreserveReason::Unknown
             | PreserveReason::OlderSidecar
-            | PreserveReason::Replaced => how_to_compare(&self.path, settings),
+            | PreserveReason::Replaced => how_to_compare(&self.path, LIVE, settings),
         };
         self.warning_with(&advice)
     }
 
     /// Like [`Self::warning`], with the caller's `advice`.
     pub(in crate::client) fn warning_with(&self, advice: &str) -> String {
+        self.describe("cluster", advice)
+    }
+
+    /// Like [`Self::warning`], after a backup of an application's file.
+    pub(super) fn warning_for_file(&self, file: &Path, settings: &ConnectionSettings) -> String {
+        self.describe("database", &how_to_compare(&self.path, &absolute(file), settings))
+    }
+
+    fn describe(&self, source: &str, advice: &str) -> String {
         let (old, path) = (self.old.display(), self.path.display());
-        let reason = self.reason.phrase();
+        let reason = self.reason.phrase(source);
         format!(
             "the old {old} {reason}: it is kept as {path}; remove that file when you no longer \
              need it. {advice}"

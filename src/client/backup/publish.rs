@@ -23,7 +23,6 @@ use std::path::{Path, PathBuf};
 use super::destination::{DirLock, FileDestination, PartFile};
 use super::preserve::{ExistingFile, PreservedFile};
 use super::temp_names::MODE;
-use crate::client::connection::ConnectionSettings;
 use crate::client::failure::Failure;
 use crate::client::input::sidecar::{self, Sidecar};
 use crate::client::signals::interrupt::TempPath;
@@ -61,7 +60,7 @@ impl PartFile {
         _dir_lock: &DirLock,
         old: &ExistingFile,
         sidecar: &Sidecar,
-        settings: &ConnectionSettings,
+        warning: &dyn Fn(&PreservedFile) -> String,
     ) -> Result<Option<PathBuf>, Failure> {
         let target = old.path();
         let failed = |what: &str, error| Failure::local(format!("cannot {what}"), &error);
@@ -91,7 +90,7 @@ impl PartFile {
         let (preserved, sidecar_result) =
             outcome.map_err(|error| failed(&format!("replace {}", target.display()), error))?;
         if let Some(preserved) = &preserved {
-            warn(preserved.warning(settings));
+            warn(warning(preserved));
         }
         sidecar_result.map_err(|error| {
             let what = format!("{} is replaced, but not described", target.display());

@@ -6,12 +6,13 @@
 use std::path::Path;
 
 use crate::client::connection::ConnectionSettings;
+use crate::client::input::local::LIVE;
 use crate::client::input::sidecar::Sidecar;
 use crate::common::util::advice::{Advice, absolute, advice};
 
-/// Returns advice on comparing the file `copy` with the live database. It needs no sidecar.
-pub(super) fn how_to_compare(copy: &Path, settings: &ConnectionSettings) -> String {
-    format!("`{}` shows how it differs", KeptCopy::at(copy, settings).diff())
+/// Returns advice on comparing the file `copy` with the `present` database. It needs no sidecar.
+pub(super) fn how_to_compare(copy: &Path, present: &str, settings: &ConnectionSettings) -> String {
+    format!("`{}` shows how it differs", KeptCopy::at(copy, settings).diff(present))
 }
 
 /// Like [`how_to_compare`], but also explains how to restore the file. For a mirror or an intact
@@ -24,7 +25,7 @@ pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> Stri
     format!(
         "{}. `{}` replaces the current rows with its rows. If the cluster has backup targets, they \
          may hold {later}, so first run `{}`",
-        how_to_compare(copy, settings),
+        how_to_compare(copy, LIVE, settings),
         kept.restore(),
         settings.with_connection_options(advice!("quorlite backups")),
     )
@@ -42,8 +43,8 @@ impl<'a> KeptCopy<'a> {
         Self { path: absolute(copy), sidecar: Sidecar::read(copy), settings }
     }
 
-    fn diff(&self) -> Advice {
-        self.with_keys(advice!("quorlite diff live {}", self.path))
+    fn diff(&self, present: &str) -> Advice {
+        self.with_keys(advice!("quorlite diff {} {}", present, self.path))
     }
 
     /// Returns the command that restores the file. A dump cannot simply be executed, because its

@@ -63,7 +63,7 @@ impl BackupRequest<'_> {
             is_verified: !self.options.no_verify && index_damage.is_none(),
             taken_at: Some(format_time(head.taken_at)),
             duration_seconds: (took.as_secs_f64() * 1000.0).round() / 1000.0,
-            node: Some(head.node.clone()),
+            node: head.node.clone(),
             raft_index: head.index,
             raft_term: head.term,
             etag: head.etag.clone(),
@@ -97,6 +97,11 @@ impl BackupRequest<'_> {
         Ok(output.flush()?)
     }
 
+    /// What the backups are taken of.
+    pub(super) fn source_noun(&self) -> &'static str {
+        if self.options.input.is_some() { "database" } else { "cluster" }
+    }
+
     /// Prints the summary line.
     pub(super) fn report(&self, done: &FinishedBackup, sidecar: &Sidecar, pruning: &PrunedFiles) {
         let index = sidecar.facts.raft_index.map(|index| format!("raft index {index}, "));
@@ -114,20 +119,23 @@ impl BackupRequest<'_> {
             if self.recipients.is_some() { "encrypted, " } else { "" },
             if sidecar.facts.is_verified { "verified" } else { "not verified" },
             Span::from(took),
-            pruning_summary(pruning),
+            pruning_summary(pruning, self.source_noun()),
         ));
     }
 }
 
 /// Formats the result of pruning for the end of the summary line.
-pub(super) fn pruning_summary(PrunedFiles { removed, spared, others }: &PrunedFiles) -> String {
+pub(super) fn pruning_summary(
+    PrunedFiles { removed, spared, others }: &PrunedFiles,
+    source: &str,
+) -> String {
     let others = match others {
         0 => String::new(),
-        1 => "; 1 backup of another cluster stays".to_owned(),
-        _ => format!("; {others} backups of other clusters stay"),
+        1 => format!("; 1 backup of another {source} stays"),
+        _ => format!("; {others} backups of other {source}s stay"),
     };
     listed("removed", removed)
-        + &listed("kept for writes that the cluster may lack", spared)
+        + &listed(&format!("kept for writes that the {source} may lack"), spared)
         + &others
 }
 

@@ -25,13 +25,13 @@ use super::download::{self, ChunkSink, DownloadError};
 use super::encryptor::{self, BackupEncryptor};
 use super::fetch::{ATTEMPTS, BackupRequest, no_such_table, truncated};
 use super::options::SharedBackupOptions;
-use super::preserve::{ExistingFile, PreserveReason};
-use super::recovery::how_to_restore;
+use super::preserve::{ExistingFile, PreserveReason, PreservedFile};
+use super::recovery::{how_to_compare, how_to_restore};
 use super::report::{FinishedBackup, pruning_summary};
 use super::retention::{BackupDir, PrunedFiles};
 use super::source::{BackupFileFormat, BackupSpec};
 use crate::client::failure::{Failure, Status};
-use crate::client::input::inspect::{self, VerifiedFile};
+use crate::client::input::inspect::{self, CheckDepth, VerifiedFile};
 use crate::client::input::sidecar::Sidecar;
 use crate::client::output::read_ahead;
 use crate::client::session::Session;
@@ -41,6 +41,7 @@ use crate::common::disk::durable;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::File;
+use crate::common::util::advice::absolute;
 use crate::engine::check::upload::Kind;
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::replication::storage::copies;
@@ -98,10 +99,13 @@ impl BackupRequest<'_> {
 
     /// Writes the backup as it arrives. Retries only if nothing was written yet.
     fn stream(&mut self, write: ChunkSink<'_>) -> Result<(), Failure> {
-        self.check_tables()?;
         // A progress bar would mix with the output on a terminal.
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
+        if let Some(path) = &self.options.input {
+            return self.write_local(&self.copy_input(path)?, (terminal, false), write).map(drop);
+        }
+        self.check_tables()?;
         for attempt in 1.. {
             let mut response = self.send(None)?;
             match download::copy(&mut response, self.spec, terminal, write) {
@@ -174,8 +178,11 @@ impl BackupRequest<'_> {
             self.accept_newer(&done, newer.has_form_of(&sidecar))?;
             return self.finish_unchanged(destination, &done.target, &newer, output);
         }
-        let settings = self.client.settings();
-        let preserved = part.publish(destination, &dir_lock, &old, &sidecar, settings)?;
+        let warning = |old: &PreservedFile| match &self.options.input {
+            Some(input) => old.warning_for_file(input, self.client.settings()),
+            None => old.warning(self.client.settings()),
+        };
+        let preserved = part.publish(destination, &dir_lock, &old, &sidecar, &warning)?;
         drop(dir_lock);
         self.warn_if_writes_lost(&backups, &done);
         done.warn_of_index_damage();
@@ -229,7 +236,8 @@ impl BackupRequest<'_> {
     /// counts as the result if it has the requested form (format and options); otherwise this
     /// fails.
     fn accept_newer(&self, done: &FinishedBackup, has_same_form: bool) -> Result<(), Failure> {
-        let (node, target) = (&done.headers.node, done.target.display());
+        let (node, target) =
+            (done.headers.node.as_deref().unwrap_or_default(), done.target.display());
         let text =
             format!("{node} has not applied all writes that {target} has, so that file stays");
         if !has_same_form {
@@ -250,8 +258,12 @@ impl BackupRequest<'_> {
         let Some(old) = Sidecar::read(&last).map(|sidecar| sidecar.data_version()) else { return };
         let new = &done.headers.version;
         if new.verdict_on(&old) == CopyVerdict::Ahead && !self.is_lagging(new, &old) {
-            let (reason, advice) =
-                (PreserveReason::Ahead.phrase(), how_to_restore(&last, self.client.settings()));
+            let (reason, settings) =
+                (PreserveReason::Ahead.phrase(self.source_noun()), self.client.settings());
+            let advice = match &self.options.input {
+                Some(input) => how_to_compare(&last, &absolute(input), settings),
+                None => how_to_restore(&last, settings),
+            };
             let last = last.display();
             warn(format_args!("{last} {reason}, so --keep does not remove it. {advice}"));
         }
@@ -268,7 +280,7 @@ impl BackupRequest<'_> {
         let (pruning, pruned) = self.prune(destination, &sidecar.data_version());
         let index = sidecar.facts.raft_index.map(|index| format!(" (raft index {index})"));
         let index = index.unwrap_or_default();
-        let removal = pruning_summary(&pruning);
+        let removal = pruning_summary(&pruning, self.source_noun());
         self.terminal.remark(format!("unchanged: {}{index}{removal}", path.display()));
         let removed = pruning.removed_as_text();
         let extra = json!({ "unchanged": true, "removed": removed, "kept_aside": null });
@@ -316,15 +328,10 @@ impl BackupRequest<'_> {
         {
             self.verify_plaintext(plaintext, destination)
         } else if part.remote.is_some() {
-            inspect::examine_with_reserve(part.path(), &inspect::temp_file_dir(), 0, self.terminal)
+            self.examine_new(part.path(), &inspect::temp_file_dir(), 0)
         } else {
             check_dir = destination.make_check_dir()?;
-            inspect::examine_with_reserve(
-                part.path(),
-                check_dir.path(),
-                self.free_min(),
-                self.terminal,
-            )
+            self.examine_new(part.path(), check_dir.path(), self.free_min())
         };
         let checked = checked.map_err(|failure| match failure.status {
             Status::BadFile => Failure::bad_file(format!("the backup is bad: {failure}")),
@@ -351,6 +358,17 @@ impl BackupRequest<'_> {
         }
     }
 
+    fn examine_new(
+        &self,
+        path: &Path,
+        temp_dir: &Path,
+        free_min: u64,
+    ) -> Result<VerifiedFile, Failure> {
+        let depth =
+            if self.options.input.is_some() { CheckDepth::Structure } else { CheckDepth::Whole };
+        inspect::examine_with_reserve(path, (temp_dir, free_min), depth, self.terminal)
+    }
+
     /// Verifies the unencrypted copy of an encrypted backup, outside the destination directory.
     fn verify_plaintext(
         &self,
@@ -360,14 +378,12 @@ impl BackupRequest<'_> {
         let dir = private_dir::enter()?;
         let disk = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
         let free_min = if disk(&dir) == disk(destination.dir()) { self.free_min() } else { 0 };
-        inspect::examine_with_reserve(plaintext, &dir, free_min, self.terminal).map_err(
-            |mut failure| {
-                if failure.status == Status::LocalFile {
-                    failure.text += "; set TMPDIR to a directory with more free space";
-                }
-                failure
-            },
-        )
+        self.examine_new(plaintext, &dir, free_min).map_err(|mut failure| {
+            if failure.status == Status::LocalFile {
+                failure.text += "; set TMPDIR to a directory with more free space";
+            }
+            failure
+        })
     }
 
     /// Applies `--keep` to this cluster's backups. Returns the list of files even on failure,

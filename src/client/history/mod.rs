@@ -8,9 +8,11 @@
 //! One entry can hold several requests. The command warns if a filter hides some of them, because
 //! `--before` excludes the whole entry.
 
+mod counting;
 pub(super) mod forget;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use serde::Serialize;
@@ -25,6 +27,7 @@ use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 use crate::common::util::words::shortened;
 use crate::engine::history::{LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED};
 use crate::recovery::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
+use crate::recovery::revert::EntryRows;
 
 /// Maximum number of characters of a statement on one line. `--json` shows the whole statement.
 const SHOWN_MAX: usize = 200;
@@ -65,6 +68,9 @@ pub(super) struct HistoryCommand {
     /// Print one JSON object per line
     #[arg(long)]
     json: bool,
+    /// For a protected file: do not count the rows, which needs a download of the database
+    #[arg(long)]
+    quick: bool,
     /// Erase deleted data, including the undo log, from the data directories of all members
     #[arg(long, conflicts_with_all = ["table", "grep", "since", "limit", "from", "timeline"])]
     forget: bool,
@@ -84,6 +90,9 @@ pub(super) struct HistoryCommand {
     /// The steps of the clock in the source that is being read.
     #[arg(skip)]
     clock: RefCell<ClockRecord>,
+    /// The rows of a protected file's entries.
+    #[arg(skip)]
+    counted: RefCell<BTreeMap<u64, EntryRows>>,
 }
 
 /// A line of `--json`.
@@ -95,6 +104,8 @@ struct PrintedStatement<'c> {
     /// Whether the statement is listed only because its truncated part may match the filter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     may_match: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tables: Option<&'c EntryRows>,
 }
 
 impl HistoryCommand {
@@ -250,6 +261,9 @@ impl HistoryCommand {
         let (mut is_complete, mut wants_more, mut entry) =
             (true, Ok(true), Vec::<LoggedStatement>::new());
         self.clock.replace(archive.clock_record().clone());
+        if archive.is_protected_file() && !self.quick {
+            self.counted.replace(self.count_rows(archive, session.terminal)?);
+        }
         archive.visit_statements(last, &mut |change| {
             let number = change.as_ref().ok().map(|change| change.entry);
             if entry.first().is_some_and(|first| Some(first.entry) != number) {
@@ -318,6 +332,14 @@ impl HistoryCommand {
         self.since.is_some_and(|time| !WantedTime { record, time, now }.may_precede(dated))
     }
 
+    fn has_table(&self, change: &LoggedStatement) -> bool {
+        self.table.iter().all(|table| change.mentions_table(table))
+    }
+
+    fn matches(&self, change: &LoggedStatement) -> bool {
+        self.has_table(change) && self.grep.iter().all(|part| change.contains(part))
+    }
+
     /// Prints a statement if it passes the filters, and returns whether it was printed.
     fn print(
         &self,
@@ -326,8 +348,7 @@ impl HistoryCommand {
         session: &mut Session,
     ) -> io::Result<bool> {
         let text = text_of(change);
-        let has_table = self.table.iter().all(|table| change.mentions_table(table));
-        let matches = has_table && self.grep.iter().all(|part| change.contains(part));
+        let (has_table, matches) = (self.has_table(change), self.matches(change));
         if !matches && !change.is_partial() {
             if self.grep.is_some()
                 && has_table
@@ -346,10 +367,13 @@ impl HistoryCommand {
         if self.repeats.borrow_mut().has_seen(change) {
             return Ok(false);
         }
-        let time = local_time(change.unix_ms);
+        let (time, counted) = (local_time(change.unix_ms), self.counted.borrow());
+        let tables = counted.get(&change.entry);
+        let rows = tables.map(EntryRows::total).or(change.rows);
         if self.json {
-            let line =
-                PrintedStatement { change, time: time.replace(' ', "T"), may_match: !matches };
+            let (change, time) =
+                (&LoggedStatement { rows, ..change.clone() }, time.replace(' ', "T"));
+            let line = PrintedStatement { change, time, may_match: !matches, tables };
             writeln!(session.output, "{}", json!(line))?;
             return Ok(true);
         }
@@ -357,8 +381,9 @@ impl HistoryCommand {
             write_line(&mut session.output, ["entry", "time", "user", "rows", "statement"])?;
         }
         let unknown = if change.has_failed { "failed" } else { "-" };
-        let rows = change.rows.map_or(unknown.to_owned(), |rows| rows.to_string());
+        let rows = rows.map_or(unknown.to_owned(), |rows| rows.to_string());
         let (entry, user) = (change.entry.to_string(), change.user.as_deref());
+        let text = tables.and_then(EntryRows::comment).unwrap_or(text);
         let text = change.script_comment().map_or(text, str::to_owned);
         let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(TRUNCATED));
         let mut text = shorten(if matches { &text } else { &marked });

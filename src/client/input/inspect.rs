@@ -27,7 +27,7 @@ use crate::engine::check::upload::{Kind, Room, Upload, judge_length};
 use crate::engine::write::mirror::with_suffix;
 
 /// Bytes that a check must leave free on the disk of its temporary files.
-const FREE_BYTES_MIN: u64 = 8 << 20;
+pub(super) const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// `examine_few_rows` skips SQL text below this size, which runs in a few milliseconds anyway.
 const LONG_TEXT_BYTES: u64 = 256 << 10;
@@ -69,19 +69,12 @@ pub(crate) struct VerifiedFile {
 /// Like `examine`, but leaves at least `free_min` bytes free on the disk of `temp_dir`.
 pub(crate) fn examine_with_reserve(
     path: &Path,
-    temp_dir: &Path,
-    free_min: u64,
+    (temp_dir, free_min): (&Path, u64),
+    depth: CheckDepth,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
     let disk_space = Room { folder: temp_dir.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
-    FileCheck {
-        name: &path.display().to_string(),
-        path,
-        disk_space,
-        depth: CheckDepth::Whole,
-        terminal,
-    }
-    .run()
+    FileCheck { name: &path.display().to_string(), path, disk_space, depth, terminal }.run()
 }
 
 /// Verifies a whole file, using `temp_dir` for temporary files. Messages call the file `name`.
@@ -108,6 +101,16 @@ pub(crate) fn check_header(
 ) -> Result<VerifiedFile, Failure> {
     let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
     FileCheck { name, path, disk_space, depth: CheckDepth::Header, terminal }.run()
+}
+
+/// Like `examine`, for the database of another program. See [`CheckDepth::Structure`].
+pub(crate) fn examine_structure(
+    name: &str,
+    path: &Path,
+    terminal: Terminal,
+) -> Result<VerifiedFile, Failure> {
+    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
+    FileCheck { name, path, disk_space, depth: CheckDepth::Structure, terminal }.run()
 }
 
 /// A faster `examine` for long SQL text, which inserts only a few rows of each table. Returns
@@ -211,8 +214,10 @@ pub(crate) fn unwritable(file: &TempPath, error: &io::Error) -> Failure {
 
 /// How much of a file is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CheckDepth {
+pub(crate) enum CheckDepth {
     Header,
+    /// Everything that does not depend on the collations and functions of an application.
+    Structure,
     /// Only for SQL text.
     FewRows,
     Whole,
@@ -335,7 +340,11 @@ impl FileCheck<'_> {
             return Ok(None);
         }
         let waiting = self.terminal.spinner("checking");
-        let IntegrityReport { warnings, index_damage } = load::examine(path, || true)?;
+        let IntegrityReport { warnings, index_damage } = if self.depth == CheckDepth::Structure {
+            load::examine_structure(path)?
+        } else {
+            load::examine(path, || true)?
+        };
         drop(waiting);
         for warning in warnings {
             self.terminal.remark(format_args!("the database is intact, but: {warning}"));

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::CheckedInput;
+use super::file_copy::FileCopy;
 use super::inspect::{self, VerifiedFile, unwritable};
 use super::sidecar::Sidecar;
 use crate::client::connection::{ClientCall, ServerResponse, TimeoutPolicy};
@@ -21,6 +22,7 @@ use crate::client::terminal::{Terminal, warn};
 use crate::common::os::fs::File;
 use crate::common::util::streams;
 use crate::engine::check::load;
+use crate::engine::virtual_file::VirtualDatabase;
 
 /// The argument that means the cluster's database. A file of this name must be given as `./live`.
 pub(crate) const LIVE: &str = "live";
@@ -45,6 +47,8 @@ pub(crate) struct LocalDatabase {
     temp_files: Vec<TempPath>,
     /// For a historical state, the guard of its file in the local cache.
     _state: Option<StateGuard>,
+    /// For an application's file, its copy, and the database at `path` if that is not the copy itself.
+    copy: Option<(Option<VirtualDatabase>, FileCopy)>,
 }
 
 impl LocalDatabase {
@@ -57,6 +61,7 @@ impl LocalDatabase {
             sidecar: None,
             temp_files: Vec::new(),
             _state: Some(guard),
+            copy: None,
         })
     }
 
@@ -69,6 +74,45 @@ impl LocalDatabase {
     ) -> Result<LocalDatabase, Failure> {
         LocalDatabase::file(path, CheckedInput::from_argument, session, |name, plain| {
             check_reindexed(name, plain, on_broken_index, session.terminal)
+        })
+    }
+
+    /// Like `verified`, for a backup of an application's file, which keeps its indexes.
+    pub(crate) fn intact(path: &Path, session: &Session) -> Result<LocalDatabase, Failure> {
+        LocalDatabase::file(path, CheckedInput::from_argument, session, |name, plain| {
+            inspect::examine_structure(name, plain, session.terminal)?.loadable()
+        })
+    }
+
+    /// Copies and checks a file that an application may be writing, for our own queries.
+    pub(crate) fn in_use(path: &Path, terminal: Terminal) -> Result<LocalDatabase, Failure> {
+        let (name, copy) = (path.display().to_string(), FileCopy::take(path, terminal)?);
+        let (_waiting, path) = (terminal.spinner("checking"), copy.pages.path().to_owned());
+        load::examine_structure(&path)
+            .and_then(|_| load::adapt_indexes(&path, || true))
+            .map_err(|error| inspect::load_failure(&name, error))?;
+        Ok(Self {
+            name,
+            path,
+            sidecar: None,
+            temp_files: Vec::new(),
+            _state: None,
+            copy: Some((None, copy)),
+        })
+    }
+
+    /// Presents the copy of an application's file as a database that a dry run may change.
+    pub(crate) fn scratch(name: String, copy: FileCopy) -> LocalDatabase {
+        let database = copy.to_scratch();
+        let (path, copy) = (database.path().to_owned(), Some((Some(database), copy)));
+        Self { name, path, sidecar: None, temp_files: Vec::new(), _state: None, copy }
+    }
+
+    /// Fails if a page of [`Self::scratch`] could not be read, which invalidates all results.
+    pub(crate) fn check_reads(&self) -> Result<(), Failure> {
+        let failure = self.copy.as_ref().and_then(|(database, _)| database.as_ref()?.failure());
+        failure.map_or(Ok(()), |error| {
+            Err(Failure::unreadable(format!("the copy of {}", self.name), &error))
         })
     }
 
@@ -140,6 +184,7 @@ impl LocalDatabase {
             sidecar: None,
             temp_files: verified.temp_files,
             _state: None,
+            copy: None,
         }
     }
 }

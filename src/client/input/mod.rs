@@ -11,10 +11,12 @@
 //! | file         | purpose                                    |
 //! |--------------|--------------------------------------------|
 //! | `raw`        | a file or a stream that is not checked yet |
+//! | `file_copy`  | copies a file that another program writes  |
 //! | `companions` | compares a backup with its companion files |
 
 mod companions;
 pub(super) mod decrypt;
+pub(super) mod file_copy;
 pub(super) mod inspect;
 pub(super) mod local;
 mod raw;

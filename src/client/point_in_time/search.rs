@@ -191,6 +191,13 @@ impl ArchiveOptions {
         source.map(drop).ok_or_else(|| targets_required("--offline asks no node for its targets"))
     }
 
+    /// Fails if the user has specified no targets, although this option involves no node.
+    pub(in crate::client) fn require_target(&self, option: &str) -> Result<(), Failure> {
+        let missing =
+            || Failure::usage(format!("{option} needs the file's target: add --from URL"));
+        config_file(self.from.as_deref()).map(drop).ok_or_else(missing)
+    }
+
     /// Opens the timeline in which to look for `moment`.
     pub(in crate::client) fn open(
         &self,

@@ -21,7 +21,7 @@ use crate::replication::storage::copies;
 
 /// A historical state of the database that has been located in an archive.
 pub(in crate::client) struct StateInArchive {
-    pub(super) archive: Archive,
+    pub(in crate::client) archive: Archive,
     /// The last entry that the state includes, and its time.
     pub(in crate::client) point: Point,
     pub(super) terminal: Terminal,

@@ -1,10 +1,13 @@
 //! Serves the part of the server's API that `status`, `doctor` and `backups` use, on a socket that
 //! only this user can open. The address of `--metrics` serves only `/metrics` and `/readyz`.
 
+use std::ffi::OsStr;
 use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -25,8 +28,11 @@ pub(super) const SOCKET_NAME: &str = "socket";
 /// Each connection needs a thread and a descriptor, which the files need more.
 const CONNECTIONS_MAX: usize = 32;
 
-/// The only request with a body names a pin.
+/// A body names a pin or a file.
 const BODY_BYTES_MAX: u64 = 4096;
+
+/// A round takes longer only while the whole file is being read.
+const RECORD_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The server's status for a command that has failed at a target.
 const FAILED_AT_TARGET: u16 = 424;
@@ -126,6 +132,22 @@ pub(super) fn request_sync(socket: &Path) -> io::Result<Option<String>> {
     Ok(answer.targets.into_iter().find_map(|target| target.error))
 }
 
+/// Has the `protect` that looks after `file` end its round now, if one runs with the default state
+/// directory or listens at `given`. Otherwise its next round comes by itself.
+pub(in crate::client) fn request_record(file: &Path, given: Option<&Path>) {
+    let name = file.as_os_str().as_encoded_bytes();
+    let request = |mut stream: UnixStream| {
+        stream.set_read_timeout(Some(RECORD_WAIT_MAX))?;
+        write!(stream, "POST /record HTTP/1.0\r\nContent-Length: {}\r\n\r\n", name.len())?;
+        stream.write_all(name)?;
+        io::read_to_string(stream)
+    };
+    let sockets = file.ancestors().map(|root| default_parent(root, root != file).join(SOCKET_NAME));
+    for socket in sockets.chain(given.map(Path::to_owned)) {
+        socket_file::connect(&socket).and_then(request).ok();
+    }
+}
+
 fn reply(status: u16, kind: &'static str, text: String) -> Reply {
     Reply {
         status,
@@ -161,6 +183,11 @@ impl Handler for ControlHandler {
             ("GET", "/status") => return json(200, &reports::status(overview)),
             ("GET", "/doctor") => return json(200, &json!(reports::doctor(overview).0)),
             ("GET", "/backups") => return json(200, &json!(overview.inventory())),
+            ("POST", "/record") => {
+                let file = streams::read_prefix(&mut request.body, BODY_BYTES_MAX);
+                overview.record(OsStr::from_bytes(&file.unwrap_or_default()).as_ref());
+                return text(200, "");
+            }
             ("POST", "/backups/sync") => Ok(FileCommand::Sync),
             ("POST", "/backups") => Ok(FileCommand::BackUp),
             ("POST", "/backups/pins") => read_pin(request).map(FileCommand::Pin),

@@ -25,6 +25,7 @@
 //! | live        | a summary of the live database                   |
 //! | table       | `restore --table`                                |
 //! | `table_copy` | `restore --table --as`                          |
+//! | `into_file` | both of those for an application's file          |
 //! | `same_rows` | checks with the node whether keys were reused    |
 //! | boot        | the `boot` command                               |
 //! | undo        | the `undo` command                               |
@@ -37,6 +38,7 @@ mod describe;
 pub(super) mod destination;
 mod dump;
 mod in_use;
+mod into_file;
 mod live;
 mod output_sidecar;
 mod replace_file;
@@ -61,7 +63,9 @@ use self::live::LiveSummary;
 use self::replace_file::OnExisting;
 use self::source::FetchedFile;
 use self::stored_settings::{SettingsOptions, SettingsPlan};
+use self::table::TableRestore;
 use self::upload::SentUpload;
+use super::application_file::ApplicationFile;
 use super::connection::SideEffect;
 use super::failure::{Failure, Status};
 use super::input::CheckedInput;
@@ -94,7 +98,9 @@ restore asks for confirmation only if standard input is a terminal and FILE is n
 --at and --before restore a point in time instead of FILE. Without them, --from restores the end of
 the archived log at that target. See: quorlite help restore
 
-Example: quorlite restore --at '1 hour ago' -o earlier.db";
+Examples:
+  quorlite restore --at '1 hour ago' -o earlier.db
+  quorlite restore --from s3://bucket/app --at 10:42 --table issue --only-missing --into app.db";
 
 /// Loads a database or SQL text from a file.
 #[derive(Debug, Default, clap::Args)]
@@ -114,9 +120,9 @@ pub(super) struct RestoreCommand {
     #[arg(long, value_name = "NAME", value_parser = PinName::parse)]
     #[arg(conflicts_with_all = ["file", "at", "before", "timeline", "newest_copy"])]
     pin: Option<PinName>,
-    /// Write the restored database to this file, which must be new unless --replace is given, and
-    /// leave the cluster unchanged
-    #[arg(short, long, value_name = "FILE")]
+    /// Write the restored database to this file, which must be new unless --replace is given, or to
+    /// standard output, and leave the cluster unchanged
+    #[arg(short, long, value_name = "FILE|-")]
     #[arg(conflicts_with_all = ["file", "tables", "delta"])]
     output: Option<PathBuf>,
     /// Restore every database below the URL of --from, into the directory of -o
@@ -151,6 +157,10 @@ pub(super) struct RestoreCommand {
     /// Restore only this table, after showing what changes; may be repeated
     #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
     tables: Vec<String>,
+    /// With --table: change this SQLite file instead of the cluster; its application may keep running
+    #[arg(long, value_name = "FILE", requires = "tables")]
+    #[arg(conflicts_with_all = ["output", "replace", "delta", "offline", "no_verify", "allow_anonymous"])]
+    into: Option<PathBuf>,
     /// With --table: leave that table unchanged, and put its old rows into this new, plain table
     #[arg(long = "as", value_name = "NEW", requires = "tables")]
     #[arg(conflicts_with_all = ["only_missing", "conflicts", "assume_unaffected", "output", "replace", "delta"])]
@@ -197,20 +207,26 @@ struct FinishedUpload {
 
 impl RestoreCommand {
     pub(super) fn changes_cluster(&self) -> bool {
-        !self.dry_run && self.output.is_none()
+        !self.dry_run && self.output.is_none() && self.into.is_none()
     }
 
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.file.as_deref().and_then(url_in).is_some() {
+            return Err(Failure::usage("give a URL with --from: quorlite restore --from URL"));
+        }
+        if let Some(path) = &self.into {
+            return self.restore_into(&ApplicationFile::open(path, self.dry_run)?, session);
+        }
         if let Some(name) = &self.new_name {
-            self.check_new_name(name, session)?;
+            self.check_new_name(name, None, session)?;
         }
         if let Some(file) = &self.file {
-            if url_in(file).is_some() {
-                return Err(Failure::usage("give a URL with --from: quorlite restore --from URL"));
-            }
             return self.restore(file, None, session);
         }
         if let Some(name) = &self.output {
+            if name == "-" {
+                return self.restore_to_stdout(session);
+            }
             if self.all {
                 return self.restore_all(name, session);
             }
@@ -274,9 +290,11 @@ impl RestoreCommand {
             local.name = fetched.map_or(local.name, |fetched| fetched.name.clone());
             self.plan_settings(local.sidecar.as_ref(), session)?;
             if let Some(name) = &self.new_name {
-                return self.restore_as(name, &local, session);
+                return self.restore_as(name, &local, None, session);
             }
-            return self.restore_tables(&local, fetched.and_then(|file| file.moment), session);
+            let moment = fetched.and_then(|file| file.moment);
+            return self
+                .restore_tables(&TableRestore { file: &local, moment, into: None }, session);
         }
         let mut source = CheckedInput::from_argument(file, session)?;
         if let Some(fetched) = fetched {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::RestoreCommand;
 use crate::client::failure::Failure;
 use crate::client::input::inspect;
-use crate::client::point_in_time::{FoundState, OutputFile};
+use crate::client::point_in_time::{FoundState, OutputFile, temp_dir_in};
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::engine::files::lineage::Lineage;
@@ -67,6 +67,15 @@ impl RestoreCommand {
             self.fetch_state(output, session)
         };
         fetched.map_err(|failure| self.past.with_listing_hint(failure))
+    }
+
+    /// Like [`Self::fetch`], for a file that is neither kept nor meant for the cluster.
+    pub(super) fn fetch_temporary(
+        &self,
+        session: &mut Session,
+    ) -> Result<(FetchedFile, TempPath), Failure> {
+        let (path, dir) = temp_dir_in(&inspect::temp_file_dir())?;
+        Ok((self.fetch(Some(&OutputFile::new(&path.join("state.db"))?), session)?, dir))
     }
 
     fn purpose(&self, output: Option<&OutputFile<'_>>) -> RestorePurpose {

@@ -4,7 +4,7 @@
 //! turns them into a SQL script, rehearses (test-runs) the script on the copy, and checks the
 //! result. It then sends the script to `/db/load`, which runs a script of any size in one
 //! transaction. Guards in the script abort it if the live database has changed since the copy was
-//! made.
+//! made. With `--into`, an application's file takes the place of the cluster.
 //!
 //! If some rows cannot be restored safely, the command changes nothing. With `--conflicts`, it
 //! restores the conflict-free rows and writes the conflicting rows to a file. The planning is
@@ -17,6 +17,7 @@ use serde_json::json;
 
 use super::same_rows::SameRows;
 use super::{RestoreCommand, upload};
+use crate::client::application_file::{ApplicationFile, place_of};
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
@@ -47,28 +48,32 @@ struct RehearsedRestore<'r> {
     newest_entry: Option<u64>,
 }
 
-/// The file that the tables come from and, if it is an earlier state of the cluster's database, its
-/// position in the log.
-type TableSource<'s> = (&'s LocalDatabase, Option<Point>);
+/// Where the tables come from, and where they go.
+pub(super) struct TableRestore<'r> {
+    pub(super) file: &'r LocalDatabase,
+    /// The file's position in the log, if it is an earlier state of the database.
+    pub(super) moment: Option<Point>,
+    pub(super) into: Option<&'r ApplicationFile>,
+}
 
 impl RestoreCommand {
     pub(super) fn restore_tables(
         &self,
-        file: &LocalDatabase,
-        moment: Option<Point>,
+        restore: &TableRestore<'_>,
         session: &mut Session,
     ) -> Result<(), Failure> {
+        let TableRestore { file, into, .. } = *restore;
         let should_ask = !self.dry_run && !self.common.yes && session::is_interactive()?;
         let mut conflicts = match &self.conflicts {
             Some(name) if !self.dry_run => Some(ConflictsFile::reserve(name.as_deref())?),
             Some(_) | None => None,
         };
         // `true`: the first plan shows its preview.
-        let mut planned = self.plan((file, moment), true, conflicts.as_mut(), session)?;
+        let mut planned = self.plan(restore, true, conflicts.as_mut(), session)?;
         if self.conflicts.is_some() && (should_ask || self.dry_run) {
             warn(planned.result.counts);
         }
-        if !planned.result.is_empty {
+        if !planned.result.is_empty && into.is_none() {
             for table in followed_tables(session, &self.tables) {
                 warn(format_args!(
                     "import --follow keeps its position for {table}, and stores no line again. If \
@@ -80,16 +85,14 @@ impl RestoreCommand {
         if self.dry_run {
             return Ok(());
         }
-        let description = format!("{} from {}", self.tables.join(", "), file.name);
-        let node = session.client.node().to_owned();
+        let description =
+            format!("{} from {} {}", self.tables.join(", "), file.name, place_of(into, session));
         if should_ask && !planned.result.is_empty {
-            session::confirm(&format!(
-                "This restores {description} on {node}, with the changes above."
-            ))?;
+            session::confirm(&format!("This restores {description}, with the changes above."))?;
             // The script checks only the rows that it writes, and the user may have taken long. A
             // new plan checks the rest, but is not applied, since it may overwrite newer rows.
-            if newest_entry(session) != planned.newest_entry {
-                let again = self.plan((file, moment), false, conflicts.as_mut(), session)?;
+            if into.is_some() || newest_entry(session) != planned.newest_entry {
+                let again = self.plan(restore, false, conflicts.as_mut(), session)?;
                 if conflicts.is_some() {
                     planned = again;
                 } else if !still_lacks_rows(&planned.result, &again.result) {
@@ -103,13 +106,13 @@ impl RestoreCommand {
                 break Ok(());
             }
             attempts -= 1;
-            match apply(&planned.script, &planned.same_rows, session) {
+            match planned.apply(into, session) {
                 Ok(Ok(())) => {
-                    session.terminal.remark(format_args!("restored {description} on {node}"));
+                    session.terminal.remark(format_args!("restored {description}"));
                     break Ok(());
                 }
                 Ok(Err(RevertError::Outdated(_))) if attempts > 0 && conflicts.is_some() => {
-                    planned = self.plan((file, moment), false, conflicts.as_mut(), session)?;
+                    planned = self.plan(restore, false, conflicts.as_mut(), session)?;
                 }
                 Ok(Err(error)) => return Err(refusal(&error.to_string())),
                 Err(failure) if failure.status == Status::Unknown => break Err(failure),
@@ -123,21 +126,33 @@ impl RestoreCommand {
     /// preview is not repeated.
     fn plan(
         &self,
-        (file, moment): TableSource<'_>,
+        restore: &TableRestore<'_>,
         is_shown: bool,
         conflicts: Option<&mut ConflictsFile>,
         session: &mut Session,
     ) -> Result<RehearsedRestore<'_>, Failure> {
-        let newest_entry = newest_entry(session);
-        let live = LocalDatabase::live(session)?;
+        let TableRestore { file, moment, into } = *restore;
+        let (newest_entry, live) = match into {
+            Some(into) => (None, self.copy_destination(into, session)?),
+            None => (newest_entry(session), LocalDatabase::live(session)?),
+        };
         let [_, companions @ ..] = rehearse::files(&live.path);
-        let _companions = companions.map(|path| TempPath::new(&path));
+        let _companions = into.is_none().then(|| companions.map(|path| TempPath::new(&path)));
         let waiting = session.terminal.spinner("comparing");
         let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
-        let same_rows =
-            SameRows::fetch(moment.filter(|_| !self.assume_unaffected), &self.tables, session);
+        let since = moment.filter(|_| !self.assume_unaffected && into.is_none());
+        let same_rows = SameRows::fetch(since, &self.tables, session);
         let plan_for = |tables: &[String]| {
-            RevertPlan::for_tables([&live.path, &file.path], tables, purpose, &same_rows.tables)
+            let mut plan = RevertPlan::for_tables(
+                [&live.path, &file.path],
+                tables,
+                purpose,
+                &same_rows.tables,
+            )?;
+            if into.is_some() {
+                plan.aim_at_file();
+            }
+            Ok(plan)
         };
         let plan = plan_for(&self.tables).map_err(|error| diff::failure(error, &file.name))?;
         let temp_file = || inspect::make_temp_file(&inspect::temp_file_dir()).map(|(_, path)| path);
@@ -145,6 +160,7 @@ impl RestoreCommand {
         let files = [live.path.as_path(), script.path()];
         let rehearsed = self.rehearse(&plan, options, files);
         drop(waiting);
+        live.check_reads()?;
         let checked =
             rehearsed.map_err(|error| (error, None)).and_then(|done| match done.check(options) {
                 Ok(()) => Ok(done),
@@ -152,11 +168,11 @@ impl RestoreCommand {
             });
         let result = match checked {
             Ok(done) => done,
-            Err((error @ RevertError::File(_), _)) => return Err(failure(error, "")),
+            Err((error @ RevertError::File(_), _)) => return Err(self.failure(error, "")),
             Err((error, done)) => {
                 let mut remedies = plan.find_remedies(options, files, done.as_deref());
                 remedies.retain(|remedy| *remedy == [Resolution::AssumeUnaffected]);
-                let source = self.source_to_repeat(moment, session);
+                let source = self.source_to_repeat(restore, session);
                 let command = |tables: &[String]| self.command_for(source.clone(), tables);
                 let together = self.with_partners(&plan, &plan_for, files).map(|tables| {
                     let more = tables[self.tables.len()..].join(", ");
@@ -169,7 +185,7 @@ impl RestoreCommand {
                     has_free_rows: done.is_some_and(|done| !done.is_empty),
                     old_table: plan.old_table().map(|table| (source, table)),
                 };
-                return Err(failure(error, &(together.unwrap_or_default() + &ways.describe())));
+                return Err(self.failure(error, &(together.unwrap_or_default() + &ways.describe())));
             }
         };
         if is_shown {
@@ -179,7 +195,7 @@ impl RestoreCommand {
             let path = temp_file()?;
             let written = plan
                 .write_conflicts(&result, [&live.path, path.path()])
-                .map_err(|error| failure(error, ""))?;
+                .map_err(|error| self.failure(error, ""))?;
             conflicts.fill(&mut written.reader(), written.length())?;
         }
         if result.is_empty && (is_shown || self.conflicts.is_some()) {
@@ -190,7 +206,19 @@ impl RestoreCommand {
             };
             session.terminal.remark(format_args!("{reason}; nothing was changed"));
         }
-        Ok(RehearsedRestore { script, same_rows, result, newest_entry })
+        live.check_reads().map(|()| RehearsedRestore { script, same_rows, result, newest_entry })
+    }
+
+    /// `ways` are the lines with the commands that the user can run instead.
+    fn failure(&self, error: RevertError, ways: &str) -> Failure {
+        match error {
+            RevertError::File(error) => revert::file_failure(error),
+            error if error.needs_extension() && self.into.is_none() => refusal(&format!(
+                "{error}; the client has no extensions, so pipe quorlite diff live FILE --table NAME \
+                 --sql into quorlite script -"
+            )),
+            other => refusal(&format!("{other}{ways}")),
+        }
     }
 
     fn command_for(&self, source: Advice, tables: &[String]) -> Advice {
@@ -219,7 +247,11 @@ impl RestoreCommand {
     fn options(&self) -> RevertOptions {
         let resolutions =
             Vec::from_iter(self.assume_unaffected.then_some(Resolution::AssumeUnaffected));
-        RevertOptions { resolutions, conflicts: self.conflicts.is_some(), whole_command: false }
+        RevertOptions {
+            resolutions,
+            conflicts: self.conflicts.is_some(),
+            ..RevertOptions::default()
+        }
     }
 
     fn show(
@@ -264,7 +296,7 @@ impl RestoreCommand {
         options: &RevertOptions,
         files: [&Path; 2],
     ) -> Result<Rehearsed, RevertError> {
-        let is_tried_by_server = !self.dry_run
+        let is_tried_by_server = self.changes_cluster()
             && plan.preview.differences.iter().all(|object| object.change() != Change::Redefined);
         match plan.rehearse(options, files, DryRun::Always) {
             Err(error) if error.needs_extension() && is_tried_by_server => {
@@ -276,8 +308,8 @@ impl RestoreCommand {
 
     /// Returns this command without its tables, for use in advice. It specifies an entry, because a relative time such
     /// as "1 hour ago" would move.
-    fn source_to_repeat(&self, moment: Option<Point>, session: &Session) -> Advice {
-        let command = match (&self.file, moment) {
+    fn source_to_repeat(&self, restore: &TableRestore<'_>, session: &Session) -> Advice {
+        let command = match (&self.file, restore.moment) {
             (Some(file), _) => advice!("quorlite restore {}", file.display()),
             (None, Some(Point { entry, .. })) => advice!("quorlite restore --before {}", entry + 1),
             (None, None) => match &self.pin {
@@ -288,12 +320,29 @@ impl RestoreCommand {
         command
             .and(self.reindex.then(|| advice!("--reindex")))
             .and([self.past.origin.to_repeat(session)])
+            .and(restore.into.map(ApplicationFile::option))
+    }
+}
+
+impl RehearsedRestore<'_> {
+    /// An inner `Err` means that nothing was changed.
+    fn apply(
+        &self,
+        into: Option<&ApplicationFile>,
+        session: &mut Session,
+    ) -> Result<Result<(), RevertError>, Failure> {
+        match into {
+            Some(file) => {
+                file.apply(&mut self.result.script.reader(), &self.result.dropped, session)
+            }
+            None => apply_on_node(&self.script, &self.same_rows, session),
+        }
     }
 }
 
 /// Runs the script on the node. The script's guards cannot detect key reuse, so the node's findings
-/// in `same` are checked again before and after. An inner `Err` means that nothing was changed.
-fn apply(
+/// in `same` are checked again before and after.
+fn apply_on_node(
     script: &TempPath,
     same: &SameRows<'_>,
     session: &mut Session,
@@ -328,18 +377,6 @@ fn still_lacks_rows(shown: &Rehearsed, now: &Rehearsed) -> bool {
 
 fn newest_entry(session: &mut Session) -> Option<u64> {
     Some(live_cluster::history_page(0, &mut session.client).ok()?.changes.first()?.entry)
-}
-
-/// `ways` are the lines with the commands that the user can run instead.
-fn failure(error: RevertError, ways: &str) -> Failure {
-    match error {
-        RevertError::File(error) => revert::file_failure(error),
-        error if error.needs_extension() => refusal(&format!(
-            "{error}; the client has no extensions, so pipe quorlite diff live FILE --table NAME \
-             --sql into quorlite script -"
-        )),
-        other => refusal(&format!("{other}{ways}")),
-    }
 }
 
 fn refusal(reason: &str) -> Failure {

@@ -4,11 +4,12 @@
 //! The live table is never read, so nothing can conflict. The script runs in one transaction, and
 //! its `CREATE TABLE` fails if the name has been taken in the meantime.
 
-use std::io::{self, Write as _};
+use std::io::{self, Read, Write as _};
 
 use serde_json::json;
 
 use super::{RestoreCommand, upload};
+use crate::client::application_file::{ApplicationFile, place_of};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
@@ -19,13 +20,19 @@ use crate::client::session::{self, Session};
 use crate::common::util::words::counted;
 use crate::engine::export::dump::TableCopy;
 use crate::engine::export::snapshot::Snapshot;
+use crate::recovery::revert::DroppedTables;
 
 /// Prefixes of the names that SQLite and Quorlite use for their own tables.
 const RESERVED_PREFIXES: [&str; 2] = ["sqlite_", "quorlite_"];
 
 impl RestoreCommand {
     /// Refuses a request that cannot succeed, before the old state is fetched.
-    pub(super) fn check_new_name(&self, name: &str, session: &mut Session) -> Result<(), Failure> {
+    pub(super) fn check_new_name(
+        &self,
+        name: &str,
+        into: Option<&ApplicationFile>,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         if self.tables.len() > 1 {
             return Err(Failure::usage(
                 "--as needs exactly one --table; run restore for each table",
@@ -36,10 +43,7 @@ impl RestoreCommand {
             let text = "--as needs a name that does not begin with sqlite_ or quorlite_";
             return Err(Failure::usage(text));
         }
-        let find = "SELECT type FROM sqlite_schema WHERE type <> 'trigger' AND lower(name) = ?";
-        let body = json!([[find, lower]]).to_string();
-        let response = session.client.post("db/query", body.as_bytes(), SideEffect::None)?;
-        match response.successful()?.json()?["results"][0]["values"][0][0].as_str() {
+        match into.map_or_else(|| kind_in_cluster(&lower, session), |file| file.kind_of(name))? {
             Some(kind) => Err(Failure::refused(format!(
                 "nothing was changed: the {kind} {name} already exists; give --as another name"
             ))),
@@ -52,6 +56,7 @@ impl RestoreCommand {
         &self,
         name: &str,
         file: &LocalDatabase,
+        into: Option<&ApplicationFile>,
         session: &mut Session,
     ) -> Result<(), Failure> {
         let table = &self.tables[0];
@@ -73,20 +78,40 @@ impl RestoreCommand {
             return Ok(());
         }
         let description =
-            format!("{table} from {} as {name} on {}", file.name, session.client.node());
+            format!("{table} from {} as {name} {}", file.name, place_of(into, session));
         if !self.common.yes && session::is_interactive()? {
             session::confirm(&format!("This restores {description}."))?;
         }
-        let (mut output, script) = inspect::make_temp_file(&inspect::temp_file_dir())?;
         let mut sql = copy.into_script().map_err(unreadable)?;
-        io::copy(&mut sql, &mut output).map_err(|error| inspect::unwritable(&script, &error))?;
-        let source = CheckedInput::from_argument(script.path(), session)?;
-        let sent = upload::send(session, "db/load?keep_past", &source)?;
-        let received = ResponseBody::from_success(sent.response, SideEffect::Some)?;
-        if let Some((_, error)) = received.results()?.failure() {
+        let refusal = match into {
+            Some(file) => file
+                .apply(&mut sql, &DroppedTables::default(), session)?
+                .err()
+                .map(|error| error.to_string()),
+            None => run_in_cluster(&mut sql, session)?,
+        };
+        if let Some(error) = refusal {
             return Err(Failure::refused(format!("nothing was changed: {error}")));
         }
         session.terminal.remark(format_args!("restored {description}"));
         Ok(())
     }
+}
+
+/// Returns the type of the table, index or view with this lower-case name.
+fn kind_in_cluster(name: &str, session: &mut Session) -> Result<Option<String>, Failure> {
+    let find = "SELECT type FROM sqlite_schema WHERE type <> 'trigger' AND lower(name) = ?";
+    let body = json!([[find, name]]).to_string();
+    let response = session.client.post("db/query", body.as_bytes(), SideEffect::None)?;
+    Ok(response.successful()?.json()?["results"][0]["values"][0][0].as_str().map(str::to_owned))
+}
+
+/// Returns the error of the script, if it has failed.
+fn run_in_cluster(sql: &mut dyn Read, session: &mut Session) -> Result<Option<String>, Failure> {
+    let (mut output, script) = inspect::make_temp_file(&inspect::temp_file_dir())?;
+    io::copy(sql, &mut output).map_err(|error| inspect::unwritable(&script, &error))?;
+    let source = CheckedInput::from_argument(script.path(), session)?;
+    let sent = upload::send(session, "db/load?keep_past", &source)?;
+    let received = ResponseBody::from_success(sent.response, SideEffect::Some)?;
+    Ok(received.results()?.failure().map(|(_, error)| error.to_string()))
 }

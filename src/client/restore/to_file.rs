@@ -3,7 +3,7 @@
 //! The result is either a copy or a file *in place*, which is meant for an application. It is in
 //! place with `--replace`, for `protect`, and if a protected file returns to its recorded path.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use serde_json::json;
@@ -33,6 +33,33 @@ impl RestoreCommand {
             ..Self::default()
         };
         command.restore_to_file(file, Some(OnExisting::Refuse), session)
+    }
+
+    /// Writes nothing until the whole state has been built and checked.
+    pub(super) fn restore_to_stdout(&self, session: &mut Session) -> Result<(), Failure> {
+        let needing_a_file = [
+            (self.all, "--all"),
+            (self.replace, "--replace"),
+            (self.dry_run, "--dry-run"),
+            (self.common.json, "--json"),
+        ];
+        if let Some((_, option)) = needing_a_file.iter().find(|(is_given, _)| *is_given) {
+            return Err(Failure::usage(format!("{option} cannot be used with -o -")));
+        }
+        if session.output.is_terminal() {
+            let text =
+                "a database cannot be written to a terminal: use -o FILE, or redirect the output";
+            return Err(Failure::usage(text));
+        }
+        let (fetched, _dir) = self.fetch_temporary(session)?;
+        let failed = |error| Failure::unreadable(&fetched.name, &error);
+        fetched
+            .protected
+            .iter()
+            .try_for_each(|file| file.write_header(&fetched.path))
+            .map_err(failed)?;
+        io::copy(&mut File::open(&fetched.path).map_err(failed)?, &mut session.output)?;
+        Ok(session.output.flush()?)
     }
 
     /// Fetches the file, gives it its name, writes its sidecar, and reports success. `in_place` is

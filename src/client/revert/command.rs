@@ -1,13 +1,14 @@
 //! The options of the `revert` command, and the choice of where the revert runs.
 //!
 //! The leader is tried first. The client runs the revert itself from an archive (the copy of the
-//! Raft log at a backup target) if the user gives `--from` or `--timeline`, or if the leader is
-//! unable and the client has `QUORLITE_ARCHIVE` or its own decryption key.
+//! Raft log at a backup target) if the user gives `--from`, `--timeline` or `--into`, or if the
+//! leader is unable and the client has `QUORLITE_ARCHIVE` or its own decryption key.
 
 use std::path::PathBuf;
 
 use super::conflicts_file::ConflictsFile;
 use super::dialogue::{AfterPreview, RevertDialogue};
+use crate::client::application_file::ApplicationFile;
 use crate::client::failure::Failure;
 use crate::client::point_in_time::ArchiveOptions;
 use crate::client::session::{self, Session};
@@ -23,6 +24,7 @@ that get past the conflicts. Requires the backup and load permissions.
   quorlite history --grep delete
   quorlite revert 48213
   quorlite revert 48213..48950
+  quorlite revert 412 --from s3://bucket/app --into app.db
 
 last means the last command that ran with the same QUORLITE_CALLER. Without that variable, it lists
 the newest writes and asks on a terminal, and changes nothing in a script.
@@ -59,6 +61,12 @@ pub(in crate::client) struct RevertCommand {
     json: bool,
     #[command(flatten)]
     origin: ArchiveOptions,
+    /// Revert an entry of a protected file in this SQLite file, whose application may keep running
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "whole_entry"])]
+    into: Option<PathBuf>,
+    /// With --into: revert only the changes to this table; may be repeated
+    #[arg(long = "table", value_name = "NAME", requires = "into")]
+    tables: Vec<String>,
     /// Revert only this request, if the entry has several
     #[arg(long, value_name = "NUMBER", conflicts_with = "whole_entry")]
     request: Option<usize>,
@@ -103,6 +111,11 @@ impl RevertCommand {
     /// whether to ask for confirmation.
     fn prepare(&self, dialogue: &mut RevertDialogue) -> Result<(), Failure> {
         dialogue.report.target = self.target()?;
+        if let Some(path) = &self.into {
+            self.origin.require_target("--into")?;
+            let file = dialogue.into.insert(ApplicationFile::open(path, self.dry_run)?);
+            dialogue.source = std::mem::take(&mut dialogue.source).and([file.option()]);
+        }
         if !self.dry_run {
             dialogue.file = self
                 .conflicts
@@ -121,6 +134,9 @@ impl RevertCommand {
         dialogue: &mut RevertDialogue,
         session: &mut Session,
     ) -> Result<(), Failure> {
+        if let Some(target) = dialogue.report.target.filter(|_| self.into.is_some()) {
+            return dialogue.run_from_archive(target, &self.origin, session);
+        }
         let has_archive = ArchiveOptions::is_in_environment();
         // If the archive belongs to another cluster, the host is probably wrong. Skip the node, so
         // that the archive code reports the mismatch.
@@ -148,6 +164,9 @@ impl RevertCommand {
     /// Returns the entries to revert, or `None` for `last`.
     fn target(&self) -> Result<Option<RevertTarget>, Failure> {
         match (self.entry, self.request) {
+            (RevertArg::Last, _) if self.into.is_some() => Err(Failure::usage(
+                "a file's entries have no sender: give one that quorlite history --from URL lists",
+            )),
             (RevertArg::Last, None) if self.whole_entry => {
                 Err(Failure::usage("--whole-entry needs the entry's number in place of last"))
             }
@@ -170,6 +189,7 @@ impl RevertCommand {
             resolutions: Resolution::ALL.into_iter().filter(is_set).collect(),
             conflicts: self.conflicts.is_some(),
             whole_command: matches!(self.entry, RevertArg::Last),
+            tables: self.tables.clone(),
         }
     }
 }

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::conflicts_file::{ConflictsFile, WaysOn, with_file};
+use crate::client::application_file::{ApplicationFile, place_of};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::screen;
 use crate::client::session::{self, Session};
@@ -23,6 +24,9 @@ use crate::recovery::revert::{
 
 const ASSUMED_WARNING: &str =
     "these later statements may have done something else without the reverted write";
+
+const UNKNOWN_READS: &str = "The application's later reads are unknown: whatever it has derived from \
+                             the wrong rows since, in other rows or in its caches, stays as it is.";
 
 /// What to do after showing the preview.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +47,8 @@ pub(super) struct RevertDialogue {
     pub(super) is_json: bool,
     /// The options that select the cluster and the archive, for suggested commands.
     pub(super) source: Advice,
+    /// The file that is changed instead of the cluster.
+    pub(super) into: Option<ApplicationFile>,
     /// The file of `--conflicts`.
     pub(super) file: Option<ConflictsFile>,
     pub(super) report: RevertReport,
@@ -78,9 +84,12 @@ impl RevertDialogue {
         {
             warn(counts);
         }
+        if self.into.is_some() {
+            session.terminal.remark(UNKNOWN_READS);
+        }
         if self.next == AfterPreview::Ask {
-            let (name, node) = (name_of(target), session.client.node());
-            session::confirm(&format!("This reverts {name} on {node}, as shown above."))?;
+            let (name, place) = (name_of(target), place_of(self.into.as_ref(), session));
+            session::confirm(&format!("This reverts {name} {place}, as shown above."))?;
         }
         Ok(self.next != AfterPreview::Stop)
     }
@@ -94,7 +103,7 @@ impl RevertDialogue {
     ) -> Result<(), Failure> {
         let target = self.report.target;
         let result = result.map_err(|failure| match (failure.status, target) {
-            (Status::Unknown, Some(target)) if self.options.conflicts => {
+            (Status::Unknown, Some(target)) if self.options.conflicts && self.into.is_none() => {
                 let again = with_file(self.command(target), &self.options);
                 let reason = failure.text.split("; compare it with").next().unwrap_or_default();
                 Failure::new(
@@ -105,11 +114,8 @@ impl RevertDialogue {
                 )
             }
             (Status::Unknown, Some(target)) => {
-                let dry_run = command_for(target).and([advice!("--dry-run")]);
-                let check = format!(
-                    "compare it with \"{}\"",
-                    session.client.settings().with_connection_options(dry_run)
-                );
+                let dry_run = self.command(target).and([advice!("--dry-run")]);
+                let check = format!("compare it with \"{dry_run}\"");
                 let reason = failure.text.split("; compare it with").next().unwrap_or_default();
                 Failure::new(Status::Unknown, format!("{reason}; {check}"))
             }
@@ -160,7 +166,7 @@ impl RevertDialogue {
         let Some((kind, reason)) = &self.report.refusal else {
             let name = self.report.target.map_or_default(name_of);
             session.terminal.remark(if self.report.is_reverted {
-                format!("reverted {name} on {}", session.client.node())
+                format!("reverted {name} {}", place_of(self.into.as_ref(), session))
             } else if let Some(earlier) = self.report.reverted_by {
                 format!("entry {earlier} has reverted {name} already; nothing was changed")
             } else if self.file.is_some() {
@@ -200,6 +206,7 @@ impl RevertDialogue {
     fn command(&self, target: RevertTarget) -> Advice {
         command_for(target)
             .and(self.whole_entry.then(|| advice!("--whole-entry")))
+            .and(self.options.tables.iter().map(|name| advice!("--table {}", name)))
             .and([self.source.clone()])
     }
 

@@ -4,22 +4,25 @@
 //! The client rebuilds the required historical states from the archive, and rehearses (test-runs)
 //! the revert's SQL script on a copy of the live database. It then sends the script to `/db/load`,
 //! which runs it in one transaction. From its last look at the history until then, the leader holds
-//! back other writes; see `api::archive::write_hold`.
+//! back other writes; see `api::archive::write_hold`. With `--into`, an application's file takes the
+//! place of the cluster. Nothing holds back its writes, so only the script's own checks notice them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::conflicts_file::ConflictsFile;
 use super::dialogue::RevertDialogue;
+use crate::client::application_file::ApplicationFile;
 use crate::client::connection::{
     CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
+use crate::client::input::file_copy::FileCopy;
 use crate::client::input::inspect;
 use crate::client::input::local::LocalDatabase;
 use crate::client::point_in_time::live_cluster;
-use crate::client::point_in_time::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
+use crate::client::point_in_time::{ArchiveOptions, POLL_EVERY, WAIT_MAX, temp_dir_in};
 use crate::client::restore::upload;
 use crate::client::sender::results::ResponseBody;
 use crate::client::session::Session;
@@ -29,10 +32,10 @@ use crate::engine::check::rehearse;
 use crate::engine::compare::DiffError;
 use crate::engine::history::HistoryPage;
 use crate::engine::virtual_file::TempCopy;
-use crate::recovery::restore::{Archive, Moment};
+use crate::recovery::restore::{Archive, Moment, StateSteps};
 use crate::recovery::revert::{
-    DryRun, HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal,
-    RevertSource, RevertTarget,
+    DryRun, HostResult, PlannedRevert, Rehearsed, RevertError, RevertFailure, RevertHost,
+    RevertRefusal, RevertSource, RevertTarget,
 };
 use crate::replication::storage::checked_file::CheckedFile;
 
@@ -47,6 +50,11 @@ const RENEW_EVERY: Duration = Duration::from_millis(2500);
 struct LocalRevertFiles<'s> {
     origin: &'s ArchiveOptions,
     session: &'s mut Session,
+    into: Option<ApplicationFile>,
+    /// The archive and the entry from which that file must descend.
+    ancestor: Option<(Archive, u64)>,
+    /// The newest copy of that file.
+    copy: Option<FileCopy>,
     files: Vec<LocalDatabase>,
     temp_files: Vec<TempPath>,
     conflicts: Option<ConflictsFile>,
@@ -66,6 +74,9 @@ impl RevertDialogue {
         let mut host = LocalRevertFiles {
             origin,
             session,
+            into: self.into.clone(),
+            ancestor: None,
+            copy: None,
             files: Vec::new(),
             temp_files: Vec::new(),
             conflicts: self.file.take(),
@@ -96,10 +107,7 @@ impl RevertDialogue {
 
 impl LocalRevertFiles<'_> {
     fn run(&mut self, target: RevertTarget, dialogue: &mut RevertDialogue) -> HostResult<(), Self> {
-        // After a takeover (manual failover) there are several timelines. Open the one that
-        // contains the entry itself.
-        let archive = self.origin.open(Moment::Before(target.last + 1), self.session)?;
-        let source = &mut RevertSource::archive(archive);
+        let source = &mut self.open_source(target)?;
         self.await_archive(target, source)?;
         let (options, report) = (dialogue.options.clone(), &mut dialogue.report);
         let mut planned = PlannedRevert::new(target, options, source, self, report)?;
@@ -113,6 +121,31 @@ impl LocalRevertFiles<'_> {
         // Check again, because the rehearsal and the confirmation may have taken a long time.
         self.await_archive(target, source)?;
         planned.apply(source, self, &mut dialogue.report)
+    }
+
+    fn open_source(&mut self, target: RevertTarget) -> Result<RevertSource, Failure> {
+        // After a takeover (manual failover) there are several timelines. Open the one that
+        // contains the entry itself. For a file, that is the one whose entries `history` lists.
+        let archive = if self.into.is_some() {
+            self.origin.exactly().open(Moment::Latest, self.session)?
+        } else {
+            self.origin.open(Moment::Before(target.last + 1), self.session)?
+        };
+        match (self.into.is_some(), archive.is_protected_file()) {
+            (false, false) => Ok(RevertSource::archive(archive)),
+            (false, true) => Err(Failure::usage(
+                "this target holds a protected file: name that file with --into FILE",
+            )),
+            (true, false) => Err(Failure::usage(
+                "this target holds a cluster: leave out --into, or use restore --table with --into",
+            )),
+            (true, true) => {
+                let (path, dir) = temp_dir_in(&inspect::temp_file_dir())?;
+                self.temp_files.push(dir);
+                self.ancestor = Some((archive.clone(), target.last));
+                Ok(RevertSource::file(StateSteps::new(archive, &path)))
+            }
+        }
     }
 
     /// Like [`RevertSource::check`], but waits for an archive that is behind.
@@ -159,11 +192,18 @@ impl RevertHost for LocalRevertFiles<'_> {
         Ok(TempCopy::File(self.keep(LocalDatabase::historical(&state)?)))
     }
 
-    fn copy_live(&mut self) -> Result<PathBuf, Failure> {
+    fn copy_live(&mut self) -> Result<TempCopy, Failure> {
+        if let Some((file, (archive, entry))) = self.into.as_ref().zip(self.ancestor.as_ref()) {
+            // Two copies may not fit on the disk.
+            self.copy = None;
+            let copy = self.copy.insert(file.copy(self.session.terminal)?);
+            file.check_descent(copy, archive, *entry)?;
+            return Ok(TempCopy::Virtual(copy.to_scratch()));
+        }
         let live = LocalDatabase::live(self.session)?;
         self.temp_files
             .extend(rehearse::files(&live.path)[1..].iter().map(|path| TempPath::new(path)));
-        Ok(self.keep(live))
+        Ok(TempCopy::File(self.keep(live)))
     }
 
     fn temp_path(&mut self) -> Result<PathBuf, Failure> {
@@ -177,6 +217,9 @@ impl RevertHost for LocalRevertFiles<'_> {
     }
 
     fn hold_writes(&mut self) -> HostResult<(), Self> {
+        if self.into.is_some() {
+            return Ok(());
+        }
         let ticket = self.hold.get_or_insert_with(os::random_name).clone();
         let response = change_hold(&mut self.session.client, &ticket)?;
         // A leader of release 0.7.0 asks for an entry instead. A concurrent write is then noticed
@@ -203,7 +246,11 @@ impl RevertHost for LocalRevertFiles<'_> {
             .try_for_each(|output| output.fill(&mut file.reader(), file.length()))?)
     }
 
-    fn apply(&mut self, script: &Path) -> HostResult<Option<u64>, Self> {
+    fn apply(&mut self, script: &Path, rehearsed: &Rehearsed) -> HostResult<Option<u64>, Self> {
+        if let Some(file) = &self.into {
+            file.apply(&mut rehearsed.script.reader(), &rehearsed.dropped, self.session)??;
+            return Ok(None);
+        }
         let script = CheckedInput::from_argument(script, self.session)?;
         let route = format!("db/load?keep_past&hold={}", self.hold.as_deref().unwrap_or_default());
         self.renewer = None;

@@ -22,6 +22,7 @@ use crate::engine::run::schema::SchemaSize;
 
 pub use super::error::{LoadError, Pack};
 pub(crate) use super::integrity::IntegrityReport;
+pub(crate) use super::structure::writable::obstacle_to_writing;
 pub(crate) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
 pub(crate) use crate::engine::run::schema::LargeSchema;
@@ -106,6 +107,12 @@ pub(crate) fn check_structure(
     should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> Result<BTreeMap<String, u64>, LoadError> {
     structure::examine(path, &CheckCancellation::new(should_continue))?.intact()
+}
+
+/// Like [`check_structure`], but reports broken indexes in the result instead of failing.
+pub(crate) fn examine_structure(path: &Path) -> Result<IntegrityReport, LoadError> {
+    let report = structure::examine(path, &CheckCancellation::new(|| true))?;
+    Ok(IntegrityReport { warnings: Vec::new(), index_damage: report.index_damage() })
 }
 
 /// Like [`check_structure`] for a temporary file, but rebuilds broken indexes if that gives what

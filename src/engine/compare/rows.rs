@@ -142,22 +142,31 @@ pub(crate) fn write(
     })
 }
 
-/// Returns the id of the first changed row after the last unchanged row of `new`. Added rows are
-/// ignored. A table restore uses this to detect reused row ids.
-pub(crate) fn first_trailing_change(
+/// Returns the ids of the changed rows after the last unchanged row of `new`, highest first. Added
+/// rows are ignored. SQLite reuses an id only after all higher ones are gone, so only these ids may
+/// belong to other rows in `old`.
+pub(crate) fn trailing_changes(
     old: &TableInfo<'_>,
     new: &TableInfo<'_>,
-) -> Result<Option<i64>, DiffError> {
-    let (scan, mut first) = (DiffScan { only: None, ..DiffScan::new(new, Some(old)) }, None);
-    scan.run(|row, pair| {
-        match pair {
-            Some(pair) if scan.changes(row, pair).next().is_none() => first = None,
-            Some(_) if first.is_none() => first = row.get(0).ok(),
-            Some(_) | None => {}
+) -> Result<Vec<i64>, DiffError> {
+    let (scan, mut ids) = (DiffScan::new(new, Some(old)), Vec::new());
+    if scan.other.is_none() {
+        return Ok(ids);
+    }
+    let key = old.key_towards(new);
+    let mut lookup =
+        old.connection.prepare(&(scan.select(old, &key) + &filter(&key, |_| "?".into())))?;
+    let mut select = new.connection.prepare(&(scan.select(new, &scan.key) + " ORDER BY 1 DESC"))?;
+    let mut rows = select.query([])?;
+    while let Some(row) = rows.next()? {
+        let Ok(id) = row.get(0) else { continue };
+        match lookup.query([id])?.next()? {
+            Some(pair) if scan.changes(row, pair).next().is_none() => break,
+            Some(_) => ids.push(id),
+            None => {}
         }
-        Ok(())
-    })?;
-    Ok(first)
+    }
+    Ok(ids)
 }
 
 impl<'t> DiffScan<'t> {

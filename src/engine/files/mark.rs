@@ -35,6 +35,14 @@ pub const NAME: &str = "mark";
 const NAME_PREFIX: &str = "database-";
 pub(super) const NAME_SUFFIX: &str = ".sqlite";
 
+/// Whether `path` is a database in the data directory of a node.
+pub(crate) fn is_database_of_node(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with(NAME_PREFIX)
+        && name.ends_with(NAME_SUFFIX)
+        && fs::is_file(&path.with_file_name(NAME))
+}
+
 /// Version of the file format.
 const VERSION: u64 = 1;
 

@@ -71,6 +71,11 @@ impl DataVersion {
         }
     }
 
+    /// Builds the tag of a plain SQLite file from its identity and its change counter.
+    pub(crate) fn tag_for_file(identity: u64, counter: u32) -> String {
+        Self::tag(&format!("{identity:016x}"), EntryId { term: 1, index: counter.into() }, 0)
+    }
+
     /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.
     pub(crate) fn from_tag(tag: &str, lineage: &Lineage) -> Option<Self> {
         let mut parts = tag.rsplitn(3, '-');

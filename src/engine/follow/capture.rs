@@ -151,7 +151,7 @@ impl FileWatcher {
                     }
                 };
                 if is_valid {
-                    let record = FileRecord::read(&view.path, &self.header)?;
+                    let record = FileRecord::read(&view, &self.header)?;
                     let (followed, blocked) =
                         (self.followed.clone(), is_frozen.then(|| os::since(began)));
                     return Ok(Captured { view, record, followed, busy, blocked });

@@ -5,7 +5,7 @@
 //! differ, which makes them about as quick as a scan.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 
 use super::capture::{CHUNK_BYTES, PageSink};
@@ -38,6 +38,8 @@ pub(crate) struct WholeCopy {
     sqlite_version: u32,
     /// The disk space that the copy must leave to the application.
     min_free: u64,
+    /// How the user can choose another disk.
+    pub(crate) space_advice: &'static str,
 }
 
 impl WholeCopy {
@@ -52,7 +54,34 @@ impl WholeCopy {
             passes: 0,
             sqlite_version: 0,
             min_free,
+            space_advice: "choose another disk with --state",
         })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Reads the copy as a database file with this header.
+    pub(crate) fn with_header(
+        &self,
+        header: [u8; HEADER_BYTES],
+    ) -> io::Result<impl Read + Send + use<>> {
+        let mut rest = self.file.reader();
+        rest.read_exact(&mut [0; HEADER_BYTES])?;
+        Ok(io::Cursor::new(header).chain(rest))
+    }
+
+    /// A checksum of the content, without the header's counters.
+    pub(crate) fn content_sum(&self) -> io::Result<u64> {
+        let mut sum = 0;
+        self.visit(&Stop::default(), |first, pages| {
+            for (number, page) in (first..).zip(pages.chunks(self.page_bytes as usize)) {
+                sum ^= PageSum::from_page(page).share(number);
+            }
+            io::Result::Ok(())
+        })?;
+        Ok(sum)
     }
 
     /// Calls `visit` with consecutive pages and the number of the first one, for the whole copy.
@@ -118,7 +147,8 @@ impl WholeCopy {
         let dir = self.path.parent().unwrap_or(&self.path).display();
         let text = format!(
             "a temporary copy needs {needed} bytes in {dir} (including min_free), but only {free} \
-             are free. Free some space there, or choose another disk with --state"
+             are free. Free some space there, or {}",
+            self.space_advice
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, text))
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::view::{CHANGE_COUNTER_AT, FREE_PAGES_AT};
+use super::view::{CHANGE_COUNTER_AT, FREE_PAGES_AT, FileView};
 use crate::common::os::fs;
 use crate::common::util::hex;
 use crate::engine::files::header::HEADER_BYTES;
@@ -23,6 +23,9 @@ pub(crate) struct FileRecord {
     pub(crate) header: String,
     /// The absolute path without symbolic links. Bytes that are not UTF-8 are replaced.
     pub(crate) path: String,
+    /// Tells the file from another one that has taken its name.
+    #[serde(default)]
+    pub(crate) identity: u64,
     pub(crate) access: Access,
     /// The directories of `path`, from the innermost one to the root.
     pub(crate) directories: Vec<Access>,
@@ -46,6 +49,10 @@ impl FileRecord {
         self.header_word(CHANGE_COUNTER_AT)
     }
 
+    pub(crate) fn header_bytes(&self) -> Option<[u8; HEADER_BYTES]> {
+        hex::decode(&self.header)?.try_into().ok()
+    }
+
     pub(crate) fn free_pages(&self) -> u32 {
         self.header_word(FREE_PAGES_AT).unwrap_or(0)
     }
@@ -54,9 +61,10 @@ impl FileRecord {
         u32::from_str_radix(self.header.get(2 * at..)?.get(..2 * size_of::<u32>())?, 16).ok()
     }
 
-    /// Describes the file at the canonical `path`.
-    pub(super) fn read(path: &Path, header: &[u8; HEADER_BYTES]) -> io::Result<Self> {
+    pub(super) fn read(view: &FileView, header: &[u8; HEADER_BYTES]) -> io::Result<Self> {
+        let path = &view.path;
         Ok(Self {
+            identity: view.identity().checksum(),
             header: hex::encode(header),
             path: path.to_string_lossy().into_owned(),
             access: Access::read(path)?,

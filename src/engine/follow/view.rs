@@ -91,7 +91,11 @@ pub(crate) struct FileView {
 impl FileIdentity {
     /// Returns `None` if a later file could have the same identity.
     pub(crate) fn fingerprint(self) -> Option<u64> {
-        (self.created != 0).then(|| mix(mix(self.inode) ^ self.created))
+        (self.created != 0).then(|| self.checksum())
+    }
+
+    pub(super) fn checksum(self) -> u64 {
+        mix(mix(self.inode) ^ self.created)
     }
 }
 

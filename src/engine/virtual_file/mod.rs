@@ -26,7 +26,7 @@ use self::registry::{PREFIX, VirtualState};
 use crate::common::os;
 use crate::common::os::fs::File;
 use crate::engine::state_pages::{FileState, StatePages};
-use crate::engine::write::draft::PagedFiles;
+use crate::engine::write::draft::{PagedFile as _, PagedFiles};
 use crate::replication::storage::checked_file::CheckedFile;
 
 /// A database without a file. Connections that are open when it is dropped keep working.
@@ -74,6 +74,18 @@ impl VirtualDatabase {
         &self.path
     }
 
+    /// Copies a page of the underlying state into a writable database, unless it has its own
+    /// version, so that the state may then overwrite or lose that page.
+    pub(crate) fn keep_page(&self, number: u32) -> io::Result<()> {
+        let mut overlay = os::lock(&self.state.overlay);
+        if !overlay.shares(number) {
+            return Ok(());
+        }
+        let mut page = vec![0; overlay.page_length()];
+        overlay.read_page(number, &mut page)?;
+        overlay.write_page(number, &page)
+    }
+
     /// The error of the first page read that failed, if any. All results must then be discarded,
     /// because SQLite's error may have been mistaken for a missing table or column.
     pub(crate) fn failure(&self) -> Option<io::Error> {
@@ -115,6 +127,12 @@ pub(crate) fn relate(paths: [&Path; 2], changed: impl IntoIterator<Item = u32>) 
     if let [Some(first), Some(second)] = paths.map(find) {
         first.relate(&second, changed.into_iter().collect());
     }
+}
+
+/// Like [`relate`], for a writable database and the later content of its underlying state. Pages
+/// that the state has gained need no record.
+pub(crate) fn relate_by_kept_pages(earlier: &VirtualDatabase, later: &VirtualDatabase) {
+    earlier.state.relate(&later.state, Vec::new());
 }
 
 /// Returns the two states and the pages in which they differ, or `None` if those are unknown.

@@ -57,6 +57,11 @@ impl StateOverlay {
         self.slots.keys().copied().chain(self.base_pages + 1..=self.pages())
     }
 
+    /// Whether a page still comes from the underlying state.
+    pub(super) fn shares(&self, number: u32) -> bool {
+        number <= self.base_pages && !self.slots.contains_key(&number)
+    }
+
     pub(super) fn failure(&self) -> Option<io::Error> {
         self.failure.get().map(unreadable)
     }

@@ -5,6 +5,7 @@
 //! in between. A restore needs neither, because it discards the file after any error.
 
 use std::io;
+use std::sync::Arc;
 
 use super::changes::{COUNTERS, ChainChecksum, ChangeDecoder, peek_page_bytes, without_counters};
 use super::drafting::{PagesTask, Written};
@@ -14,6 +15,8 @@ use crate::engine::files::header::{
     DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES,
 };
 use crate::engine::files::mark::AppliedState;
+use crate::engine::state_pages::{FileState, StatePages};
+use crate::engine::virtual_file::VirtualDatabase;
 use crate::replication::storage::checked_file::CheckedFile;
 
 const DIGEST_CHUNK_BYTES: usize = 256 << 10;
@@ -44,8 +47,13 @@ impl PatchedFile {
     }
 
     /// Applies the next entry. Returns `None`, and changes nothing, if the entry must be applied
-    /// through SQLite: for a new page size, or a header with a stale page count.
-    pub(crate) fn write(&mut self, entry: &mut PagesTask<'_>) -> io::Result<Option<Written>> {
+    /// through SQLite: for a new page size, or a header with a stale page count. `earlier` is a
+    /// database on top of [`Self::pages`] that must keep its content.
+    pub(crate) fn write(
+        &mut self,
+        entry: &mut PagesTask<'_>,
+        earlier: Option<&VirtualDatabase>,
+    ) -> io::Result<Option<Written>> {
         let (id, stamp, pages) = (entry.id, Some(entry.stamp), entry.pages);
         if self.applied_state.chain != Some(pages.from) {
             self.applied_state.advance(id, stamp, false);
@@ -56,11 +64,17 @@ impl PatchedFile {
         }
         let mut changes = ChangeDecoder::new(&mut *entry.changes, ChainChecksum(pages.from))?;
         let bytes = self.bytes_of(changes.pages);
+        let keep = |number| earlier.map_or(Ok(()), |earlier| earlier.keep_page(number));
+        // Page 1 is written again at the end if the entry has another version of it.
+        keep(1)?;
+        let lost = (changes.pages..u32::MAX).take_while(|kept| self.bytes_of(*kept) < self.bytes);
+        lost.map(|kept| kept + 1).try_for_each(keep)?;
         if bytes != self.bytes {
             self.file.set_length(bytes)?;
             self.bytes = bytes;
         }
         while let Some(number) = changes.next_page()? {
+            keep(number)?;
             let offset = self.bytes_of(number - 1);
             self.file.read_at(&mut self.page, offset)?;
             if number == 1 {
@@ -83,6 +97,11 @@ impl PatchedFile {
         self.applied_state.settings.foreign_keys = pages.foreign_keys;
         self.applied_state.advance(id, stamp, pages.has_changes);
         Ok(Some(Written::Done))
+    }
+
+    /// The pages of the file, which change with the next entry.
+    pub(crate) fn pages(&self) -> io::Result<Arc<dyn StatePages>> {
+        Ok(Arc::new(FileState::new(self.file.clone())?))
     }
 
     /// Switches the header to a rollback journal, so that the database needs no WAL, and returns

@@ -16,12 +16,14 @@
 //! | `steps` | plans, rehearses and applies a revert |
 //! | `source` | reads states and statements from the undo log or from an archive |
 //! | `requests` | lists the reverted requests, and decides whether they belong together |
+//! | `entry_rows` | counts the rows of a protected file's entry, which has no requests |
 //! | `last_write` | searches the history for the caller's last command (no I/O) |
 //! | `reused_keys` | finds the tables in which no id was reused, for a restore of tables |
 //! | `report` | the result that a node sends and the client prints |
 //! | `refusal` | the reasons why a revert stops early |
 //! | `sql/` | generates the script, for a revert and for a restore of tables |
 
+mod entry_rows;
 mod last_write;
 mod refusal;
 mod report;
@@ -32,6 +34,7 @@ mod sql;
 mod steps;
 
 pub(crate) use crate::replication::storage::checked_file::CheckedFile;
+pub(crate) use entry_rows::EntryRows;
 pub(crate) use last_write::{LastWrite, LoggedCommand, NewestCommands};
 pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
 pub(crate) use report::{
@@ -40,7 +43,8 @@ pub(crate) use report::{
 pub(crate) use reused_keys::tables_with_same_rows;
 pub(crate) use source::{HostResult, RevertHost, RevertSource};
 pub(crate) use sql::{
-    ConflictCounts, DryRun, NewId, Rehearsed, Resolution, RevertError, RevertOptions, RevertPlan,
-    RevertTarget, describe_script, list_statements,
+    ConflictCounts, DroppedTables, DryRun, FileWriteError, NewId, Rehearsed, Resolution,
+    RevertError, RevertOptions, RevertPlan, RevertTarget, describe_script, kind_in_file,
+    list_statements, run_in_file,
 };
 pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};

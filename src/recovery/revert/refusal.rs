@@ -27,6 +27,12 @@ pub(crate) enum RevertRefusal {
     Behind { end: u64, wanted: u64 },
     #[error("the undo log cannot be read: {0}")]
     UndoLog(String),
+    #[error("a temporary file cannot be read: {0}; set TMPDIR to a directory on another disk")]
+    TemporaryFile(String),
+    #[error(
+        "the archive begins with the state after entry {0}; quorlite history lists the later ones"
+    )]
+    NoEarlierState(u64),
     #[error(
         "it replaced the whole database; quorlite undo, or {}, brings back the previous one",
         advice!("quorlite restore --before {}", .0)
@@ -113,7 +119,9 @@ pub(crate) enum RevertFailure<E> {
 impl RevertRefusal {
     pub(crate) fn kind(&self) -> RefusalKind {
         match self {
-            Self::NoEntry { .. } | Self::NoRequest(_) => RefusalKind::Usage,
+            Self::NoEntry { .. } | Self::NoRequest(_) | Self::NoEarlierState(_) => {
+                RefusalKind::Usage
+            }
             Self::Behind { .. } => RefusalKind::Behind,
             Self::UndoLog(_) => RefusalKind::Unavailable,
             Self::ConcurrentWrite(_) | Self::Unchecked { .. } => RefusalKind::Unchecked,

@@ -11,6 +11,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use serde_json::{Value, json};
 
+use super::entry_rows::EntryRows;
 use super::sql::RevertTarget;
 use crate::common::util::words::shortened;
 use crate::engine::history::LoggedStatement;
@@ -54,6 +55,12 @@ impl RevertedRequests {
         let mut all = Self::default();
         requests.iter().for_each(|request| all.record_command(request));
         Self { requests, ..all }
+    }
+
+    /// Entries of a protected file have no requests, so their rows are shown instead.
+    pub(super) fn for_file(entry: u64, rows: &EntryRows) -> Self {
+        let describe = |sql| vec![LoggedStatement { entry, sql, ..LoggedStatement::default() }];
+        Self { requests: Vec::from_iter(rows.comment().map(describe)), ..Self::default() }
     }
 
     /// Adds a request of a range. Requests must be added newest first. A request that changed

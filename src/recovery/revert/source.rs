@@ -15,16 +15,16 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use super::refusal::{RevertFailure, RevertRefusal};
-use super::sql::{RevertTarget, SharedEntry};
+use super::sql::{Rehearsed, RevertTarget, SharedEntry};
 use crate::common::os::fs;
 use crate::engine::compare::Comparison;
 use crate::engine::history::{self, HistoryPage, LoggedStatement};
 use crate::engine::undo_log::{UndoKind, UndoReader};
 use crate::engine::virtual_file::{self, TempCopy, VirtualDatabase};
 use crate::node::Handle;
-use crate::recovery::restore::Archive;
 use crate::recovery::restore::format::log_file::is_load;
 use crate::recovery::restore::reading::store::ArchiveError;
+use crate::recovery::restore::{Archive, StateSteps};
 use crate::replication::command::{Command, Work};
 use crate::replication::storage::checked_file::CheckedFile;
 
@@ -38,7 +38,7 @@ pub(crate) trait RevertHost {
     /// Rebuilds the state after `entry` from the archive.
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<TempCopy, Self::Error>;
     /// Makes a copy of the live database for the dry run to modify.
-    fn copy_live(&mut self) -> Result<PathBuf, Self::Error>;
+    fn copy_live(&mut self) -> Result<TempCopy, Self::Error>;
     /// Returns the path of a temporary file that the revert may write.
     fn temp_path(&mut self) -> Result<PathBuf, Self::Error>;
     /// Reports the next step to the user. Fails if nobody is waiting for the result any more.
@@ -47,8 +47,8 @@ pub(crate) trait RevertHost {
     fn hold_writes(&mut self) -> HostResult<(), Self>;
     /// Stores the file for `--conflicts`, replacing any earlier one.
     fn keep_conflicts(&mut self, file: CheckedFile) -> HostResult<(), Self>;
-    /// Runs a script on the cluster. Returns its log entry, if that is known.
-    fn apply(&mut self, script: &Path) -> HostResult<Option<u64>, Self>;
+    /// Runs a script on the live database. Returns its log entry, if that is known.
+    fn apply(&mut self, script: &Path, rehearsed: &Rehearsed) -> HostResult<Option<u64>, Self>;
     fn describe(error: Self::Error) -> String;
 }
 
@@ -78,6 +78,8 @@ enum HistoryStore {
         dir: PathBuf,
     },
     Archive(Box<Archive>),
+    /// The archive of a protected file, which has no statements.
+    File(Box<StateSteps>),
 }
 
 impl RevertSource {
@@ -87,6 +89,14 @@ impl RevertSource {
 
     pub(crate) fn archive(archive: Archive) -> Self {
         Self::new(HistoryStore::Archive(Box::new(archive)))
+    }
+
+    pub(crate) fn file(steps: StateSteps) -> Self {
+        Self::new(HistoryStore::File(Box::new(steps)))
+    }
+
+    pub(super) fn is_file(&self) -> bool {
+        matches!(self.records, HistoryStore::File(_))
     }
 
     fn new(records: HistoryStore) -> Self {
@@ -126,7 +136,7 @@ impl RevertSource {
     fn undo_log(&self) -> Option<&UndoReader> {
         match &self.records {
             HistoryStore::Local { undo_log, .. } => Some(undo_log),
-            HistoryStore::Archive(_) => None,
+            HistoryStore::Archive(_) | HistoryStore::File(_) => None,
         }
     }
 
@@ -138,6 +148,9 @@ impl RevertSource {
                 undo_log.newest().entry
             }
             HistoryStore::Archive(archive) => archive.catch_up()?,
+            // Later entries do not matter, because the file itself shows their result.
+            HistoryStore::File(_) if self.checked > 0 => self.checked,
+            HistoryStore::File(steps) => steps.archive.catch_up()?,
         })
     }
 
@@ -176,6 +189,14 @@ impl RevertSource {
                 let log = NodeLog::read(end.max(self.checked), u64::MAX, host, &mut drop)?;
                 log.check(target, archive, end)?
             }
+            HistoryStore::File(_) if end < entry => {
+                let source_name = "the archive";
+                return Err(RevertRefusal::NoEntry { entry, source_name, end }.into());
+            }
+            HistoryStore::File(steps) if target.first <= steps.archive.first().entry => {
+                return Err(RevertRefusal::NoEarlierState(steps.archive.first().entry).into());
+            }
+            HistoryStore::File(_) => end,
         };
         Ok(())
     }
@@ -187,7 +208,11 @@ impl RevertSource {
         host: &mut H,
     ) -> HostResult<[PathBuf; 2], H> {
         let (before, after) = (target.first - 1, target.last);
-        match &self.records {
+        match &mut self.records {
+            HistoryStore::File(steps) => {
+                let both = steps.around(target.first, after)?;
+                Ok(both.map(|state| self.states.push_mut(state).path().to_owned()))
+            }
             HistoryStore::Local { undo_log, .. } => {
                 let both = [undo_log.state(before)?, undo_log.state(after)?]
                     .map(VirtualDatabase::read_only);
@@ -214,8 +239,8 @@ impl RevertSource {
                 let state = undo_log.state(undo_log.newest().entry.min(self.end))?;
                 TempCopy::Virtual(VirtualDatabase::writable(state, dir))
             }
-            (None, HistoryStore::Archive(_)) => {
-                TempCopy::File(host.copy_live().map_err(RevertFailure::Host)?)
+            (None, HistoryStore::Archive(_) | HistoryStore::File(_)) => {
+                host.copy_live().map_err(RevertFailure::Host)?
             }
         };
         Ok(self.live.insert(live).path().to_owned())
@@ -226,7 +251,9 @@ impl RevertSource {
     pub(super) fn check_reads(&self) -> Result<(), RevertRefusal> {
         let live = if let Some(TempCopy::Virtual(live)) = &self.live { Some(live) } else { None };
         let failure = self.states.iter().chain(live).find_map(VirtualDatabase::failure);
-        failure.map_or(Ok(()), |error| Err(RevertRefusal::UndoLog(error.to_string())))
+        let refusal =
+            if self.is_file() { RevertRefusal::TemporaryFile } else { RevertRefusal::UndoLog };
+        failure.map_or(Ok(()), |error| Err(refusal(error.to_string())))
     }
 
     /// Reads the requests of an entry. An entry without a write has none.
@@ -238,6 +265,7 @@ impl RevertSource {
                 Ok(SharedEntry { requests: record.requests(), stamp, foreign_keys })
             }
             HistoryStore::Archive(archive) => Ok(archived_requests(archive, entry)?),
+            HistoryStore::File(_) => Ok(SharedEntry::default()),
         }
     }
 
@@ -262,6 +290,7 @@ impl RevertSource {
                 return Ok(());
             }
             HistoryStore::Archive(archive) => archive,
+            HistoryStore::File(_) => return Ok(()),
         };
         let log = NodeLog::read(after, up_to, host, visit)?;
         if log.compacted > 0 {

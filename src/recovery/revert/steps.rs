@@ -3,7 +3,7 @@
 //! 1. `PlannedRevert::new` compares the states before and after the target entries.
 //! 2. `rehearse` reads the later writes, generates the SQL script and dry-runs it on a copy of the
 //!    live database.
-//! 3. `apply` runs the script on the cluster.
+//! 3. `apply` runs the script on the cluster, or in an application's file.
 //!
 //! Other clients may write between these steps. `apply` therefore reads the newest writes before
 //! the script runs, and once more afterwards if another entry came just before it.
@@ -11,6 +11,7 @@
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use super::entry_rows::EntryRows;
 use super::refusal::{RevertFailure, RevertRefusal};
 use super::report::RevertReport;
 use super::requests::{RevertedRequests, command_of};
@@ -89,10 +90,19 @@ impl PlannedRevert {
         {
             return Err(RevertError::Nothing.into());
         }
-        let plan =
-            RevertPlan::for_entry(RevertTarget { request, ..target }, states, entry.foreign_keys)?;
+        let part = RevertTarget { request, ..target };
+        let mut plan = RevertPlan::for_entry(part, states, entry.foreign_keys, &options.tables)?;
         let files = [temp_file()?, temp_file()?];
-        let requests = if target.is_range() {
+        let requests = if source.is_file() {
+            plan.aim_at_file();
+            let rows = if options.tables.is_empty() {
+                EntryRows::from_inverse(&plan.preview)
+            } else {
+                // The user may have left out a table because it cannot be compared.
+                EntryRows::count(states).unwrap_or_default()
+            };
+            RevertedRequests::for_file(target.last, &rows)
+        } else if target.is_range() {
             requests_of_range(target, plan.may_hide_changes(), source, host)?
         } else {
             RevertedRequests::for_entry(entry.requests, plan.may_hide_changes())
@@ -255,7 +265,7 @@ impl PlannedRevert {
             }
         }
         host.begin_step(&format!("writing {} rows", rehearsed.counts.proved))?;
-        let entry = host.apply(&self.files[0])?;
+        let entry = host.apply(&self.files[0], &rehearsed)?;
         report.is_reverted = true;
         if entry.is_some() && entry == self.last_read.map(|last| last + 1) {
             return Ok(());

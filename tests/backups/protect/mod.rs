@@ -3,10 +3,13 @@
 //! The promises about empty, corrupt and missing files are tested in `promises`.
 
 mod application;
+mod backup_in;
 mod directories;
 mod exits;
 mod foreign;
 mod hostile;
+mod into;
+mod into_random;
 mod programs;
 mod restores;
 mod running;

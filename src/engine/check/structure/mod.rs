@@ -20,6 +20,7 @@
 //! | `pages` | walks and checks the pages |
 //! | `overflow` | shortens a long record, so that memory use is bounded |
 //! | `records` | checks the order of records, and adds up their hashes |
+//! | `writable` | whether our SQLite would write a table as its application does |
 //! | `rebuild` | rebuilds indexes with our SQLite, where that is safe or needed |
 
 mod layout;
@@ -29,6 +30,7 @@ pub(super) mod rebuild;
 mod records;
 #[cfg(test)]
 mod tests;
+pub(super) mod writable;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -64,6 +66,10 @@ impl StructureReport {
     /// Returns the number of rows in each table, unless an index is broken.
     pub(crate) fn intact(self) -> Result<BTreeMap<String, u64>, LoadError> {
         self.broken_indexes.first().map_or(Ok(self.rows), |index| Err(index.error()))
+    }
+
+    pub(super) fn index_damage(&self) -> Option<String> {
+        self.broken_indexes.first().map(|index| format!("{} {}", index.name, index.problem))
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct TableInfo<'s> {
     pub(crate) name: String,
     /// The columns that an INSERT can set, which excludes generated columns.
     pub(crate) columns: Vec<String>,
-    /// The primary key. Empty if there is none, or if a row has NULL in a key column.
+    /// The primary key. Empty if there is none, or if it cannot be used to find a row.
     pub(crate) key: Vec<KeyPart>,
     /// An alias by which SQL can access the row id. `None` if the table has no row id, if the
     /// primary key is the row id, or if columns shadow all aliases.
@@ -87,7 +87,9 @@ impl<'s> TableInfo<'s> {
             table.key = vec![KeyPart::plain(id)];
             table.rowid = None;
             table.is_numbered = true;
-        } else if table.has_null_key(&schema.keyed.condition(&object.name, ""))? {
+        } else if table.rowid.is_some() && table.lacks_key_collation()
+            || table.has_null_key(&schema.keyed.condition(&object.name, ""))?
+        {
             table.key.clear();
         }
         Ok(table)
@@ -133,6 +135,14 @@ impl<'s> TableInfo<'s> {
             self.unique.push(column);
             Ok(())
         })
+    }
+
+    /// Whether only the table's application can look up a key, because it has the collation.
+    fn lacks_key_collation(&self) -> bool {
+        let is_missing = |part: &KeyPart| {
+            self.connection.prepare(&format!("SELECT ?=''{}", part.collate)).is_err()
+        };
+        self.key.iter().filter(|part| !part.collate.is_empty()).any(is_missing)
     }
 
     /// Whether a row that matches the condition `among` has NULL in its primary key. SQLite allows

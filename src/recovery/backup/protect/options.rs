@@ -1,7 +1,6 @@
 //! What the user has asked `protect` for, and the facts that follow from a file's path.
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -148,19 +147,8 @@ impl FileOptions {
         }
     }
 
-    /// Returns the origin of the file if a restore has written it. A sidecar that is older than the
-    /// file belongs to an earlier file with that inode.
     pub(super) fn restored_from(&self) -> Option<Lineage> {
-        let file = fs::canonicalize(&self.file).ok()?;
-        let (path, metadata) = (sidecar::path_for(&file), fs::metadata(&file).ok()?);
-        let written = fs::metadata(&path).ok()?.modified().ok()?;
-        let is_stale = metadata.created().is_ok_and(|created| created > written);
-        let facts = Sidecar::read_at(&path)?.facts;
-        // A file that has shrunk may have been emptied and created again.
-        let is_own = !is_stale
-            && facts.inode == Some(metadata.ino())
-            && facts.bytes.is_some_and(|bytes| bytes <= metadata.len());
-        (is_own && !facts.origin.is_empty()).then_some(facts.origin)
+        sidecar::restored_from(&self.file)
     }
 
     /// Whether the file was restored in place and differs from its sidecar, although nothing has

@@ -1,5 +1,6 @@
 //! The handle through which other threads read the state of a running `protect`, and command it.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use crossbeam_channel::Sender;
@@ -10,7 +11,7 @@ use super::keeper::KeptFile;
 use super::notice::Notice;
 use super::tree::RootReport;
 use crate::common::findings::{Finding, FindingKind, Probe};
-use crate::common::os;
+use crate::common::os::{self, fs};
 use crate::common::util::stop::Stop;
 use crate::recovery::backup::metrics::BackupMetrics;
 use crate::recovery::backup::{BackupHandle, TargetOutcome};
@@ -157,6 +158,16 @@ impl Overview {
 
     pub(super) fn running_targets(&self) -> Vec<Arc<Confirmation>> {
         self.files().iter().flat_map(|file| os::lock(&file.report).targets.clone()).collect()
+    }
+
+    /// Ends the round of the file with this canonical path, without waiting for the upload.
+    pub(crate) fn record(&self, path: &Path) {
+        let is_named =
+            |file: &&Arc<KeptFile>| fs::canonicalize(&file.path).is_ok_and(|real| real == path);
+        if let Some(file) = self.files().iter().find(is_named) {
+            // The status reports a failure.
+            os::lock(&file.keeper).catch_up().ok();
+        }
     }
 
     /// Runs a command for every file that exists now, while `keep_waiting` returns true.

@@ -6,6 +6,7 @@
 //! | `checksum` | finding a backup's checksum in a sidecar or a local catalogue |
 //! | `rebuild` | building the database as of an entry |
 //! | `replaying` | applying entries to a downloaded backup |
+//! | `stepping` | the states before and after entries of a protected file, from one replay |
 //! | `protected_file` | the header, owner and mode of a protected file's state |
 //! | `purpose` | which check a restored state must pass |
 
@@ -16,3 +17,4 @@ pub(super) mod protected_file;
 pub(super) mod purpose;
 pub(crate) mod rebuild;
 pub(super) mod replaying;
+pub(super) mod stepping;

@@ -95,6 +95,16 @@ pub(in crate::recovery::restore) fn build_state(
     temp_dir: &Path,
     on_step: &mut dyn FnMut(Step),
 ) -> Result<BuiltState, ArchiveError> {
+    finish(archive, replay_to(archive, entry, temp_dir, on_step)?)
+}
+
+/// Like [`build_state`], but leaves the database open for further entries, and unchecked.
+pub(super) fn replay_to(
+    archive: &Archive,
+    entry: u64,
+    temp_dir: &Path,
+    on_step: &mut dyn FnMut(Step),
+) -> Result<ReplayedBackup, ArchiveError> {
     // Keep a copy of the archive without the failed backups, so that errors do not recommend
     // one of them.
     let (mut unusable, mut usable) = (None, archive.clone());
@@ -106,7 +116,7 @@ pub(in crate::recovery::restore) fn build_state(
             Ok(mut replay) => {
                 apply_log(&usable, &mut replay, entry, temp_dir, on_step)?;
                 check_disk_space(archive, &mut replay, None, temp_dir)?;
-                return finish(archive, replay);
+                return Ok(replay);
             }
             Err(damage) => {
                 usable.index.bases.retain(|other| other != base);
@@ -220,7 +230,7 @@ fn open_backup(
 }
 
 /// Applies the log up to entry `last`.
-fn apply_log(
+pub(super) fn apply_log(
     archive: &Archive,
     replay: &mut ReplayedBackup,
     last: u64,
@@ -365,6 +375,6 @@ pub(in crate::recovery::restore) fn clear_dir(dir: &Path) -> io::Result<()> {
     })
 }
 
-fn local_error(error: impl Display) -> ArchiveError {
+pub(super) fn local_error(error: impl Display) -> ArchiveError {
     ArchiveError::Local(error.to_string())
 }

@@ -6,6 +6,7 @@
 
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::protected_file::RestoredFile;
 use crate::common::os::fs::{self, File};
@@ -14,6 +15,8 @@ use crate::engine::export::snapshot;
 use crate::engine::export::start::{self, Start};
 use crate::engine::files::mark::AppliedState;
 use crate::engine::replay::{BodyOf, Replay, Unapplied};
+use crate::engine::state_pages::StatePages;
+use crate::engine::virtual_file::VirtualDatabase;
 use crate::engine::write::drafting::PagesTask;
 use crate::engine::write::patched_file::PatchedFile;
 use crate::recovery::restore::choosing::moment::Point;
@@ -28,6 +31,8 @@ pub(super) struct ReplayedBackup {
     replay: Option<Replay>,
     /// Set if the state is that of a protected file.
     pub(super) protected: Option<RestoredFile>,
+    /// A database on top of [`Self::pages`], which keeps its content while entries are applied.
+    pub(super) earlier: Option<VirtualDatabase>,
 }
 
 impl ReplayedBackup {
@@ -42,7 +47,7 @@ impl ReplayedBackup {
     ) -> io::Result<Self> {
         let mut file = PatchedFile::open(file, start)?;
         file.applied_state.clock = time;
-        Ok(Self { path: path.to_owned(), file, replay: None, protected })
+        Ok(Self { path: path.to_owned(), file, replay: None, protected, earlier: None })
     }
 
     /// Applies the next entries. After an error, only [`Self::reached`] may still be used.
@@ -77,8 +82,18 @@ impl ReplayedBackup {
             }
         };
         let task = &mut PagesTask { id: entry.id, stamp, pages: &pages, changes };
-        let written = self.file.write(task).map_err(|error| unapplied(&error))?;
+        let written =
+            self.file.write(task, self.earlier.as_ref()).map_err(|error| unapplied(&error))?;
         Unapplied::check(written.as_slice()).map(|()| written.is_some())
+    }
+
+    /// The pages of the present state. Fails if an entry has needed SQLite, which those of a
+    /// protected file never do.
+    pub(super) fn pages(&self) -> io::Result<Arc<dyn StatePages>> {
+        if self.replay.is_some() {
+            return Err(io::Error::other("the log is not that of a protected file"));
+        }
+        self.file.pages()
     }
 
     /// Closes the database, and returns it as a single self-contained file.

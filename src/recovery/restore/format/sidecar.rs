@@ -146,6 +146,21 @@ pub(crate) fn modified_at(file: &Metadata) -> i64 {
     file.mtime().saturating_mul(1_000_000_000).saturating_add(file.mtime_nsec())
 }
 
+/// Returns the origin of a file if a restore has written it. A sidecar that is older than the file
+/// belongs to an earlier file with that inode.
+pub(crate) fn restored_from(file: &Path) -> Option<Lineage> {
+    let file = fs::canonicalize(file).ok()?;
+    let (path, metadata) = (path_for(&file), fs::metadata(&file).ok()?);
+    let written = fs::metadata(&path).ok()?.modified().ok()?;
+    let is_stale = metadata.created().is_ok_and(|created| created > written);
+    let facts = Sidecar::read_at(&path)?.facts;
+    // A file that has shrunk may have been emptied and created again.
+    let is_own = !is_stale
+        && facts.inode == Some(metadata.ino())
+        && facts.bytes.is_some_and(|bytes| bytes <= metadata.len());
+    (is_own && !facts.origin.is_empty()).then_some(facts.origin)
+}
+
 /// Fails if the backup may have a sidecar that this user cannot open. Ignoring it would skip the
 /// checksum, and might serve data without the login that it needs.
 pub(crate) fn check_readable(backup: &Path) -> io::Result<()> {

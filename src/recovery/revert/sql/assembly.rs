@@ -75,7 +75,8 @@ impl RevertScript<'_> {
         self.new_ids.write(self.wrong, out)?;
         let mut staged = Vec::new();
         for (number, table) in tables.iter().enumerate() {
-            let rows = staged.push_mut(TableRows::new(number, table, out)?);
+            let rows =
+                staged.push_mut(TableRows::new(number, table, findings.needs_same_rows(), out)?);
             findings
                 .judge((number, table), &mut |slot, verdict| Ok(rows.push(slot, verdict, out)?))
                 .map_err(|error| error.in_table(&table.name))?;

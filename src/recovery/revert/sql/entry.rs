@@ -6,7 +6,7 @@ use super::error::{RevertConflict, RevertError};
 use super::later::{LaterWrites, VisitLater};
 use super::mirrors::{linked_by_rowid, unmirrored};
 use super::plan::RevertPlan;
-use super::restore_tables::RestoreFacts;
+use super::restore_tables::{RestoreFacts, narrow};
 use super::script::RevertScript;
 use super::target::RevertTarget;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableMigration};
@@ -22,17 +22,23 @@ pub(super) struct RevertedEntry {
 }
 
 impl RevertPlan {
-    /// Compares the states before and after a target. The files must not change while the plan
-    /// exists.
+    /// Compares the states before and after a target, in `tables` or else in all tables. The files
+    /// must not change while the plan exists.
     pub(crate) fn for_entry(
         target: RevertTarget,
         [before, after]: [&Path; 2],
         enforces_keys: bool,
+        tables: &[String],
     ) -> Result<Self, RevertError> {
-        let mut preview = Comparison::open([after, before], &[], Purpose::Exact)?;
-        preview.restore.copied = unmirrored(&preview);
-        preview.restore.by_rowid = linked_by_rowid(&preview);
-        preview.differences = preview.compare_elements(&[])?;
+        let mut preview = Comparison::open([after, before], tables, Purpose::Exact)?;
+        let mut restore = RestoreFacts::default();
+        if tables.is_empty() {
+            preview.restore.copied = unmirrored(&preview);
+            preview.restore.by_rowid = linked_by_rowid(&preview);
+            preview.differences = preview.compare_elements(&[])?;
+        } else {
+            (preview, restore) = narrow(preview, tables)?;
+        }
         preview.differences.retain_mut(|difference| {
             // An AUTOINCREMENT id that was handed out must never be used again.
             let counter = &mut difference.counter;
@@ -53,10 +59,14 @@ impl RevertPlan {
             }
         }
         if preview.is_empty() {
-            return Err(RevertError::Nothing);
+            return Err(if tables.is_empty() {
+                RevertError::Nothing
+            } else {
+                RevertError::OtherTables
+            });
         }
         let entry = Some(RevertedEntry { target, enforces_keys });
-        Ok(Self { preview, entry, later: LaterWrites::default(), restore: RestoreFacts::default() })
+        Ok(Self { preview, entry, later: LaterWrites::default(), restore, obstacles: None })
     }
 
     /// Analyses the later statements that are new since the last call, and returns whether a script
@@ -66,7 +76,8 @@ impl RevertPlan {
         live: &Path,
         visit: VisitLater<'_, E>,
     ) -> Result<Result<bool, RevertError>, E> {
-        let (Some(entry), weight) = (&self.entry, self.later.weight()) else { return Ok(Ok(true)) };
+        let entry = self.entry.as_ref().filter(|_| !self.later.is_unknown);
+        let (Some(entry), weight) = (entry, self.later.weight()) else { return Ok(Ok(true)) };
         let live = match self.open_live(live) {
             Ok(live) => live,
             Err(error) => return Ok(Err(error)),
@@ -92,11 +103,14 @@ impl RevertPlan {
         self.preview.new.objects.iter().chain(&self.preview.old.objects).any(hides)
     }
 
-    /// Returns the first changed table that has rows in the old state.
+    /// Returns a changed table that has rows in the old state, preferably one that cannot be written.
     pub(crate) fn old_table(&self) -> Option<&str> {
-        let mut tables =
+        let tables =
             self.preview.tables().filter_map(|diff| self.preview.new.find("table", &diff.name));
-        tables.find(|table| table.storage() == RowStorage::Internal).map(|table| &*table.name)
+        let is_writable =
+            |table: &&SchemaObject| !self.obstacles.iter().any(|all| all.has(&table.owner));
+        let tables = tables.filter(|table| table.storage() == RowStorage::Internal);
+        tables.min_by_key(is_writable).map(|table| &*table.name)
     }
 
     /// Fails if the target has been reverted, or if the schema has changed incompatibly since.

@@ -27,6 +27,8 @@ pub(crate) enum RevertError {
     Conflicts(Conflicts),
     #[error("it changed no row and no definition; quorlite history lists the other writes")]
     Nothing,
+    #[error("it changed none of those tables; without --table, --dry-run shows what it changed")]
+    OtherTables,
     #[error("entry {0} has already reverted it, or a part of it")]
     AlreadyReverted(u64),
     /// The entry changed this table, whose rows SQL cannot compare or write.
@@ -114,7 +116,7 @@ impl fmt::Display for Conflicts {
         let shown = if self.counts.is_some() { SHOWN_MAX } else { LISTED_MAX };
         match self.counts {
             Some(counts) => write!(out, "{counts}:")?,
-            None => write!(out, "later changes are in the way:")?,
+            None => write!(out, "these are in the way:")?,
         }
         for RevertConflict { name, row, why } in self.first.iter().take(shown) {
             let row = row.as_ref().map_or_default(|row| format!(", row {row}"));

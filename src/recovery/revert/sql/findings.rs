@@ -23,6 +23,8 @@ pub(super) struct Reasons {
     slots: Vec<Vec<Option<Reason>>>,
     /// The other ends of the foreign keys that would break, by table and reason.
     pub(super) partners: BTreeMap<(usize, Reason), BTreeSet<String>>,
+    /// The lower-case names of the tables that must not be written, each with the reason.
+    pub(super) unwritable: BTreeMap<String, String>,
 }
 
 /// What one pass over all slots has found.
@@ -53,6 +55,10 @@ pub(super) struct Findings<'p> {
 }
 
 impl Reasons {
+    pub(super) fn new(unwritable: BTreeMap<String, String>) -> Self {
+        Self { unwritable, ..Self::default() }
+    }
+
     pub(super) fn get(&self, table: usize, slot: usize) -> Option<Reason> {
         *self.slots.get(table)?.get(slot)?
     }
@@ -62,6 +68,11 @@ impl Reasons {
         (number, table): (usize, &ChangedTable<'_>),
         reason: Reason,
     ) -> String {
+        if let Some(why) =
+            self.unwritable.get(&table.lower).filter(|_| reason == Reason::Unwritable)
+        {
+            return why.clone();
+        }
         let partners = self.partners.get(&(number, reason));
         let names = partners.map(|names| {
             format!(" (table {})", Vec::from_iter(names.iter().cloned()).join(" or "))
@@ -81,6 +92,11 @@ impl Reasons {
 }
 
 impl Findings<'_> {
+    /// Whether a row is reverted only if none of its columns has changed since.
+    pub(super) fn needs_same_rows(&self) -> bool {
+        self.later.is_unknown && !self.options.merges_rows()
+    }
+
     /// Passes the final verdict for each slot of a table to `stage`.
     pub(super) fn judge(
         &mut self,
@@ -96,7 +112,10 @@ impl Findings<'_> {
             any: marks.map_or_default(|marks| marks.any),
             has_new_rows: later.written.has_new_rows(&table.lower),
             is_renumbered: table.is_keyless && later.written.is_vacuumed(),
+            is_blind: later.is_unknown,
+            needs_same_rows: self.needs_same_rows(),
         };
+        let is_unwritable = self.reasons.unwritable.contains_key(&table.lower);
         // Without a key, only the values show that someone has put a deleted row back.
         let hash_values = |row: Values<'_>| {
             let columns = table.columns.iter().zip(row);
@@ -124,8 +143,9 @@ impl Findings<'_> {
                 judge.judge(slot, marks.map_or(Marks::default(), |marks| marks.of_row(table, slot)))
             };
             let reason = match verdict {
-                Verdict::Conflict(reason) => Some(reason),
                 Verdict::Keep | Verdict::Gone => self.reasons.get(number, position),
+                _ if is_unwritable => Some(Reason::Unwritable),
+                Verdict::Conflict(reason) => Some(reason),
                 _ => self.reasons.get(number, position).or_else(|| self.ties.blocks(table, slot)),
             };
             if let Some(reason) = reason {

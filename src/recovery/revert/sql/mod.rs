@@ -25,6 +25,8 @@
 //! | `later/` | what the statements since the mistake may have read and written |
 //! | `restore_tables` | decides which definitions a restore keeps, and how rows are matched |
 //! | `restore_links` | what a restore cannot prove about parents and triggers |
+//! | `application_file` | what takes the place of those statements in an application's file |
+//! | `unwritable`, `file_transaction` | the tables that only that application can write; runs a script there |
 //! | `table` | reads the changed rows of a table in the three states |
 //! | `verdict` | decides what happens to one row |
 //! | `sums` | repeats later additions on an old value |
@@ -40,11 +42,13 @@
 //! | `options` | the user's decisions about conflicts |
 //! | `error` | the reasons for a refusal |
 
+mod application_file;
 mod assembly;
 mod conflicts_file;
 mod definitions;
 mod entry;
 mod error;
+mod file_transaction;
 mod findings;
 mod foreign_keys;
 mod indexes;
@@ -63,9 +67,11 @@ mod sums;
 mod table;
 mod target;
 mod ties;
+mod unwritable;
 mod verdict;
 
 pub(crate) use error::{ConflictCounts, Conflicts, RevertError, list_statements};
+pub(crate) use file_transaction::{DroppedTables, FileWriteError, kind_in_file, run_in_file};
 pub(crate) use new_ids::NewId;
 pub(crate) use options::{Resolution, RevertOptions};
 pub(crate) use plan::{DryRun, Rehearsed, RevertPlan};

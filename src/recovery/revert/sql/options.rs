@@ -24,6 +24,8 @@ pub(crate) struct RevertOptions {
     /// The target belongs to a client command that is reverted as a whole. Later requests of that
     /// command which changed nothing then do not have to stay in effect.
     pub(crate) whole_command: bool,
+    /// The tables whose changes are reverted. Empty for all.
+    pub(crate) tables: Vec<String>,
 }
 
 impl Resolution {
@@ -57,8 +59,13 @@ impl RevertOptions {
         self.resolutions.contains(&resolution)
     }
 
+    /// Whether the user accepts that a row has changed since, in columns that are not reverted.
+    pub(super) fn merges_rows(&self) -> bool {
+        self.resolutions.iter().any(|own| *own != Resolution::NewIds)
+    }
+
     pub(crate) fn with(&self, more: &[Resolution]) -> Self {
         let is_set = |resolution: &Resolution| self.has(*resolution) || more.contains(resolution);
-        Self { resolutions: Resolution::ALL.into_iter().filter(is_set).collect(), ..*self }
+        Self { resolutions: Resolution::ALL.into_iter().filter(is_set).collect(), ..self.clone() }
     }
 }

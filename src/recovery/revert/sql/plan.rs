@@ -10,6 +10,7 @@ use super::entry::RevertedEntry;
 use super::error::{
     BLAMED, ConflictCounts, Conflicts, RevertConflict, RevertError, without_position,
 };
+use super::file_transaction::DroppedTables;
 use super::findings::{Findings, Reasons, Summary};
 use super::foreign_keys::Reference;
 use super::later::LaterWrites;
@@ -20,6 +21,7 @@ use super::rows::MANY_ROWS;
 use super::script::RevertScript;
 use super::table::ChangedTable;
 use super::target::RevertTarget;
+use super::unwritable::TableObstacles;
 use super::verdict::Reason;
 use crate::common::text::escaped;
 use crate::engine::check::rehearse::{self, RehearsalError};
@@ -53,6 +55,8 @@ pub(crate) struct RevertPlan {
     pub(super) entry: Option<RevertedEntry>,
     pub(super) later: LaterWrites,
     pub(super) restore: RestoreFacts,
+    /// Set if the script runs in an application's file.
+    pub(super) obstacles: Option<TableObstacles>,
 }
 
 /// When a script is run on the copy of the live database.
@@ -74,13 +78,15 @@ pub(crate) struct Rehearsed {
     pub(crate) statements: Vec<String>,
     /// The comment that identifies the script in the history.
     pub(crate) comment: String,
+    /// Empty for a cluster.
+    pub(crate) dropped: DroppedTables,
     /// Whether the script changes nothing.
     pub(crate) is_empty: bool,
     pub(super) reasons: Reasons,
     summary: Summary,
     doubts_of_new_ids: Vec<RevertConflict>,
-    /// Keeps the checksums of the script available to the code that applies it.
-    _script: CheckedFile,
+    /// Also keeps its checksums available to code that opens it by its path.
+    pub(crate) script: CheckedFile,
 }
 
 /// A row of a script's error: its table, slot, reason, foreign key and the value of that key.
@@ -122,18 +128,24 @@ impl RevertPlan {
         if !assumes && !doubts.is_empty() {
             return Err(RevertError::for_objects(doubts));
         }
+        let unwritable = self.obstacles.as_ref().map(|all| all.unwritable_tables(&writer));
+        let reused_ids = self.reused_ids(&writer, tables)?;
+        let restore = reused_ids.as_ref().unwrap_or(&self.restore);
         let mut findings = Findings {
             later: &self.later,
-            restore: &self.restore,
+            restore,
             options,
             new_ids,
-            reasons: Reasons::default(),
-            ties: if assumes { Default::default() } else { self.restore.ties.clone() },
+            reasons: Reasons::new(unwritable.transpose()?.unwrap_or_default()),
+            ties: if assumes { Default::default() } else { restore.ties.clone() },
             orphans: BTreeSet::new(),
             summary: Summary::default(),
         };
         findings.ties.connect(tables, [old, live])?;
         let mut done = self.settle(&writer, tables, findings, [copy, script], dry_run)?;
+        if self.obstacles.is_some() {
+            done.dropped = DroppedTables::read(&writer)?;
+        }
         if self.entry.is_some()
             && !assumes
             && done.summary.resolutions.contains(&Resolution::NewIds)
@@ -198,11 +210,12 @@ impl RevertPlan {
                 new_ids: writer.new_ids.list(),
                 statements,
                 comment,
+                dropped: DroppedTables::default(),
                 is_empty,
                 reasons,
                 summary,
                 doubts_of_new_ids: Vec::new(),
-                _script: file,
+                script: file,
             });
         }
         Err(RevertError::Failed(
@@ -305,7 +318,7 @@ impl RevertPlan {
     fn comment(&self, options: &RevertOptions, summary: &Summary, has_statements: bool) -> String {
         let Some(entry) = &self.entry else { return RESTORE_COMMENT.to_owned() };
         let remarks = [
-            (options.resolutions.iter().any(|own| *own != Resolution::NewIds), "in part "),
+            (options.merges_rows(), "in part "),
             (options.has(Resolution::NewIds), "with new ids "),
             (options.conflicts && (summary.rows > 0 || has_statements), RevertTarget::WITH_FILE),
             (summary.has_gone_rows, "except deleted rows "),

@@ -13,7 +13,7 @@ use super::restore_tables::RestorePlanner;
 use super::table::{ChangedTable, values};
 use super::ties::{Tie, is_plain_insert, linking_hash};
 use super::verdict::Reason;
-use crate::engine::compare::schema::{SchemaObject, TableMigration};
+use crate::engine::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::engine::compare::{DiffError, rows};
 use crate::engine::export::dump::RowStorage;
 use crate::engine::export::dump::literal::{literal_of, quote_name};
@@ -57,23 +57,15 @@ impl Pair {
 impl RestorePlanner<'_> {
     /// Whether SQLite may have given the id of a deleted row of a table to a newer one.
     fn may_reuse_ids(&self, name: &str) -> Result<bool, DiffError> {
-        let (live, file) = (&self.comparison.old, &self.comparison.new);
-        let Some(table) = live.find("table", name).filter(|table| table.module.is_none()) else {
-            return Ok(false);
-        };
-        let never_reuses =
-            table.has_word("autoincrement") && live.counter(name)? >= file.counter(name)?;
-        Ok(!never_reuses
-            && !self.trusted.contains(&table.owner)
-            && live.table(name)?.is_some_and(|own| own.is_numbered))
+        Ok(!self.trusted.contains(&name.to_ascii_lowercase())
+            && may_reuse_ids([&self.comparison.old, &self.comparison.new], name)?)
     }
 
-    /// Finds the rows of a table that may be other rows than the file's. SQLite reuses an id only
-    /// after all higher ids are gone, so these are the changed rows above the last unchanged one.
+    /// Finds the rows of a table that may be other rows than the file's.
     pub(super) fn find_reused_ids(&mut self, name: &str) -> Result<(), DiffError> {
         if let (Some(live), Some(file)) = self.comparison.pair(name)?
             && self.may_reuse_ids(name)?
-            && let Some(lowest) = rows::first_trailing_change(&live, &file)?
+            && let Some(lowest) = rows::trailing_changes(&live, &file)?.pop()
         {
             self.facts.reused_from.insert(name.to_owned(), lowest);
         }
@@ -131,9 +123,11 @@ impl RestorePlanner<'_> {
                     Ok(())
                 })?;
                 if !has_parent {
-                    let highest =
-                        self.highest_reference(&child.name, &link.from, &differing.values)?;
-                    guards.extend(self.parent_guard(&link.parent, &to, highest)?);
+                    let highest = match self.differing_rows(&child.name)? {
+                        Some(rows) => highest_reference(&rows, &link.from, &differing.values)?,
+                        None => Some(i64::MAX),
+                    };
+                    guards.extend(parent_guard(live, &link.parent, &to, highest)?);
                     ties.push(differing);
                     continue;
                 }
@@ -148,63 +142,6 @@ impl RestorePlanner<'_> {
             self.doubt(&child, format!("its parent {parent} cannot be compared with the file, so an id may belong to another row"));
         }
         Ok(())
-    }
-
-    /// Returns the highest id to which a restored row of `child` may newly refer, apart from the
-    /// `blocked` ones.
-    fn highest_reference(
-        &self,
-        child: &str,
-        columns: &[String],
-        blocked: &HashSet<u64>,
-    ) -> Result<Option<i64>, DiffError> {
-        let Some(children) = self.differing_rows(child)? else { return Ok(Some(i64::MAX)) };
-        let Some(from) = children.positions(columns) else { return Ok(None) };
-        let mut highest = None;
-        children.visit(&mut |slot| {
-            let [old, wrong] =
-                [slot.old, slot.wrong].map(|row| row.map(|row| linking_hash(row, &from)));
-            if let Some(row) = slot.old
-                && old != wrong
-                && old.is_some_and(|hash| !blocked.contains(&hash))
-            {
-                let id = row[from[0]].as_i64_or_null().unwrap_or(Some(i64::MAX));
-                highest = highest.max(id);
-            }
-            Ok(())
-        })?;
-        Ok(highest)
-    }
-
-    /// Returns the guard for the ids of `parent` up to `highest`, unless `to` is another key. None
-    /// of them was reused as long as a row with that or a higher id is unchanged.
-    fn parent_guard(
-        &self,
-        parent: &str,
-        to: &[String],
-        highest: Option<i64>,
-    ) -> Result<Option<(String, String)>, DiffError> {
-        let (Some(table), [id], Some(highest)) = (self.comparison.old.table(parent)?, to, highest)
-        else {
-            return Ok(None);
-        };
-        if !table.key.iter().any(|part| part.column.eq_ignore_ascii_case(id)) {
-            return Ok(None);
-        }
-        let (name, columns) = (quote_name(parent), table.columns.join(","));
-        let mut select = table.connection.prepare(&format!(
-            "SELECT {columns} FROM main.{name} \
-             WHERE {id}>=(SELECT max({id}) FROM main.{name} WHERE {id}<={highest}) \
-             ORDER BY {id} LIMIT {WITNESSES_MAX}"
-        ))?;
-        let (mut rows, mut tests) = (select.query([])?, Vec::new());
-        while let Some(row) = rows.next()? {
-            let literals = Vec::from_iter(values(row).into_iter().map(literal_of)).join(",");
-            tests.push(format!(
-                "NOT EXISTS(SELECT 1 FROM main.{name} WHERE ({columns}) IS ({literals}))"
-            ));
-        }
-        Ok((!tests.is_empty()).then(|| (tests.join(" AND "), parent.to_owned())))
     }
 
     /// Returns those of the `parents` to which a live row of `child` refers, but not the file's.
@@ -373,4 +310,71 @@ impl RestorePlanner<'_> {
         let difference = self.difference(name)?.filter(|_| !comparison.replaces("table", name));
         Ok(difference.and_then(|diff| ChangedTable::new(comparison, &diff, &comparison.old).ok()))
     }
+}
+
+/// Whether SQLite may have given the id of a row of `earlier` to a newer row of `live`.
+pub(super) fn may_reuse_ids(
+    [live, earlier]: [&FileSchema; 2],
+    name: &str,
+) -> Result<bool, DiffError> {
+    let Some(table) = live.find("table", name).filter(|table| table.module.is_none()) else {
+        return Ok(false);
+    };
+    let never_reuses =
+        table.has_word("autoincrement") && live.counter(name)? >= earlier.counter(name)?;
+    Ok(!never_reuses && live.table(name)?.is_some_and(|own| own.is_numbered))
+}
+
+/// Returns the highest id to which a restored row of `children` may newly refer, apart from the
+/// `blocked` ones.
+pub(super) fn highest_reference(
+    children: &ChangedTable<'_>,
+    columns: &[String],
+    blocked: &HashSet<u64>,
+) -> Result<Option<i64>, DiffError> {
+    let Some(from) = children.positions(columns) else { return Ok(None) };
+    let mut highest = None;
+    children.visit(&mut |slot| {
+        let [old, wrong] =
+            [slot.old, slot.wrong].map(|row| row.map(|row| linking_hash(row, &from)));
+        if let Some(row) = slot.old
+            && old != wrong
+            && old.is_some_and(|hash| !blocked.contains(&hash))
+        {
+            let id = row[from[0]].as_i64_or_null().unwrap_or(Some(i64::MAX));
+            highest = highest.max(id);
+        }
+        Ok(())
+    })?;
+    Ok(highest)
+}
+
+/// Returns the guard for the ids of `parent` up to `highest`, unless `to` is another key. None
+/// of them was reused as long as a row with that or a higher id is unchanged.
+pub(super) fn parent_guard(
+    live: &FileSchema,
+    parent: &str,
+    to: &[String],
+    highest: Option<i64>,
+) -> Result<Option<(String, String)>, DiffError> {
+    let (Some(table), [id], Some(highest)) = (live.table(parent)?, to, highest) else {
+        return Ok(None);
+    };
+    if !table.key.iter().any(|part| part.column.eq_ignore_ascii_case(id)) {
+        return Ok(None);
+    }
+    let (name, columns) = (quote_name(parent), table.columns.join(","));
+    let mut select = table.connection.prepare(&format!(
+        "SELECT {columns} FROM main.{name} \
+         WHERE {id}>=(SELECT max({id}) FROM main.{name} WHERE {id}<={highest}) \
+         ORDER BY {id} LIMIT {WITNESSES_MAX}"
+    ))?;
+    let (mut rows, mut tests) = (select.query([])?, Vec::new());
+    while let Some(row) = rows.next()? {
+        let literals = Vec::from_iter(values(row).into_iter().map(literal_of)).join(",");
+        tests.push(format!(
+            "NOT EXISTS(SELECT 1 FROM main.{name} WHERE ({columns}) IS ({literals}))"
+        ));
+    }
+    Ok((!tests.is_empty()).then(|| (tests.join(" AND "), parent.to_owned())))
 }

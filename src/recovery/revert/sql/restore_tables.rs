@@ -24,7 +24,7 @@ use crate::engine::compare::schema::{RowPairs, SchemaObject, TableInfo, TableMig
 use crate::engine::compare::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
 use crate::engine::export::dump::RowStorage;
 
-/// What the two files show about the conflicts of a restore. Empty for a revert.
+/// What the states alone show about conflicts. Empty for a revert in a cluster.
 #[derive(Default)]
 pub(super) struct RestoreFacts {
     only_adds: bool,
@@ -101,6 +101,7 @@ impl RevertPlan {
             entry: None,
             later: LaterWrites::default(),
             restore: planner.facts,
+            obstacles: None,
         })
     }
 
@@ -133,6 +134,26 @@ impl RevertPlan {
         }
         Ok(tables)
     }
+}
+
+/// Compares only `tables` and the indexes that they feed, for a revert of a part of an entry. The
+/// facts name the other tables that may then no longer match them.
+pub(super) fn narrow(
+    comparison: Comparison,
+    tables: &[String],
+) -> Result<(Comparison, RestoreFacts), DiffError> {
+    let mut planner = RestorePlanner {
+        comparison,
+        tables: tables.iter().map(|name| name.to_ascii_lowercase()).collect(),
+        trusted: &BTreeSet::new(),
+        merged: BTreeSet::new(),
+        facts: RestoreFacts::default(),
+    };
+    planner.add_indexes();
+    planner.comparison.differences =
+        planner.comparison.compare_elements(&Vec::from_iter(planner.tables.clone()))?;
+    planner.check_triggers()?;
+    Ok((planner.comparison, planner.facts))
 }
 
 impl RestorePlanner<'_> {

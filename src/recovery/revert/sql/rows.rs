@@ -42,13 +42,16 @@ pub(super) struct TableRows<'t> {
 }
 
 impl<'t> TableRows<'t> {
+    /// If the script `needs_same_rows`, it also checks the columns that it does not update.
     pub(super) fn new(
         number: usize,
         table: &'t ChangedTable<'t>,
+        needs_same_rows: bool,
         out: &mut dyn Write,
     ) -> io::Result<Self> {
         let positions = || 0..table.columns.len();
-        let changed = || positions().filter(|at| table.columns[*at].bit != 0);
+        let changed = positions().filter(|at| table.columns[*at].bit != 0);
+        let checked = positions().filter(|at| needs_same_rows || table.columns[*at].bit != 0);
         let resulting = positions().filter(|at| !table.is_rebuilt || table.columns[*at].is_in[0]);
         let name = |purpose| format!("quorlite_{number}_{purpose}");
         Ok(Self {
@@ -61,8 +64,8 @@ impl<'t> TableRows<'t> {
                 resulting.chain([table.columns.len()]),
                 out,
             )?,
-            outdated: Stage::new(name("outdated"), table, changed(), out)?,
-            updated: Stage::new(name("updated"), table, changed(), out)?,
+            outdated: Stage::new(name("outdated"), table, checked, out)?,
+            updated: Stage::new(name("updated"), table, changed, out)?,
             moves_rows: table.changes_unique_column(),
             counts: Counts::default(),
             slots: 0,

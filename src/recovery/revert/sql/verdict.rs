@@ -6,6 +6,7 @@
 //!   provided that this arithmetic is exact.
 //! * If only triggers have given it another value, as for `updated_at`, it keeps that value.
 //! * Anything else that a later statement did, or may have done, to such a row is a conflict.
+//!   Where the statements are not known, that is any change of the row.
 
 use rusqlite::types::ValueRef;
 
@@ -33,6 +34,8 @@ pub(super) enum Reason {
     Inexact(u16),
     Read(u16),
     Edited,
+    EditedElsewhere,
+    Deleted,
     Needed,
     Back,
     KeyTaken,
@@ -40,6 +43,7 @@ pub(super) enum Reason {
     ParentReplaced,
     Renumbered,
     LosesValues,
+    Unwritable,
     Tied,
     // A script finds the remaining ones.
     Changed,
@@ -58,6 +62,10 @@ pub(super) struct Judge<'j> {
     pub(super) has_new_rows: bool,
     /// Whether the row ids of the wrong state may belong to other rows now.
     pub(super) is_renumbered: bool,
+    /// Whether there is no record of the later statements.
+    pub(super) is_blind: bool,
+    /// Whether a row is reverted only if it has not changed at all since.
+    pub(super) needs_same_rows: bool,
 }
 
 impl Reason {
@@ -83,12 +91,15 @@ impl Reason {
                 return format!("a later statement has read the wrong value of {}", name(at));
             }
             Self::Edited => "it has been edited since it was inserted",
+            Self::EditedElsewhere => "a later write has changed its other columns",
+            Self::Deleted => "it has been deleted since",
+            Self::Unwritable => "its table cannot be written",
             Self::Needed => "a later statement has saved a row under its key or its unique value",
             Self::Back => "an equal row has been inserted since",
             Self::KeyTaken => "another row has taken its key",
             Self::Replaced => "it may be another row that has taken the same key",
             Self::ParentReplaced => "its parent may be another row that has taken the same key",
-            Self::Renumbered => "it has no primary key, and VACUUM has changed the row ids",
+            Self::Renumbered => "it has no primary key, and VACUUM may have changed the row ids",
             Self::LosesValues => "it has later values that would go with their column or table",
             Self::Tied => "a foreign key or a trigger ties it to a conflicting row",
             Self::Changed => "it has been changed since the preview",
@@ -107,6 +118,8 @@ impl Reason {
             Self::SetAgain(_)
             | Self::Inexact(_)
             | Self::Edited
+            | Self::EditedElsewhere
+            | Self::Deleted
             | Self::Needed
             | Self::Back
             | Self::KeyTaken => Some(Resolution::KeepLater),
@@ -154,7 +167,7 @@ impl Judge<'_> {
                 self.resolve(reason, Verdict::Update(old.to_vec()))
             }
             (None, Some(_), None) if marks.is_needed => self.resolve(Reason::Needed, Verdict::Gone),
-            (None, Some(_), None) => Verdict::Gone,
+            (None, Some(_), None) => self.gone(Verdict::Gone),
             (None, Some(_), Some(_)) if marks.is_needed => self.resolve_inserted(Reason::Needed),
             (None, Some(_), Some(_)) if is_replaced => Verdict::Conflict(Reason::Replaced),
             (None, Some(_), Some(present))
@@ -172,7 +185,7 @@ impl Judge<'_> {
                 match (self.first_column(changed & marks.read, [old, wrong]), present) {
                     (Some(at), _) => Verdict::Conflict(Reason::Read(at)),
                     (None, None) if changed == 0 => Verdict::Keep,
-                    (None, None) => Verdict::Gone,
+                    (None, None) => self.gone(Verdict::Insert(old)),
                     _ if marks.is_orphaned && changed & marks.orphaned != 0 => {
                         Verdict::Conflict(Reason::ParentReplaced)
                     }
@@ -181,9 +194,26 @@ impl Judge<'_> {
                         self.merge([old, wrong, present], Marks { set: u64::MAX, ..marks })
                     }
                     _ if is_replaced && changed != 0 => Verdict::Conflict(Reason::Replaced),
-                    (None, Some(present)) => self.merge([old, wrong, present], marks),
+                    (None, Some(present)) => match self.merge([old, wrong, present], marks) {
+                        Verdict::Update(_) if self.needs_same_rows && !is_unchanged => {
+                            Verdict::Conflict(Reason::EditedElsewhere)
+                        }
+                        verdict => verdict,
+                    },
                 }
             }
+        }
+    }
+
+    /// The verdict for a row that has been deleted since. Without the statements, nothing shows that
+    /// the mistake has not caused that, as when it marks rows as expired.
+    fn gone<'r>(&self, overwritten: Verdict<'r>) -> Verdict<'r> {
+        if self.needs_same_rows {
+            Verdict::Conflict(Reason::Deleted)
+        } else if self.is_blind && self.options.has(Resolution::Overwrite) {
+            overwritten
+        } else {
+            Verdict::Gone
         }
     }
 

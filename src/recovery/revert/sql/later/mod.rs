@@ -82,6 +82,8 @@ pub(super) struct LaterWrites {
     cancelled: Vec<RevertTarget>,
     /// The entry that has already reverted the mistake, and whether it wrote a conflicts file.
     pub(super) reverted_by: Option<(u64, bool)>,
+    /// Whether there is no record of the statements, as in an application's file.
+    pub(super) is_unknown: bool,
 }
 
 /// One pass over the statements, newest first.
@@ -140,6 +142,13 @@ impl LaterWrites {
             }
             *self = Self { written: std::mem::take(&mut self.written), ..Self::default() };
         }
+    }
+
+    /// Declares that any statement may have run, including VACUUM.
+    pub(super) fn assume_anything(&mut self) {
+        self.is_unknown = true;
+        self.written.record(ANY, ANY);
+        self.written.record(ANY, ROWID);
     }
 
     pub(super) fn marks(&self, table: &str) -> Option<&TableMarks> {

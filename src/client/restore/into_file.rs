@@ -1,0 +1,55 @@
+//! `restore --table --into FILE`: fetches and checks the source for an application's file.
+
+use super::RestoreCommand;
+use super::table::TableRestore;
+use crate::client::application_file::ApplicationFile;
+use crate::client::failure::Failure;
+use crate::client::input::CheckedInput;
+use crate::client::input::local::{LocalDatabase, OnBrokenIndex};
+use crate::client::session::Session;
+use crate::recovery::restore::Moment;
+
+impl RestoreCommand {
+    pub(super) fn restore_into(
+        &self,
+        into: &ApplicationFile,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        if let Some(name) = &self.new_name {
+            self.check_new_name(name, Some(into), session)?;
+        }
+        let (fetched, _dir);
+        let (file, moment) = match &self.file {
+            Some(path) if self.reindex => {
+                (LocalDatabase::verified(path, OnBrokenIndex::Reindex, session)?, None)
+            }
+            Some(path) => (LocalDatabase::intact(path, session)?, None),
+            None => {
+                self.past.origin.require_target("--into without a backup file")?;
+                (fetched, _dir) = self.fetch_temporary(session)?;
+                let open = CheckedInput::from_argument;
+                let mut file = LocalDatabase::unverified(&fetched.path, open, session)?;
+                file.name.clone_from(&fetched.name);
+                (file, fetched.moment)
+            }
+        };
+        match &self.new_name {
+            Some(name) => self.restore_as(name, &file, Some(into), session),
+            None => self
+                .restore_tables(&TableRestore { file: &file, moment, into: Some(into) }, session),
+        }
+    }
+
+    /// Copies the file for a plan. A backup file is the user's own choice, and records no descent.
+    pub(super) fn copy_destination(
+        &self,
+        into: &ApplicationFile,
+        session: &mut Session,
+    ) -> Result<LocalDatabase, Failure> {
+        let copy = into.copy(session.terminal)?;
+        if self.file.is_none() {
+            into.check_descent(&copy, &self.past.origin.open(Moment::Latest, session)?, 0)?;
+        }
+        Ok(LocalDatabase::scratch(into.name.clone(), copy))
+    }
+}
