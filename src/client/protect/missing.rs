@@ -19,7 +19,7 @@ use crate::common::os::{self, fs};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
 use crate::recovery::backup::protect::{
-    Holdings, ProtectConfig, RootOptions, Supervisor, check_recorded_disk, has_database,
+    Completeness, ProtectConfig, RootOptions, Supervisor, check_recorded_disk, has_database,
     restore_advice,
 };
 use crate::recovery::backup::{TargetSpec, is_first_start};
@@ -159,14 +159,15 @@ fn restore_directory(root: &RootOptions, session: &mut Session) -> Result<(), Fa
     if is_in_use && !root.restores_each {
         return Ok(());
     }
-    let holdings = Holdings::read(root).map_err(|error| Failure::unreachable(error.to_string()))?;
-    if is_in_use && holdings == Holdings::Complete {
+    let completeness =
+        Completeness::read(root).map_err(|error| Failure::unreachable(error.to_string()))?;
+    if is_in_use && completeness == Completeness::Complete {
         return Ok(());
     }
     check_disk(root, &destination, os::parent_dir(&destination.path))?;
     // The first start with existing data does not wait for a target.
     let (mut tree, needs_targets) =
-        (StoredTree::default(), !is_in_use || holdings != Holdings::Unknown);
+        (StoredTree::default(), !is_in_use || completeness != Completeness::Unknown);
     for target in &root.targets {
         let listed = StoredTree::list(target, session);
         if listed.as_ref().is_ok_and(|listed| !listed.is_empty()) {

@@ -12,6 +12,7 @@ use super::census::Absence;
 use super::confirmation::Confirmation;
 use super::deletion;
 use super::error::{ProtectError, Reporter};
+use super::known_file::KnownFile;
 use super::notice::Notice;
 use super::options::FileOptions;
 use super::root::Root;
@@ -20,7 +21,6 @@ use super::schedule::RECHECK_MAX;
 use super::source::ProtectedFile;
 use super::start::FileStart;
 use super::state_dir;
-use super::tenancy::Tenancy;
 use super::uploads::Uploads;
 use crate::common::findings::{Finding, Probe};
 use crate::common::os::{self, fs};
@@ -70,7 +70,7 @@ pub(super) struct FileKeeper {
     /// `--supersede` applies only to the first start.
     has_started: bool,
     has_existed: bool,
-    /// As in its [`Tenancy`].
+    /// As in its [`KnownFile`].
     is_stored: bool,
     reporter: Reporter,
     report: Arc<Mutex<FileReport>>,
@@ -88,7 +88,7 @@ impl Task for Arc<KeptFile> {
         self.mailbox.nudge().take();
         let mut keeper = os::lock(&self.keeper);
         if self.has_new_mounts.swap(false, Ordering::Relaxed) {
-            keeper.update_tenancy();
+            keeper.update_record();
         }
         keeper.turn()
     }
@@ -99,7 +99,7 @@ impl KeptFile {
         let (mailbox, report) = (Mailbox::new(&workers.rounds), Arc::<Mutex<_>>::default());
         let path = root.file(below.as_deref());
         let is_stored = below.as_ref().is_some_and(|name| {
-            let known = Tenancy::read(&root.state_of(Some(name)));
+            let known = KnownFile::read(&root.state_of(Some(name)));
             let is_stored = known.is_some_and(|known| known.is_stored);
             os::lock(&root.census).record(name, is_stored);
             is_stored
@@ -168,7 +168,7 @@ impl FileKeeper {
             });
         };
         if self.missed_at.take().is_some() {
-            self.update_tenancy();
+            self.update_record();
         }
         self.publish();
         pause
@@ -206,7 +206,7 @@ impl FileKeeper {
             return Err(ProtectError::Usage(format!("{} {text}", options.name())));
         }
         (self.has_existed, self.missed_at) = (true, None);
-        self.save_tenancy()?;
+        self.save_record()?;
         let nudge = self.nudge.clone();
         let wake = Arc::new(move || nudge.send());
         let source =
@@ -220,24 +220,20 @@ impl FileKeeper {
     }
 
     /// Records that a file of a directory exists, and on which disk.
-    fn save_tenancy(&self) -> Result<(), ProtectError> {
+    fn save_record(&self) -> Result<(), ProtectError> {
         let (root, is_stored, Some(name)) = (&self.root, self.is_stored, &self.below) else {
             return Ok(());
         };
         root.check_present()?;
         os::lock(&root.census).record(name, is_stored);
         let mount = state_dir::mount_of(&root.file(Some(name)));
-        let tenancy = Tenancy { name: name.to_string(), mount, is_stored, deleted_at: None };
+        let known = KnownFile { name: name.to_string(), mount, is_stored, deleted_at: None };
         // The mount point of a file that has just gone is not that of its disk.
-        Ok(if is_gone(root, Some(name)) {
-            Ok(())
-        } else {
-            tenancy.save(&root.state_of(Some(name)))
-        }?)
+        Ok(if is_gone(root, Some(name)) { Ok(()) } else { known.save(&root.state_of(Some(name))) }?)
     }
 
-    fn update_tenancy(&self) {
-        if let Err(error) = self.save_tenancy() {
+    fn update_record(&self) {
+        if let Err(error) = self.save_record() {
             log::debug!("cannot update the record of {}: {error}", self.name());
         }
     }
@@ -245,7 +241,7 @@ impl FileKeeper {
     /// Records that the targets can restore the file.
     pub(super) fn mark_stored(&mut self) {
         if !std::mem::replace(&mut self.is_stored, true) {
-            self.update_tenancy();
+            self.update_record();
         }
     }
 
@@ -256,10 +252,10 @@ impl FileKeeper {
         let (missed_at, time) =
             *self.missed_at.get_or_insert_with(|| (os::now(), os::unix_milliseconds()));
         let dir = root.state_of(Some(&name));
-        let mut tenancy = Tenancy::read(&dir);
+        let mut known = KnownFile::read(&dir);
         root.check_present()?;
-        if let Some(tenancy) = tenancy.as_mut().filter(|tenancy| tenancy.deleted_at.is_none()) {
-            root.check_visible(&name, tenancy.mount.as_deref())?;
+        if let Some(known) = known.as_mut().filter(|known| known.deleted_at.is_none()) {
+            root.check_visible(&name, known.mount.as_deref())?;
             if let Some(wait) =
                 grace.checked_sub(os::since(missed_at)).filter(|wait| !wait.is_zero())
             {
@@ -282,12 +278,12 @@ impl FileKeeper {
             // Dropping the tasks uploads the last entry.
             self.phase = Phase::Waiting(0, os::now());
             deletion::announce(&root, &name, time)?;
-            (tenancy.deleted_at, tenancy.is_stored, self.is_stored) = (Some(time), false, false);
-            tenancy.save(&dir)?;
+            (known.deleted_at, known.is_stored, self.is_stored) = (Some(time), false, false);
+            known.save(&dir)?;
             self.reporter = Reporter::default();
             log::info!("{}: the file was deleted, and its backups stay", self.name());
         }
-        let deleted_at = tenancy.and_then(|tenancy| tenancy.deleted_at);
+        let deleted_at = known.and_then(|known| known.deleted_at);
         *os::lock(&self.report) =
             FileReport { deleted_at, is_protected: true, ..FileReport::default() };
         let expire = |time| deletion::expire(&root, &name, time);
@@ -356,7 +352,7 @@ impl FileKeeper {
         let result = if let Phase::Running(running) = &mut self.phase {
             let recorded = running.record_now();
             running.uploads.join_now();
-            self.update_tenancy();
+            self.update_record();
             recorded
         } else {
             self.start()

@@ -14,7 +14,7 @@
 //! | `supervisor`, `notice` | opens the roots, and starts and ends their keepers; its messages |
 //! | `overview`, `pulse` | the status and the commands of a running process; its heartbeat |
 //! | `root`, `destination` | what the files of a root share; one of its targets |
-//! | `state_dir`, `tenancy` | the lock and the records of a root; those of a file in a directory |
+//! | `state_dir`, `known_file` | the lock and the records of a root; those of a file in a directory |
 //! | `tree`, `discovery` | the files of a root; finds the databases in a directory |
 //! | `keeper`, `deletion` | the life of one file: waiting, running or deleted |
 //! | `census` | whether the other files allow an absence to count as a deletion |
@@ -41,6 +41,7 @@ mod error;
 mod journal;
 mod judge;
 mod keeper;
+mod known_file;
 mod notice;
 mod options;
 mod overview;
@@ -55,7 +56,6 @@ mod source;
 mod start;
 mod state_dir;
 mod supervisor;
-mod tenancy;
 mod tree;
 mod uploads;
 mod verdict;
@@ -66,5 +66,5 @@ pub(crate) use self::discovery::has_database;
 pub(crate) use self::error::ProtectError;
 pub(crate) use self::options::{RootOptions, Superseding, restore_advice};
 pub(crate) use self::overview::{FileCommand, FileStatus, Overview};
-pub(crate) use self::state_dir::{Holdings, check_recorded_disk, default_parent};
+pub(crate) use self::state_dir::{Completeness, check_recorded_disk, default_parent};
 pub(crate) use self::supervisor::{Milestone, Supervisor};

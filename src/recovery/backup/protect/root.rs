@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::census::Census;
 use super::destination::{self, Destination, RETRY_MAX};
 use super::error::ProtectError;
+use super::known_file::KnownFile;
 use super::options::{FileOptions, ProcessFacts, RootOptions};
 use super::reserve::SpaceReserve;
 use super::state_dir::{self, StateDir};
-use super::tenancy::Tenancy;
 use crate::common::os::{self, fs};
 use crate::recovery::backends::check_disk;
 use crate::recovery::backup::settings::config::{self, BackupPlan};
@@ -88,7 +88,7 @@ impl Root {
     }
 
     pub(super) fn state_of(&self, below: Option<&str>) -> PathBuf {
-        below.map_or_else(|| self.state.dir.clone(), |name| Tenancy::dir(&self.state.dir, name))
+        below.map_or_else(|| self.state.dir.clone(), |name| KnownFile::dir(&self.state.dir, name))
     }
 
     /// Fails if a root that is a directory has gone, so that its files must not count as deleted.

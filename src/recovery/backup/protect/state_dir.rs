@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::error::ProtectError;
+use super::known_file::KnownFile;
 use super::options::{RootOptions, Superseding};
-use super::tenancy::Tenancy;
 use crate::common::disk::durable;
 use crate::common::disk::lock::{DirectoryLock, LockError};
 use crate::common::os::{self, MountTable, fs};
@@ -84,15 +84,15 @@ pub(crate) fn check_recorded_disk(root: &RootOptions, path: &Path) -> Result<(),
 
 /// What the state of a directory knows about the databases that belong in it.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Holdings {
+pub(crate) enum Completeness {
     /// None is missing, or a running process looks after them.
     Complete,
-    Lacking,
+    Incomplete,
     /// There is no state.
     Unknown,
 }
 
-impl Holdings {
+impl Completeness {
     /// Fails if a missing database is on a disk that is not mounted.
     pub(crate) fn read(root: &RootOptions) -> Result<Self, ProtectError> {
         let parent = root.state.clone().unwrap_or_else(|| default_parent(&root.path, true));
@@ -102,15 +102,15 @@ impl Holdings {
         let Some(dir) = states.find(|dir| Path::new(&read_record(dir).path) == path) else {
             return Ok(Self::Unknown);
         };
-        let is_lost = |known: &Tenancy| {
+        let is_lost = |known: &KnownFile| {
             known.deleted_at.is_none() && !fs::is_present(&path.join(&known.name))
         };
-        let lost = Vec::from_iter(Tenancy::all(&dir).filter(is_lost));
-        for Tenancy { name, mount, .. } in &lost {
-            check_mounted(&path.join(name), mount.as_deref(), &Tenancy::dir(&dir, name))?;
+        let lost = Vec::from_iter(KnownFile::all(&dir).filter(is_lost));
+        for KnownFile { name, mount, .. } in &lost {
+            check_mounted(&path.join(name), mount.as_deref(), &KnownFile::dir(&dir, name))?;
         }
         Ok(if !lost.is_empty() && StateDir::take(dir).is_ok() {
-            Self::Lacking
+            Self::Incomplete
         } else {
             Self::Complete
         })

@@ -13,10 +13,10 @@ use super::destination::Destination;
 use super::discovery::Discovery;
 use super::error::{ProtectError, Reporter};
 use super::keeper::{KeptFile, Workers};
+use super::known_file::KnownFile;
 use super::options::{ProcessFacts, RootOptions};
 use super::root::Root;
 use super::state_dir::{self, check_mounted, mount_of};
-use super::tenancy::Tenancy;
 use crate::common::findings::Finding;
 use crate::common::os::{self, fs};
 use crate::recovery::driver::TaskHandle;
@@ -144,7 +144,7 @@ impl RootWatch {
             let discovery = Discovery::new(&self.options, root.path.clone(), pause, notices)?;
             let is_wanted = |name: &String| !discovery.is_left_out(&root.path.join(name));
             names =
-                Tenancy::all(&root.state.dir).map(|known| known.name).filter(is_wanted).collect();
+                KnownFile::all(&root.state.dir).map(|known| known.name).filter(is_wanted).collect();
             (self.discovery, self.mount) = (Some(discovery), mount_of(&root.path));
         }
         self.root = Some(root);

@@ -18,7 +18,7 @@ const FILES: &str = "files";
 const RECORD: &str = "file.json";
 
 #[derive(PartialEq, Serialize, Deserialize)]
-pub(super) struct Tenancy {
+pub(super) struct KnownFile {
     /// The path below the root.
     pub(super) name: String,
     /// The mount point of the file's disk.
@@ -29,7 +29,7 @@ pub(super) struct Tenancy {
     pub(super) deleted_at: Option<i64>,
 }
 
-impl Tenancy {
+impl KnownFile {
     pub(super) fn dir(state: &Path, name: &str) -> PathBuf {
         state.join(FILES).join(short_hash(name))
     }
