@@ -51,6 +51,16 @@ struct PinRequest {
     name: String,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum PinRequestError {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{0}")]
+    Name(String),
+}
+
 /// Returns the socket that the path of `-H` stands for. It may be that of a protected file or
 /// directory, or that of `--state`.
 pub(in crate::client) fn socket_for(path: &Path) -> PathBuf {
@@ -155,7 +165,7 @@ impl Handler for ControlHandler {
             }
             ("GET" | "HEAD", "/readyz") => {
                 return reports::readiness(overview)
-                    .map_or_else(|why| text(503, why), |ok| text(200, ok));
+                    .map_or_else(|error| text(503, error), |ok| text(200, ok));
             }
             _ if !self.is_private => return text(404, "there are only /metrics and /readyz"),
             ("GET", "/status") => return json(200, &reports::status(overview)),
@@ -193,9 +203,8 @@ impl ControlHandler {
     }
 }
 
-fn read_pin(request: &mut Request<'_>) -> Result<PinName, String> {
-    let body = streams::read_prefix(&mut request.body, BODY_BYTES_MAX)
-        .map_err(|error| error.to_string())?;
-    let PinRequest { name } = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
-    PinName::parse(&name)
+fn read_pin(request: &mut Request<'_>) -> Result<PinName, PinRequestError> {
+    let body = streams::read_prefix(&mut request.body, BODY_BYTES_MAX)?;
+    let PinRequest { name } = serde_json::from_slice(&body)?;
+    PinName::parse(&name).map_err(PinRequestError::Name)
 }

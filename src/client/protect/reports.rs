@@ -25,10 +25,14 @@ pub(super) fn status(overview: &Overview) -> Value {
 }
 
 /// The text has no names, because it is served without a login.
-pub(super) fn readiness(overview: &Overview) -> Result<String, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("[+]node ok\n[-]files that are not protected: {0}")]
+pub(super) struct NotReady(usize);
+
+pub(super) fn readiness(overview: &Overview) -> Result<&'static str, NotReady> {
     match overview.statuses().filter(|file| !file.is_well()).count() {
-        0 => Ok("[+]node ok\n[+]files ok".to_owned()),
-        count => Err(format!("[+]node ok\n[-]files that are not protected: {count}")),
+        0 => Ok("[+]node ok\n[+]files ok"),
+        count => Err(NotReady(count)),
     }
 }
 
@@ -49,7 +53,7 @@ pub(super) fn doctor(overview: &Overview) -> (DoctorReport, Vec<ListedFinding>) 
         }
     }
     (report.problems, report.notes) =
-        all.iter().cloned().partition(|it| it.level == FindingLevel::Problem);
+        all.iter().cloned().partition(|finding| finding.level == FindingLevel::Problem);
     report.ok = report.problems.is_empty();
     report.title =
         if report.ok { "All files are protected" } else { "These problems were found" }.to_owned();

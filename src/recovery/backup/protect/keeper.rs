@@ -2,7 +2,6 @@
 //! deletion. A failure concerns only this file.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -45,9 +44,11 @@ pub(super) struct KeptFile {
     /// Locked for a whole turn, which can take minutes.
     pub(super) keeper: Mutex<FileKeeper>,
     pub(super) report: Arc<Mutex<FileReport>>,
-    mailbox: Mailbox<(), ()>,
-    has_new_mounts: AtomicBool,
+    mailbox: Mailbox<MountsChanged, ()>,
 }
+
+/// Tells a keeper that its file may be on another disk now.
+struct MountsChanged;
 
 /// The result of the last turn.
 #[derive(Clone, Default)]
@@ -87,7 +88,7 @@ impl Task for Arc<KeptFile> {
     fn turn(&mut self, _: &dyn Fn() -> bool) -> Duration {
         self.mailbox.nudge().take();
         let mut keeper = os::lock(&self.keeper);
-        if self.has_new_mounts.swap(false, Ordering::Relaxed) {
+        while let Some((MountsChanged, _)) = self.mailbox.next() {
             keeper.update_record();
         }
         keeper.turn()
@@ -117,7 +118,7 @@ impl KeptFile {
             reporter: Reporter::default(),
             report: Arc::clone(&report),
         };
-        Self { path, keeper: Mutex::new(keeper), report, mailbox, has_new_mounts: false.into() }
+        Self { path, keeper: Mutex::new(keeper), report, mailbox }
     }
 
     /// Gives the keeper turns until the result is dropped.
@@ -135,8 +136,7 @@ impl KeptFile {
     }
 
     pub(super) fn report_new_mounts(&self) {
-        self.has_new_mounts.store(true, Ordering::Relaxed);
-        self.nudge();
+        drop(self.mailbox.send(MountsChanged));
     }
 
     pub(super) fn nudge(&self) {

@@ -226,17 +226,19 @@ fn run(
         target.status.outcome(if error.is_none() { "synced" } else { "failed" }, None, error)
     };
     let own = match command {
-        FileCommand::Sync => Ok(report.targets.iter().map(sync).collect()),
+        FileCommand::Sync => {
+            let synced = Vec::from_iter(report.targets.iter().map(sync));
+            if synced.iter().any(|target| target.error.is_none()) {
+                os::lock(&file.keeper).mark_stored();
+            }
+            Ok(synced)
+        }
         FileCommand::BackUp => Ok(backups.take_now(keep_waiting).targets),
         FileCommand::Pin(pin) => backups.pin(pin, keep_waiting).map(|answer| answer.targets),
         FileCommand::Unpin(pin) => {
             Ok(backups.unpin(pin).map_or_else(|_| Vec::new(), |answer| answer.targets))
         }
     };
-    let is_synced = |own: &Vec<TargetOutcome>| own.iter().any(|target| target.result == "synced");
-    if own.as_ref().is_ok_and(is_synced) {
-        os::lock(&file.keeper).mark_stored();
-    }
     match own {
         Ok(own) => outcomes.extend(
             own.into_iter()
