@@ -3,18 +3,16 @@
 //! An application must not start with an empty database while a target may have its data. So each
 //! target must either have backups or be known to be new, and otherwise the restore waits.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
-
-use rustix::fs::{FlockOperation, flock};
 
 use crate::client::failure::{Failure, Status};
 use crate::client::point_in_time::{ArchiveOptions, temp_dir_in};
 use crate::client::restore::RestoreCommand;
 use crate::client::restore::destination::RestoreDestination;
+use crate::client::restore::marker::{RestoreGoal, RestoreMarker};
 use crate::client::session::Session;
 use crate::client::targets::stored_tree::StoredTree;
-use crate::common::disk::durable;
 use crate::common::os::{self, fs};
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
@@ -144,18 +142,33 @@ fn is_new(target: &str) -> Result<bool, Failure> {
     is_new.map_err(|error| Failure::unreachable(error.to_string()))
 }
 
-/// A *marker* outlives a restore that is interrupted, after which the directory has some databases.
 fn restore_directory(root: &RootOptions, session: &mut Session) -> Result<(), Failure> {
-    let failed = |error| Failure::unwritable(&root.path, &error);
-    let dir: PathBuf = std::path::absolute(&root.path).map_err(failed)?.components().collect();
-    let name =
-        format!(".quorlite-restoring-{:08x}", crc32c::crc32c(dir.as_os_str().as_encoded_bytes()));
-    let destination = RestoreDestination::resolve(&dir.join(&name))?;
-    // Two containers may start together. Some network file systems have no such locks.
-    let turn = fs::File::open(&destination.existing_dir).ok();
-    turn.iter().for_each(|dir| flock(dir, FlockOperation::LockExclusive).unwrap_or_default());
-    let marked = dir.ancestors().map(|dir| dir.join(&name)).find(|marker| fs::is_present(marker));
-    let is_in_use = marked.is_none() && has_database(root)?;
+    let mut marker = RestoreMarker::lock(&root.path)?;
+    if marker.is_accepted() {
+        marker.remove()?;
+    } else if let Err(mut failure) = complete_directory(root, &mut marker, session) {
+        if failure.status != Status::Unreachable && marker.unfinished().is_some() {
+            failure.text +=
+                &format!(". To start with the files as they are, run: {}", marker.accept_advice());
+        }
+        return Err(failure);
+    }
+    fs::create_dir_all(&marker.dir).map_err(|error| Failure::unwritable(&root.path, &error))
+}
+
+fn complete_directory(
+    root: &RootOptions,
+    marker: &mut RestoreMarker,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    let (name, unfinished) = (root.path.display(), marker.unfinished());
+    if unfinished == Some(RestoreGoal::Other) {
+        return Err(Failure::refused(format!(
+            "a restore of {name} with --at, --pin or --replace has not finished. Repeat it with \
+             --only-missing or --replace"
+        )));
+    }
+    let is_in_use = unfinished.is_none() && has_database(root)?;
     if is_in_use && !root.restores_each {
         return Ok(());
     }
@@ -164,7 +177,7 @@ fn restore_directory(root: &RootOptions, session: &mut Session) -> Result<(), Fa
     if is_in_use && completeness == Completeness::Complete {
         return Ok(());
     }
-    check_disk(root, &destination, os::parent_dir(&destination.path))?;
+    check_disk(root, &marker.destination, &marker.dir)?;
     // The first start with existing data does not wait for a target.
     let (mut tree, needs_targets) =
         (StoredTree::default(), !is_in_use || completeness != Completeness::Unknown);
@@ -176,19 +189,14 @@ fn restore_directory(root: &RootOptions, session: &mut Session) -> Result<(), Fa
             listed?.non_empty()?;
         }
     }
-    if tree.is_empty() {
-        return fs::create_dir_all(&dir).map_err(failed);
+    if !tree.is_empty() {
+        RestoreCommand::restore_missing_tree(&tree, marker, session)?;
+    } else if unfinished.is_some() {
+        return Err(Failure::refused(format!(
+            "a restore of {name} has not finished, and its targets have no backups. Repeat that \
+             restore with --only-missing"
+        )));
     }
-    let marker = marked.unwrap_or_else(|| destination.existing_dir.join(&name));
-    fs::write(&marker, "").and_then(|()| durable::sync_folder_of(&marker)).map_err(failed)?;
-    RestoreCommand::restore_missing_tree(&tree, &dir, session).map_err(|mut failure| {
-        if failure.status != Status::Unreachable {
-            failure.text +=
-                &format!(". To start without them, run: {}", advice!("rm {}", marker.display()));
-        }
-        failure
-    })?;
-    fs::create_dir_all(&dir).and_then(|()| durable::remove(&marker)).map_err(failed)?;
     os::return_memory();
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::cell::OnceCell;
 use std::io::Write as _;
 use std::path::{Component, Path};
 
+use super::marker::{RestoreGoal, RestoreMarker};
 use super::replace_file::OnExisting;
 use super::{RestoreCommand, UploadOptions};
 use crate::client::failure::{Failure, Status};
@@ -20,14 +21,15 @@ use crate::common::util::advice::{absolute, advice};
 use crate::recovery::restore::{FoundDatabase, local_time};
 
 impl RestoreCommand {
-    /// Restores those files of `tree` that `dir` lacks.
+    /// Restores those files of `tree` that the directory of `marker` lacks.
     pub(in crate::client) fn restore_missing_tree(
         tree: &StoredTree,
-        dir: &Path,
+        marker: &mut RestoreMarker,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let common = UploadOptions { yes: true, ..UploadOptions::default() };
-        Self { only_missing: true, common, ..Self::default() }.restore_tree(tree, dir, session)
+        let (command, dir) = (Self { only_missing: true, ..Self::default() }, marker.dir.clone());
+        let chosen = command.choose(tree, &dir, session)?;
+        command.restore_chosen((tree, &chosen), &dir, marker, session)
     }
 
     pub(super) fn restore_all(&self, dir: &Path, session: &mut Session) -> Result<(), Failure> {
@@ -35,30 +37,47 @@ impl RestoreCommand {
         let waiting = session.terminal.spinner("listing");
         let tree = StoredTree::list(&from.to_string_lossy(), session)?.non_empty()?;
         drop(waiting);
-        self.restore_tree(&tree, dir, session)
-    }
-
-    fn restore_tree(
-        &self,
-        tree: &StoredTree,
-        dir: &Path,
-        session: &mut Session,
-    ) -> Result<(), Failure> {
-        let chosen = self.choose(tree, dir, session)?;
-        if chosen.is_empty() || self.dry_run {
+        let chosen = self.choose(&tree, dir, session)?;
+        if self.dry_run {
             return Ok(());
         }
-        if !self.common.yes && session::is_interactive()? {
+        if !chosen.is_empty() && !self.common.yes && session::is_interactive()? {
             session::confirm("This writes the files that are marked restore or replace.")?;
         }
+        self.restore_chosen((&tree, &chosen), dir, &mut RestoreMarker::lock(dir)?, session)
+    }
+
+    fn is_for_newest(&self) -> bool {
+        self.pin.is_none() && self.past.time().is_none()
+    }
+
+    /// Leaves the `marker` behind if the directory is incomplete.
+    fn restore_chosen(
+        &self,
+        (tree, chosen): (&StoredTree, &[&str]),
+        dir: &Path,
+        marker: &mut RestoreMarker,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        if chosen.is_empty() {
+            return marker.remove();
+        }
+        let was_incomplete = self.only_missing || marker.unfinished().is_some();
+        let adds_missing = self.is_for_newest() && !self.replace;
+        marker.write(if adds_missing { RestoreGoal::AddMissing } else { RestoreGoal::Other })?;
         let mut failures = Vec::new();
-        for name in &chosen {
+        for name in chosen {
             if let Err(failure) = self.restore_member(name, &tree.0[*name], dir, session) {
                 print_error(format_args!("{}: {failure}", dir.join(name).display()));
                 failures.push(failure.status);
             }
+            marker.move_inside();
             // The downloads of one database are of no use to the next.
             session.downloads = OnceCell::new();
+        }
+        let is_untouched = failures.len() == chosen.len();
+        if failures.is_empty() || is_untouched && !was_incomplete {
+            marker.remove()?;
         }
         // Only an outage is worth waiting for.
         let Some(status) = failures.iter().min_by_key(|status| **status == Status::Unreachable)
@@ -110,8 +129,7 @@ impl RestoreCommand {
                  leave them alone, or --replace to keep each under another name"
             )));
         }
-        let is_for_newest = self.pin.is_none() && self.past.time().is_none();
-        if chosen.is_empty() && existing == 0 && !(self.only_missing && is_for_newest) {
+        if chosen.is_empty() && existing == 0 && !(self.only_missing && self.is_for_newest()) {
             return Err(Failure::refused(if self.pin.is_some() {
                 "nothing was restored, because no database has that pin"
             } else {

@@ -51,6 +51,12 @@ impl RestoreDestination {
         Self::follow_links(name).map_err(|error| Failure::unwritable(name, &error))
     }
 
+    /// Like [`Self::resolve`] for a file of our own, which is never reached through a link of its name.
+    pub(super) fn without_link(name: &Path) -> Result<Self, Failure> {
+        let found = std::path::absolute(name).and_then(|path| Self::in_real_dir(&path));
+        found.map_err(|error| Failure::unwritable(name, &error))
+    }
+
     fn follow_links(name: &Path) -> io::Result<Self> {
         let mut found = Self::in_real_dir(&std::path::absolute(name)?)?;
         let (given, mut link_owners) = (found.path.clone(), Vec::new());

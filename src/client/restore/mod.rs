@@ -18,6 +18,7 @@
 //! | dump        | `--replace`, and why a dump is refused           |
 //! | `to_file`   | `-o`, and `protect --restore-if-missing`         |
 //! | all         | `--all`, for a protected directory               |
+//! | marker      | shows that such a restore has not finished       |
 //! | `replace_file` | puts the file in the place of an application's |
 //! | destination | the links and missing directories of that place  |
 //! | `in_use`    | the programs that still have the old file open   |
@@ -38,6 +39,7 @@ pub(super) mod destination;
 mod dump;
 mod in_use;
 mod live;
+pub(super) mod marker;
 mod output_sidecar;
 mod replace_file;
 mod same_rows;

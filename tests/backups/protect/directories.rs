@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -47,6 +48,15 @@ fn listing(machine: &Machine) -> Vec<String> {
         Vec::from_iter(line.split("  newest").next().unwrap().split_whitespace()).join(" ")
     };
     machine.read(&["backups"]).expect().lines().map(line).collect()
+}
+
+/// Moves the full backup of a database to the file `hidden`, and returns its former path.
+fn hide_backup(machine: &Machine, name: &str) -> PathBuf {
+    let files = fs::read_dir(machine.path("nas").join(name)).unwrap().flatten();
+    let mut paths = files.map(|entry| entry.path());
+    let backup = paths.find(|path| path.to_str().unwrap().ends_with("_quorlite.db.gz")).unwrap();
+    fs::rename(&backup, machine.path("hidden")).unwrap();
+    backup
 }
 
 #[test]
@@ -233,11 +243,7 @@ fn one_file_of_a_directory_can_supersede_its_backups() {
         ["nas/a.db", "nas/b.db"].map(|path| machine.stored_rows(&machine.url_of(path))),
         [Some(2), Some(1)]
     );
-    let advice = output.stderr.split('`').nth(1).unwrap().replacen("quorlite", client_program(), 1);
-    assert!(
-        Command::new("sh").args(["-c", &advice]).output().unwrap().status.success(),
-        "{advice}"
-    );
+    machine.follow_advice(&output.stderr, "quorlite restore");
     machine.run(&["protect", "--once", "apps", &machine.url]).expect();
 }
 
@@ -247,13 +253,7 @@ fn a_lost_directory_is_restored_whole_even_after_an_interruption() {
     let once = || machine.run(&["protect", "--once", "--restore-if-missing", "apps", &machine.url]);
     once().expect();
     fs::remove_dir_all(machine.path("apps")).unwrap();
-    let backup =
-        fs::read_dir(machine.path("nas/sub/b.db")).unwrap().flatten().map(|entry| entry.path());
-    let backup = backup
-        .into_iter()
-        .find(|path| path.to_str().unwrap().ends_with("_quorlite.db.gz"))
-        .unwrap();
-    fs::rename(&backup, machine.path("hidden")).unwrap();
+    let backup = hide_backup(&machine, "sub/b.db");
     once().fails(7, "1 of 2");
     fs::rename(machine.path("hidden"), &backup).unwrap();
     once().expect();
@@ -261,6 +261,37 @@ fn a_lost_directory_is_restored_whole_even_after_an_interruption() {
     fs::remove_file(machine.path("apps/a.db")).unwrap();
     once().expect();
     assert!(!machine.path("apps/a.db").exists());
+}
+
+#[test]
+fn a_command_waits_for_the_rest_of_a_manual_restore_unless_the_user_gives_that_up() {
+    let machine = machine(&["a.db", "b.db"]);
+    machine.run(&["protect", "--once", "apps", &machine.url]).expect();
+    let backup = hide_backup(&machine, "b.db");
+    let restore = |dir, more: &[&str]| {
+        machine.read(&[&["restore", "--all", "-o", dir], more].concat()).fails(7, "1 of 2");
+    };
+    restore("first", &[]);
+    restore("second", &["--replace"]);
+    fs::rename(machine.path("hidden"), backup).unwrap();
+
+    // A container sees the directory under another path.
+    fs::rename(machine.path("first"), machine.path("volume")).unwrap();
+    machine.set_target_available(false);
+    let waiting = machine.protect("log", &["volume", &machine.url, "--", "touch", "ran"]);
+    waiting.await_line("waiting to restore");
+    drop(waiting);
+    machine.set_target_available(true);
+    assert!(!machine.path("ran").exists());
+    machine.read(&["restore", "--all", "-o", "volume", "--only-missing"]).expect();
+    assert!(!machine.path("volume/.quorlite-restoring").exists());
+
+    let start = || machine.run(&["protect", "second", &machine.url, "--", "touch", "ran"]);
+    let refused = start();
+    refused.fails(1, "has not finished");
+    machine.follow_advice(&refused.stderr, "mv ");
+    start().expect();
+    assert!(machine.path("ran").exists() && !machine.path("second/b.db").exists());
 }
 
 #[test]
@@ -360,7 +391,8 @@ fn an_emptied_directory_is_an_alarm_and_is_restored_before_a_command() {
     assert!(has_both(), "one file is missing");
     fs::remove_file(machine.path("apps/b.db")).unwrap();
     fs::remove_dir_all(machine.path("apps/.quorlite-state")).unwrap();
-    machine.run(&["protect", "apps", &machine.url, "--", "true"]);
+    // Without the state, nothing shows that the remaining file continues its backups.
+    machine.run(&["protect", "apps", &machine.url, "--", "true"]).fails(1, "a.db is not known");
     assert!(fs::metadata(machine.path("apps/b.db")).is_ok(), "there is no state");
 }
 

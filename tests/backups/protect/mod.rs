@@ -18,6 +18,7 @@ mod verdicts;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -26,6 +27,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::client::program::{RunOutput, Running, command, quorlite_alone};
+use crate::support::programs::client_program;
 use crate::support::{database, eventually};
 
 const WAIT_MAX: Duration = Duration::from_mins(3);
@@ -126,6 +128,19 @@ impl Machine {
     /// Runs a command with `--from` and the target's URL.
     pub(crate) fn read(&self, arguments: &[&str]) -> RunOutput {
         self.run(&[arguments, &["--from", &self.url]].concat())
+    }
+
+    /// Runs the command that a `message` advises. It begins with `start`, and ends at a backtick or
+    /// with its line.
+    fn follow_advice(&self, message: &str, start: &str) {
+        let rest =
+            &message[message.find(start).unwrap_or_else(|| panic!("{start} in {message}"))..];
+        let line = rest.split(['`', '\n']).next().unwrap_or(rest);
+        let script = format!("quorlite() {{ \"$0\" \"$@\"; }}; {line}");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, client_program()]).current_dir(self.path(""));
+        let output = shell.output().expect("there is a shell");
+        assert!(output.status.success(), "{line}: {output:?}");
     }
 
     pub(crate) fn once(&self, options: &[&str]) -> RunOutput {
