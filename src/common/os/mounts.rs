@@ -78,6 +78,16 @@ impl MountTable {
         self.enclosing(path).map(|mount| mount.point.as_path()).max()
     }
 
+    /// Like [`Self::mount_point`], but ignores self-binds.
+    pub(crate) fn disk_mount_point<'a>(&'a self, path: &'a Path) -> Option<&'a Path> {
+        let disks = self.0.iter().filter(|mount| !self.is_self_bind(mount));
+        disks.map(|mount| mount.point.as_path()).filter(|point| path.starts_with(point)).max()
+    }
+
+    fn is_self_bind(&self, mount: &Mount) -> bool {
+        self.0.iter().any(|outer| mount.is_self_bind_in(outer))
+    }
+
     /// The ids of the mounts at or below the canonical `dir`.
     pub(crate) fn ids_below(&self, dir: &Path) -> Vec<String> {
         let below = self.0.iter().filter(|mount| mount.point.starts_with(dir));
@@ -119,7 +129,6 @@ impl MountTable {
 
     /// Whether `fstab` lists a mount point at or above `dir` that is deeper than all mounted disks.
     fn is_disk_missing(&self, dir: &Path, fstab: &str) -> bool {
-        let is_self_bind = |mount: &Mount| self.0.iter().any(|outer| mount.is_self_bind_in(outer));
         fstab.lines().filter(|line| !line.trim_start().starts_with('#')).any(|line| {
             let mut fields = line.split_whitespace();
             let point = unescape(fields.nth(1).unwrap_or_default());
@@ -127,7 +136,7 @@ impl MountTable {
             let options = fields.nth(1).unwrap_or_default();
             let may_bind = options.contains("bind") || options.contains("subvol");
             let serves = |mount: &Mount| {
-                mount.point.starts_with(&point) && (may_bind || !is_self_bind(mount))
+                mount.point.starts_with(&point) && (may_bind || !self.is_self_bind(mount))
             };
             point.parent().is_some() && dir.starts_with(&point) && !self.enclosing(dir).any(serves)
         })
@@ -203,6 +212,7 @@ mod tests {
         let (dir, fstab) = (Path::new("/mnt/usb/db"), "b /mnt/usb ext4 nofail");
         let bare = table(&["2 1 8:1 /mnt/usb /mnt/usb rw master:1 - ext4 a rw"]);
         assert!(bare.is_disk_missing(dir, fstab));
+        assert_eq!(bare.disk_mount_point(dir), Some(Path::new("/")));
         assert!(!bare.is_disk_missing(dir, "/mnt/usb /mnt/usb none bind"));
         assert!(!bare.is_disk_missing(dir, "a /mnt/usb btrfs subvol=mnt/usb"));
         // The kernel puts a disk that is mounted later underneath the self-bind.

@@ -183,17 +183,33 @@ fn a_missing_directory_is_an_alarm_and_no_deletion() {
     assert_eq!(service.stop(), Some(0));
 }
 
+/// Runs `protect --once` while the directory `volume` is mounted at `point`. Returns whether it could.
+fn protect_with_mount(machine: &Machine, point: &str) -> bool {
+    let script = r#"mount --bind volume "$2" && "$0" protect --once apps "$1""#;
+    let mut mounted = Command::new("unshare");
+    mounted.args(["-m", "sh", "-c", script, client_program(), &machine.url, point]);
+    mounted.current_dir(machine.path("")).output().is_ok_and(|output| output.status.success())
+}
+
+#[test]
+fn a_target_that_was_a_bind_mount_gets_nothing_while_it_is_unmounted() {
+    let machine = machine(&["x.db"]);
+    fs::create_dir(machine.path("volume")).unwrap();
+    if !protect_with_mount(&machine, "disk") {
+        return skip("a mount namespace needs root");
+    }
+    machine.add_row("apps/new.db");
+    machine.run(&["protect", "--once", "apps", &machine.url]).fails(3, "mount it");
+    assert_eq!(fs::read_dir(machine.path("disk")).unwrap().count(), 0);
+    assert!(protect_with_mount(&machine, "disk") && machine.path("volume/new.db").exists());
+}
+
 #[test]
 fn an_unmounted_disk_is_an_alarm_and_no_deletion() {
     let machine = machine(&["x.db"]);
     machine.add_row("volume/y.db");
     fs::create_dir(machine.path("apps/v")).unwrap();
-    let script = r#"mount --bind volume apps/v && "$0" protect --once apps "$1""#;
-    let mut mounted = Command::new("unshare");
-    mounted
-        .args(["-m", "sh", "-c", script, client_program(), &machine.url])
-        .current_dir(machine.path(""));
-    if !mounted.output().is_ok_and(|output| output.status.success()) {
+    if !protect_with_mount(&machine, "apps/v") {
         return skip("a mount namespace needs root");
     }
     machine.run(&["protect", "--once", "apps", &machine.url]).fails(8, "is not mounted");

@@ -22,10 +22,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
 use super::disk::BackupDisk;
 use crate::common::disk::durable;
-use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder};
+use crate::common::os::{self, MountTable};
 use crate::recovery::backends::BackendError;
 use crate::recovery::backends::facts::{TargetFact, TargetFacts};
 use crate::replication::storage::copies;
@@ -191,12 +193,20 @@ pub(crate) fn check_mounted(dir: &Path) -> Result<(), BackendError> {
     )))
 }
 
-/// The mount point of the file system that holds this directory.
+/// The mount point of the disk that holds this directory. A bind mount counts as a disk.
 fn mount_of(dir: &Path) -> io::Result<PathBuf> {
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev());
     let canonical = fs::canonicalize(dir).map_err(|error| durable::at(dir, &error))?;
     let dir_device = device(&canonical)?;
     let on_device =
         canonical.ancestors().take_while(|dir| device(dir).is_ok_and(|other| other == dir_device));
-    Ok(on_device.last().unwrap_or(&canonical).to_owned())
+    let top = on_device.last().unwrap_or(&canonical);
+    // This runs before each write, so the mount table is read only if there is a mount in between.
+    let mount_id = |path: &Path| {
+        let found = fs::on_path(path, || statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID));
+        found.map(|status| status.stx_mnt_id).ok()
+    };
+    let mounts = (mount_id(top) != mount_id(&canonical)).then(MountTable::read);
+    let bound = mounts.as_ref().and_then(|mounts| mounts.disk_mount_point(&canonical));
+    Ok(bound.map_or(top, |bound| bound.max(top)).to_owned())
 }
