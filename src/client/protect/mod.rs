@@ -31,9 +31,11 @@ use crate::client::targets::url_options::UrlOptions;
 use crate::client::temporary::private_dir;
 use crate::common::config::logging;
 use crate::common::os::{self, MachineMemory, fs};
+use crate::common::util::advice::absolute;
 use crate::engine::follow::error::FollowError;
 use crate::recovery::backup::protect::{
     Milestone, ProtectConfig, ProtectError, RootOptions, Superseding, Supervisor, default_parent,
+    has_database,
 };
 
 /// A heartbeat URL is a secret, so a service keeps it out of its command line.
@@ -221,7 +223,27 @@ impl ProtectCommand {
         ran?;
         drop(control);
         let is_covered = await_other_process(&mut supervisor, &socket)?;
-        Ok(supervisor.finish(is_covered).map(|()| status)?)
+        supervisor.finish(is_covered)?;
+        match self.check_created(&config.roots) {
+            // The command's own failure is the likelier cause.
+            Err(failure) if status != 0 => log::error!("{failure}"),
+            checked => checked?,
+        }
+        Ok(status)
+    }
+
+    /// Fails if the command has ended without a database at one of the paths, which may be wrong.
+    fn check_created(&self, roots: &[RootOptions]) -> Result<(), Failure> {
+        for root in roots.iter().filter(|_| !self.command.is_empty()) {
+            if !fs::is_file(&root.path) && !has_database(root)? {
+                return Err(Failure::local_file(format!(
+                    "the command has created no database at {}, so nothing was backed up there. \
+                     Check that the command uses this path",
+                    absolute(&root.path)
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Opens the roots. If another process has one, a command starts anyway, as in a rolling

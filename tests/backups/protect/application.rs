@@ -74,6 +74,16 @@ fn the_command_does_not_start_after_a_failed_restore_or_on_a_refused_file() {
 }
 
 #[test]
+fn a_command_that_creates_no_database_is_no_success() {
+    let machine = Machine::new("");
+    fs::write(machine.path("disk/.quorlite-new"), "").unwrap();
+    for (path, script, status) in [("typo.db", ":", 8), ("typo/", ":", 8), ("x.db", "exit 5", 5)] {
+        let output = machine.run(&["protect", path, &machine.url, "--", "sh", "-c", script]);
+        output.fails(status, "has created no database");
+    }
+}
+
+#[test]
 fn a_second_process_on_the_same_volume_starts_at_once_and_takes_over() {
     let machine = lost_machine();
     let first = start(&machine, "first");
