@@ -222,8 +222,8 @@ impl ProtectCommand {
         let (ran, status) = (run(), application.end());
         ran?;
         drop(control);
-        let is_covered = await_other_process(&mut supervisor, &socket)?;
-        supervisor.finish(is_covered)?;
+        let has_synced = await_other_process(&mut supervisor, &socket)?;
+        supervisor.finish(has_synced)?;
         match self.check_created(&config.roots) {
             // The command's own failure is the likelier cause.
             Err(failure) if status != 0 => log::error!("{failure}"),

@@ -90,6 +90,10 @@ fn a_second_process_on_the_same_volume_starts_at_once_and_takes_over() {
     let [brief, second] = ["brief", "second"].map(|name| start(&machine, name));
     machine.add_row("app.db");
     assert_eq!((brief.stop(), machine.stored_rows(&machine.url)), (Some(5), Some(2)));
+    fs::create_dir(machine.path("added")).unwrap();
+    machine
+        .run(&["protect", "app.db", &machine.url, &machine.url_of("added"), "--", "true"])
+        .fails(3, "lacks one of these targets");
     assert_eq!(first.stop(), Some(5));
     second.await_line("the file is protected");
     machine.add_row("app.db");

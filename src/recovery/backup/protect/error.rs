@@ -56,7 +56,12 @@ pub(crate) enum ProtectError {
         "{root} is protected by another process, and its state directory is in use ({holder}). \
          Stop that process, or give it all targets"
     )]
-    InUse { root: String, holder: String },
+    InUse {
+        root: String,
+        holder: String,
+        /// Whether that process stores all files that this one would, at all of its targets.
+        is_covered: bool,
+    },
     /// The errors of several files, which have been logged.
     #[error("not everything is protected: see the errors above ({count})")]
     Several { count: usize, first: Box<Self> },

@@ -30,8 +30,29 @@ struct RootRecord {
     path: String,
     /// The ids of the targets.
     targets: BTreeSet<String>,
+    /// The options of the process that has locked it last.
+    #[serde(default)]
+    coverage: Coverage,
     /// The mount point of a root that must stay on its disk.
     mount: Option<String>,
+}
+
+/// Which files a process stores, and where.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Coverage {
+    targets: BTreeSet<String>,
+    excluded: BTreeSet<String>,
+}
+
+impl Coverage {
+    fn new(root: &RootOptions, ids: &[String]) -> Self {
+        let [targets, excluded] = [ids, &root.excluded].map(|all| all.iter().cloned().collect());
+        Self { targets, excluded }
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        self.targets.is_superset(&other.targets) && self.excluded.is_subset(&other.excluded)
+    }
 }
 
 pub(super) struct StateDir {
@@ -154,7 +175,7 @@ impl StateDir {
         check_mounted(path, known.mount.as_deref().filter(|_| known.path == name), &record_path)?;
         let targets = known.targets.iter().chain(ids).cloned().collect();
         let mount = (root.is_directory || root.keeps_disk).then(|| mount_of(path)).flatten();
-        let record = RootRecord { path: name, targets, mount };
+        let record = RootRecord { path: name, targets, coverage: Coverage::new(root, ids), mount };
         if record != known {
             durable::replace(&record_path, json!(record).to_string().as_bytes())?;
         }
@@ -186,10 +207,12 @@ impl StateDir {
         create(&dir)?;
         Self::take(dir.clone()).or_else(|error| {
             let LockError::Held { .. } = error else { return Err(io::Error::other(error).into()) };
-            check_same_root(root, &read_record(&dir), path)?;
+            let known = read_record(&dir);
+            check_same_root(root, &known, path)?;
             Err(ProtectError::InUse {
                 root: root.path.display().to_string(),
                 holder: error.to_string(),
+                is_covered: known.coverage.includes(&Coverage::new(root, ids)),
             })
         })
     }

@@ -206,11 +206,19 @@ impl Supervisor {
     }
 
     /// Uploads the last changes of all files. Succeeds only if a restore then gives each of them. The
-    /// roots that another process has are left to it if they `are_covered`.
-    pub(crate) fn finish(mut self, are_covered: bool) -> Result<(), ProtectError> {
+    /// roots that another process has are left to it if it `has_synced`.
+    pub(crate) fn finish(mut self, has_synced: bool) -> Result<(), ProtectError> {
         let pulse = self.pulse.take().map(Pulse::stop);
-        let mut errors = self.refresh();
-        errors.retain(|error| !(are_covered && matches!(error, ProtectError::InUse { .. })));
+        let remains = |error| match error {
+            ProtectError::InUse { is_covered: true, .. } if has_synced => None,
+            ProtectError::InUse { root, .. } if has_synced => Some(ProtectError::target(format!(
+                "{root} is not stored as requested, because the process that still protects it \
+                 lacks one of these targets or excludes more files. Stop that process, and start \
+                 this one again"
+            ))),
+            error => Some(error),
+        };
+        let mut errors = Vec::from_iter(self.refresh().into_iter().filter_map(remains));
         errors.extend(self.roots.iter().flat_map(RootWatch::doubts));
         let mut errors = Vec::from_iter(errors.into_iter().map(|error| (String::new(), error)));
         let (files, missing) =
