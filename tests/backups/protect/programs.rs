@@ -7,8 +7,8 @@ use super::Machine;
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::support::skipping::skip_if_missing;
 
-/// A shell would run something for each part of this name.
-const ODD: &str = "-a b/'$(touch hit)';\"`touch hit`\"*.db";
+/// A shell would run something for each part of this name, and U+201B is an escape for `rclone`.
+const ODD: &str = "-a b/'$(touch hit)';\"`touch hit`\"*\u{201b}\u{201b}-\u{201b}.db";
 
 /// Like `ssh`, this gives its last argument to a shell in the home directory.
 const SSH: &str =

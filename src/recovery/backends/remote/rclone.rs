@@ -14,6 +14,11 @@ const OPTIONS: [&str; 4] =
 /// Without these, a listing of a bucket costs a request for each file.
 const LISTING: [&str; 3] = ["lsjson", "--no-mimetype", "--use-server-modtime"];
 
+/// The escape character of the names in the arguments and listings of `rclone`, and its escaped form.
+/// See "Restricted filenames" in its manual.
+const ESCAPE: &str = "\u{201b}";
+const ESCAPED: &str = "\u{201b}\u{201b}";
+
 pub(super) struct Rclone {
     /// `REMOTE:PATH`
     root: String,
@@ -42,6 +47,7 @@ impl Rclone {
     fn path(&self, path: &str) -> String {
         let has_separator = path.is_empty() || self.root.ends_with([':', '/']);
         format!("{}{}{path}", self.root, if has_separator { "" } else { "/" })
+            .replace(ESCAPE, ESCAPED)
     }
 }
 
@@ -73,6 +79,7 @@ impl RemoteProgram for Rclone {
         let one = || serde_json::from_str(output).map(|entry| vec![entry]);
         let entries: Vec<Entry> = serde_json::from_str(output).or_else(|_| one()).ok()?;
         let listed = |Entry { name, size, mod_time, is_dir }| {
+            let name = str::replace(&name, ESCAPED, ESCAPE);
             if is_dir {
                 return ListedFile::named(name + "/");
             }
@@ -83,6 +90,6 @@ impl RemoteProgram for Rclone {
     }
 
     fn create_advice(&self) -> Advice {
-        advice!("rclone mkdir {}", self.root)
+        advice!("rclone mkdir {}", self.path(""))
     }
 }
