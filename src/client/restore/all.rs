@@ -9,7 +9,7 @@ use std::path::{Component, Path};
 
 use super::marker::{RestoreGoal, RestoreMarker};
 use super::replace_file::OnExisting;
-use super::{RestoreCommand, UploadOptions};
+use super::{RestoreCommand, UploadOptions, output_sidecar};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::screen::message;
 use crate::client::point_in_time::{PointInTimeOptions, config_file};
@@ -18,6 +18,7 @@ use crate::client::targets::stored_tree::StoredTree;
 use crate::client::terminal::print_error;
 use crate::common::os::fs;
 use crate::common::util::advice::{absolute, advice};
+use crate::recovery::restore::format::sidecar;
 use crate::recovery::restore::{FoundDatabase, local_time};
 
 impl RestoreCommand {
@@ -102,7 +103,7 @@ impl RestoreCommand {
         let (mut chosen, mut existing) = (Vec::new(), 0);
         for (name, copies) in &tree.0 {
             let path = dir.join(name);
-            let is_present = fs::symlink_metadata(&path).is_ok();
+            let is_present = fs::symlink_metadata(&path).is_ok() && !sidecar::is_at(&path);
             let absence = self.absence(copies)?;
             let action = match (&absence, is_present) {
                 (Some(_), _) => "skip",
@@ -197,6 +198,8 @@ impl RestoreCommand {
             ..Self::default()
         };
         let on_existing = if self.replace { OnExisting::Replace } else { OnExisting::Refuse };
+        output_sidecar::move_away_from(&file)
+            .map_err(|error| Failure::unwritable(&file, &error))?;
         command.restore_to_file(&file, Some(on_existing), session)
     }
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use crate::client::backup::aside::write_like;
+use crate::common::disk::durable;
 use crate::common::os::fs::{self, File, Metadata};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::hashing::digest;
@@ -14,12 +15,17 @@ use crate::recovery::restore::format::sidecar::{self, BackupFacts, Sidecar};
 /// Writes the sidecar of a restored file. `facts` says where its data came from. `is_in_place` means
 /// that the file is meant for an application, not as a backup.
 pub(super) fn write(file: &Path, facts: BackupFacts, is_in_place: bool) -> io::Result<()> {
-    let path = sidecar::path_for(file);
-    if !sidecar::is_replaceable(&path) {
-        return Err(io::Error::other("a file that is not quorlite's has that name"));
-    }
+    let (usual, hidden) = (sidecar::path_for(file), sidecar::hidden_path_for(file));
     // The sidecar of an earlier file of this name must not stay, even if the next steps fail.
-    fs::remove_file(&path).ok();
+    fs::remove_file(&hidden).ok();
+    let path = if sidecar::is_replaceable(&usual) {
+        fs::remove_file(&usual).ok();
+        usual
+    } else if is_in_place {
+        hidden
+    } else {
+        return Err(io::Error::other("a file that is not quorlite's has that name"));
+    };
     let metadata = fs::metadata(file)?;
     let facts = BackupFacts {
         sequence: Some(0),
@@ -29,7 +35,15 @@ pub(super) fn write(file: &Path, facts: BackupFacts, is_in_place: bool) -> io::R
         placed_at: is_in_place.then(|| sidecar::modified_at(&metadata)),
         ..facts
     };
-    store(file, facts)
+    store(file, &path, facts)
+}
+
+/// Frees `path` for a database, if it is the sidecar of another one.
+pub(super) fn move_away_from(path: &Path) -> io::Result<()> {
+    if !sidecar::is_at(path) {
+        return Ok(());
+    }
+    durable::rename(path, &sidecar::hidden_path_for(&path.with_extension("")))
 }
 
 /// Gives `kept`, a link to `file` or a copy of it, the sidecar of `file`, if there is one.
@@ -38,7 +52,7 @@ pub(super) fn pass_on(file: &Path, metadata: &Metadata, kept: &Path) -> io::Resu
     if facts.inode == Some(metadata.ino()) {
         facts.inode = Some(fs::metadata(kept)?.ino());
     }
-    store(kept, facts)
+    store(kept, &sidecar::path_for(kept), facts)
 }
 
 /// Removes what [`pass_on`] has written for `kept`.
@@ -48,7 +62,7 @@ pub(super) fn remove(kept: &Path) -> io::Result<()> {
 }
 
 /// Whoever may read the file must be able to read its sidecar.
-fn store(file: &Path, facts: BackupFacts) -> io::Result<()> {
+fn store(file: &Path, path: &Path, facts: BackupFacts) -> io::Result<()> {
     let text = Sidecar::new(facts).text();
-    write_like(file, &sidecar::path_for(file), |new| new.write_all(text.as_bytes()))
+    write_like(file, path, |new| new.write_all(text.as_bytes()))
 }

@@ -103,6 +103,20 @@ fn every_database_is_found_and_comes_back_with_its_access() {
 }
 
 #[test]
+fn a_database_may_have_the_name_of_a_sidecar() {
+    let machine = machine(&["x.db", "x.db.json"]);
+    let once = || machine.run(&["protect", "--once", "apps", &machine.url]).expect();
+    once();
+    // First the sidecar has the name, and then the database.
+    for lost in ["apps", "apps/.quorlite-state"] {
+        fs::remove_dir_all(machine.path(lost)).unwrap();
+        machine.read(&["restore", "--all", "-o", "apps", "--replace"]).expect();
+        once();
+        assert_eq!([machine.rows("apps/x.db"), machine.rows("apps/x.db.json")], [1, 1]);
+    }
+}
+
+#[test]
 fn a_restore_does_not_follow_a_link_out_of_its_directory() {
     let machine = machine(&["a/x.db", "b/x.db"]);
     machine.run(&["protect", "--once", "apps", &machine.url]).expect();

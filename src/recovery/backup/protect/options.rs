@@ -152,7 +152,7 @@ impl FileOptions {
     /// file belongs to an earlier file with that inode.
     pub(super) fn restored_from(&self) -> Option<Lineage> {
         let file = fs::canonicalize(&self.file).ok()?;
-        let (path, metadata) = (sidecar::path_for(&file), fs::metadata(&file).ok()?);
+        let (path, metadata) = (sidecar::path_of(&file), fs::metadata(&file).ok()?);
         let written = fs::metadata(&path).ok()?.modified().ok()?;
         let is_stale = metadata.created().is_ok_and(|created| created > written);
         let facts = Sidecar::read_at(&path)?.facts;

@@ -18,6 +18,7 @@ use super::options::{RootOptions, Superseding};
 use crate::common::disk::durable;
 use crate::common::disk::lock::{DirectoryLock, LockError};
 use crate::common::os::{self, MountTable, fs};
+use crate::recovery::restore::format::sidecar;
 
 /// The state directory holds changed pages, so it is as sensitive as the database.
 const STATE_MODE: u32 = 0o700;
@@ -124,7 +125,8 @@ impl Completeness {
             return Ok(Self::Unknown);
         };
         let is_lost = |known: &KnownFile| {
-            known.deleted_at.is_none() && !fs::is_present(&path.join(&known.name))
+            let file = path.join(&known.name);
+            known.deleted_at.is_none() && (!fs::is_present(&file) || sidecar::is_at(&file))
         };
         let lost = Vec::from_iter(KnownFile::all(&dir).filter(is_lost));
         for KnownFile { name, mount, .. } in &lost {

@@ -8,9 +8,11 @@
 //! An edit cannot be distinguished from damage, so the user declares it by removing the sidecar.
 //! The exception is a file that was restored in place, to which its application is meant to write.
 //!
-//! A file of that name that is not a sidecar belongs to the user and is never touched.
+//! A file of that name that is not a sidecar belongs to the user and is never touched. `protect`
+//! needs the sidecar of a file that was restored in place, so that one then has a hidden name.
 //! `migrate::sidecars` finds the records that earlier releases stored in other places.
 
+use std::ffi::OsString;
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -133,6 +135,18 @@ pub(crate) fn path_for(backup: &Path) -> PathBuf {
     with_suffix(backup, ".json")
 }
 
+/// Returns the path of a restored file's sidecar if another file needs that of [`path_for`].
+pub(crate) fn hidden_path_for(file: &Path) -> PathBuf {
+    let mut name = OsString::from(".quorlite-sidecar-");
+    name.push(file.file_name().unwrap_or_default());
+    file.with_file_name(name)
+}
+
+/// Whether `path` is the sidecar of another file, although a database may have had that name.
+pub(crate) fn is_at(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ending == "json") && Sidecar::read_at(path).is_some()
+}
+
 /// Returns the path of the file that holds this backup's sidecar, or else [`path_for`].
 pub(crate) fn path_of(backup: &Path) -> PathBuf {
     match Sidecar::find(backup) {
@@ -200,8 +214,8 @@ impl Sidecar {
 
     /// Like [`Self::read`], but also returns where the sidecar is.
     pub(crate) fn find(backup: &Path) -> Option<(Sidecar, SidecarLocation)> {
-        let path = path_for(backup);
-        let current = Sidecar::read_at(&path).map(|sidecar| (sidecar, SidecarLocation::File(path)));
+        let read = |path: PathBuf| Some((Sidecar::read_at(&path)?, SidecarLocation::File(path)));
+        let current = read(path_for(backup)).or_else(|| read(hidden_path_for(backup)));
         current.or_else(|| migrate::sidecars::find(backup))
     }
 
