@@ -300,6 +300,7 @@ impl From<ProtectError> for Failure {
             | ProtectError::Earlier { .. }
             | ProtectError::Emptied { .. } => Status::Refused,
             ProtectError::Corrupt { .. }
+            | ProtectError::CorruptWithoutBackup { .. }
             | ProtectError::Uncommitted { .. }
             | ProtectError::Unreadable { error: FollowError::NotDatabase(_), .. } => {
                 Status::BadFile

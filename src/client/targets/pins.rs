@@ -20,7 +20,24 @@ use crate::recovery::restore::PinName;
 /// Takes a pinned backup at each target, and returns the server's report.
 pub(crate) fn pin(name: &PinName, session: &mut Session) -> Result<Value, Failure> {
     let _waiting = session.terminal.spinner("backing up");
-    send_to_leader("POST", name, session)
+    let settings = session.client.settings().clone();
+    // The refusal of a used name ends with this command. `protect` reports one for each file.
+    let unpin = advice!("quorlite backups unpin {}", name).to_string();
+    let aim = |text: &mut String| {
+        if text.ends_with(&unpin) {
+            *text = settings.aim_sentence(text);
+        }
+    };
+    let mut report = send_to_leader("POST", name, session).map_err(|mut failure| {
+        aim(&mut failure.text);
+        failure
+    })?;
+    for target in report.get_mut("targets").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(Value::String(error)) = target.get_mut("error") {
+            aim(error);
+        }
+    }
+    Ok(report)
 }
 
 /// Deletes a pinned backup through the cluster, or directly at the targets that `from` specifies.

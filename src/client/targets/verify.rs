@@ -32,7 +32,7 @@ use crate::client::settings::settings_call;
 use crate::client::temporary::private_dir;
 use crate::client::terminal::{Terminal, warn};
 use crate::common::os::fs;
-use crate::common::util::advice::advice;
+use crate::common::util::advice::{Advice, advice};
 use crate::common::util::stop::Stop;
 use crate::common::{duration, os};
 use crate::engine::check::load;
@@ -187,8 +187,8 @@ impl VerifyCommand {
         // Build the `restore` command that messages suggest, with only those URL parameters that
         // reading needs.
         let options = ArchiveOptions::with_from(self.from.as_deref()).to_repeat(session);
-        let command = advice!("quorlite restore").and([options]).to_string();
         let targets = point_in_time::targets(self.from.as_deref(), session)?;
+        let command = advice!("quorlite restore").and([options]);
         let unread = targets.unread.iter();
         results.extend(
             unread.map(
@@ -198,11 +198,13 @@ impl VerifyCommand {
         let has_log = targets.specs.iter().any(TargetSpec::has_log);
         let locations: Vec<_> = targets.specs.iter().map(|spec| spec.location.clone()).collect();
         for_each_target(targets, session, |spec| {
-            let outcome = self.verify_target(&spec, &command, &dir, terminal);
+            let outcome = self.verify_target(&spec, &command.to_string(), &dir, terminal);
+            let outcome = outcome.map_err(|failure| aim_at_copy(failure, &command, &spec.location));
             self.record(("label", spec.location.label.as_str().into()), outcome, results)
         })?;
         if locations.len() > 1 {
-            verify_together(&locations, has_log, &command)?;
+            verify_together(&locations, has_log, &command.to_string())
+                .map_err(|error| aim_at_copy(error.into(), &command, &locations[0]))?;
         }
         if point_in_time::config_file(self.from.as_deref()).is_none() {
             check_own_data(session)?;
@@ -362,6 +364,21 @@ fn with_advice(error: ArchiveError, spec: &TargetSpec) -> ArchiveError {
     ArchiveError::Damaged(format!(
         "{reason}. A restore may still work from an older backup. Check the target, and take a backup"
     ))
+}
+
+/// The option that keeps a suggested restore away from the cluster that the client would contact.
+pub(super) fn to_copy() -> Advice {
+    advice!("-o restored.db")
+}
+
+/// Adds [`to_copy`] to each suggested `command` if the backups are those of a protected file. Finding
+/// that out costs requests, so it waits for a failure that needs it.
+fn aim_at_copy(mut failure: Failure, command: &Advice, location: &TargetLocation) -> Failure {
+    let plain = command.to_string();
+    if failure.text.contains(&plain) && location.recorded_place().is_some() {
+        failure.text = failure.text.replace(&plain, &command.clone().and([to_copy()]).to_string());
+    }
+    failure
 }
 
 /// Returns the newest manual backup, if the target is a directory without scheduled backups.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::verify::{LastSeen, verify_with_pins};
+use super::verify::{LastSeen, to_copy, verify_with_pins};
 use crate::client::failure::{Failure, Status};
 use crate::client::input::sidecar::format_time;
 use crate::client::point_in_time::{self, temp_dir_in};
@@ -180,7 +180,8 @@ impl FleetCheck<'_> {
         let (temp_dir, _remove_on_drop) =
             temp_dir_in(dir).map_err(|failure| ArchiveError::Local(failure.text))?;
         let from = self.url_of(database).unwrap_or_else(|| "FILE".to_owned());
-        let command = advice!("quorlite restore --from {}", from).and([keys.clone()]).to_string();
+        let command =
+            advice!("quorlite restore --from {}", from).and([keys.clone(), to_copy()]).to_string();
         // A cache for each database frees its space early, and keeps equal file names apart.
         let location = database.location.clone().caching(Downloads::new(dir));
         // `false`: whether the target has an archive is decided by its files.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::building::download::{UnusableBackup, UnusableCause};
 use super::format::catalogue::CatalogueError;
-use super::reading::store::ArchiveError;
+use super::reading::store::{ArchiveError, DIRECTORY_HINT};
 use crate::common::encrypt::KeyError;
 use crate::recovery::backends::BackendError;
 
@@ -37,7 +37,7 @@ pub enum FetchError {
     Catalogue { place: String, reason: CatalogueError, name: String },
     #[error(
         "there is no backup at {0}. If it is a disk, mount it. If the catalogue is lost, name a \
-         backup in sub, or ask for the latest state of an archive"
+         backup in sub, or ask for the latest state of an archive. {DIRECTORY_HINT}"
     )]
     NoBackup(String),
     #[error(

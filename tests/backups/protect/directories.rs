@@ -83,6 +83,10 @@ fn every_database_is_found_and_comes_back_with_its_access() {
     );
 
     fs::remove_dir_all(machine.path("apps")).unwrap();
+    for words in [&["restore", "-o", "x.db"][..], &["verify"], &["history"], &["query", "SELECT 1"]]
+    {
+        machine.read(words).fails(7, "--all");
+    }
     let plan = machine.read(&["restore", "--all", "-o", "apps", "--dry-run"]).expect();
     assert!(plan.lines().count() == 4 && !machine.path("apps").exists(), "{plan}");
     machine.read(&["restore", "--all", "-o", "apps"]).expect();
@@ -165,6 +169,8 @@ fn a_stated_retention_ends_the_backups_of_a_deleted_file_unless_one_is_pinned() 
     machine.url += "&keep=1s";
     let service = start(&machine, &[]);
     control(&machine, &["backups", "now", "--pin", "upgrade"]).expect();
+    let used = control(&machine, &["backups", "now", "--pin", "upgrade"]);
+    used.fails(1, "quorlite backups unpin upgrade -H ./apps");
     machine.add_row("apps/plain.db");
     control(&machine, &["backups", "sync"]).expect();
     ["apps/pinned.db", "apps/plain.db"]
@@ -250,7 +256,11 @@ fn a_bad_file_fails_the_status_and_affects_no_other() {
     assert_eq!(machine.stored_rows(&machine.url_of("nas/good.db")), Some(2));
     let [status, doctor] = ["status", "doctor"].map(|word| control(&machine, &[word]));
     assert_eq!((status.status, doctor.status), (Some(4), Some(4)));
-    assert!(doctor.stdout.contains("bad.db is corrupt"), "{}", doctor.stdout);
+    assert!(
+        doctor.stdout.contains("bad.db is corrupt") && !doctor.stdout.contains("restore"),
+        "{}",
+        doctor.stdout
+    );
     assert_eq!(
         fs::metadata(machine.path("apps/.quorlite-state/socket")).unwrap().mode() & 0o777,
         0o600

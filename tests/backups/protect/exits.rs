@@ -70,11 +70,19 @@ fn a_stop_fails_if_another_machine_has_begun_to_write() {
     let first = slow_machine(SCHEMA);
     let service = first.start(&[]);
     service.await_line("the file is protected");
-    let _second = take_over(&first);
+    let second = take_over(&first);
     first.write("CREATE TABLE first(v)");
     assert_eq!(service.stop(), Some(3));
     let log = fs::read_to_string(first.path("protect.log")).unwrap();
     assert!(log.contains("Stop the other writer"), "{log}");
+
+    // Each printed command chooses among the diverged timelines.
+    first.follow_advice(&first.run(&["verify", "--all", &first.url]).stdout, "quorlite restore");
+    fs::remove_file(first.path("restored.db")).unwrap();
+    first.follow_advice(&first.read(&["verify"]).stderr, "quorlite restore");
+    first.follow_advice(&first.once(&[]).stderr, "quorlite restore");
+    first.once(&[]).expect();
+    assert!(first.contents() == second.contents() && first.restored(&[]) == second.contents());
 }
 
 #[test]

@@ -130,12 +130,13 @@ impl Machine {
         self.run(&[arguments, &["--from", &self.url]].concat())
     }
 
-    /// Runs the command that a `message` advises. It begins with `start`, and ends at a backtick or
-    /// with its line.
+    /// Runs the command that a `message` advises. It begins with `start`, and ends at a backtick, at
+    /// two spaces, or with its line or sentence.
     fn follow_advice(&self, message: &str, start: &str) {
         let rest =
             &message[message.find(start).unwrap_or_else(|| panic!("{start} in {message}"))..];
-        let line = rest.split(['`', '\n']).next().unwrap_or(rest);
+        let ends = ["`", "\n", "  ", ". "].iter().filter_map(|end| rest.find(end));
+        let line = &rest[..ends.min().unwrap_or(rest.len())];
         let script = format!("quorlite() {{ \"$0\" \"$@\"; }}; {line}");
         let mut shell = Command::new("sh");
         shell.args(["-c", &script, client_program()]).current_dir(self.path(""));

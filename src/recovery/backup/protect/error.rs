@@ -27,6 +27,11 @@ pub(crate) enum ProtectError {
     )]
     Corrupt { file: String, damage: String, restore: Advice },
     #[error(
+        "{file} is corrupt: {damage}. It has no backup, and gets none until it is repaired, for \
+         example with the .recover command of sqlite3"
+    )]
+    CorruptWithoutBackup { file: String, damage: String },
+    #[error(
         "{file} has changed without a commit, so it is not backed up. The cause may be a bad disk, a \
          file that was copied over it, or a transaction that was interrupted in another container, \
          whose next start rolls it back. To go back to the backups, stop the application and \
@@ -85,6 +90,7 @@ impl ProtectError {
         matches!(
             self,
             Self::Corrupt { .. }
+                | Self::CorruptWithoutBackup { .. }
                 | Self::Uncommitted { .. }
                 | Self::Earlier { .. }
                 | Self::Emptied { .. }

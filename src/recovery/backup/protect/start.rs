@@ -21,6 +21,7 @@ use super::journal::SavedState;
 use super::root::{FileTarget, Root};
 use super::source::ProtectedFile;
 use crate::common::os::{self, fs};
+use crate::common::util::advice::advice;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::mark::AppliedState;
 use crate::engine::files::verdict::DataVersion;
@@ -40,6 +41,20 @@ pub(super) struct FileStart<'s> {
     pub(super) source: &'s ProtectedFile,
 }
 
+/// A timeline at a target that the file does not continue.
+struct Objection {
+    /// A description of its last write.
+    end: String,
+    /// Its name, if a restore needs that to choose it.
+    choice: Option<String>,
+}
+
+impl From<TimelineDivergence> for Objection {
+    fn from(diverged: TimelineDivergence) -> Self {
+        Self { end: diverged.end, choice: diverged.would_ask.then_some(diverged.name) }
+    }
+}
+
 impl FileStart<'_> {
     /// Records the first state of this run, if the file may be backed up. At least one target is then
     /// admitted.
@@ -57,21 +72,36 @@ impl FileStart<'_> {
         };
         if is_first || self.ask_each(&mut targets, objects)?.contains(&true) {
             self.begin_timeline(&mut targets)?;
-            source.record()?;
+            self.record(&targets)?;
             os::lock(&source.vigil).has_unwritten_start = self.is_unwritten_since_restore();
         } else {
-            source.record()?;
+            self.record(&targets)?;
         }
         targets.iter().flatten().for_each(|target| self.revoke_deletion(target));
         Ok(targets)
+    }
+
+    fn record(&self, targets: &Admissions) -> Result<(), ProtectError> {
+        let is_empty = |target: &FileTarget| {
+            open_store(&target.plan, self.source)
+                .is_ok_and(|store| store.has_timeline_list() == Ok(false))
+        };
+        self.source.record().map(drop).map_err(|error| match error {
+            ProtectError::Corrupt { file, damage, .. }
+                if targets.iter().all(|target| target.as_ref().is_ok_and(is_empty)) =>
+            {
+                ProtectError::CorruptWithoutBackup { file, damage }
+            }
+            error => error,
+        })
     }
 
     /// Admits a target that was unavailable at the start.
     pub(super) fn join(&self, number: usize) -> Result<FileTarget, ProtectError> {
         self.root.destinations[number].attempt(|| {
             let target = self.root.open_target(number, &self.source.options, false)?;
-            if let Some(end) = self.objection(&target)? {
-                return Err(self.refusal(&target, end));
+            if let Some(objection) = self.objection(&target)? {
+                return Err(self.refusal(&target, objection));
             }
             self.revoke_deletion(&target);
             Ok(target)
@@ -122,7 +152,10 @@ impl FileStart<'_> {
                     Ok(None)
                 }
                 Ok(Some(diverged)) if !options.supersedes => {
-                    Err(self.refusal(target, diverged.end))
+                    // Of several timelines, the local state shows which one is not this file's own.
+                    let has_choice = diverged.would_ask && self.source.applied() > 0;
+                    let other = if has_choice { self.objection(target)? } else { None };
+                    Err(self.refusal(target, other.unwrap_or_else(|| diverged.into())))
                 }
                 diverged => diverged,
             })?;
@@ -138,8 +171,7 @@ impl FileStart<'_> {
         Ok(self.source.reset(new_state(&origin))?)
     }
 
-    /// Returns the end of a timeline at the target that the local state does not continue.
-    fn objection(&self, target: &FileTarget) -> Result<Option<String>, ProtectError> {
+    fn objection(&self, target: &FileTarget) -> Result<Option<Objection>, ProtectError> {
         let state = self.source.state();
         let (store, prefix) =
             (open_store(&target.plan, self.source)?, format!("{}-", state.cluster));
@@ -147,9 +179,13 @@ impl FileStart<'_> {
         if let Some(timeline) = &timeline
             && archive::is_rolled_back(&store, self.source, timeline)?
         {
-            return Ok(Some(format!("the timeline {timeline}")));
+            let has_rival = self.divergence(target, &new_state(&Lineage::default()), None);
+            let has_rival = has_rival.is_ok_and(|all| all.is_some_and(|all| all.would_ask));
+            let (end, choice) =
+                (format!("the timeline {timeline}"), has_rival.then(|| timeline.clone()));
+            return Ok(Some(Objection { end, choice }));
         }
-        Ok(self.divergence(target, &state, timeline)?.map(|diverged| diverged.end))
+        Ok(self.divergence(target, &state, timeline)?.map(Objection::from))
     }
 
     /// Returns the timeline that a restore would prefer to `state`, or would ask about.
@@ -169,7 +205,8 @@ impl FileStart<'_> {
         Ok(restore::find_divergence_at_start(target.plan.location(), &live, &self.source.stop)?)
     }
 
-    fn refusal(&self, target: &FileTarget, end: String) -> ProtectError {
+    fn refusal(&self, target: &FileTarget, objection: Objection) -> ProtectError {
+        let Objection { end, choice } = objection;
         let options = &self.source.options;
         let file = fs::canonicalize(&options.file).unwrap_or_default();
         let owner = target.plan.location().recorded_place().filter(|place| !place.is_at(&file)).map_or_default(|place| {
@@ -179,7 +216,9 @@ impl FileStart<'_> {
                 place.path.escape_debug()
             )
         });
-        let restore = options.advice_for(&self.root.destinations[target.number].given);
+        let restore = options
+            .advice_for(&self.root.destinations[target.number].given)
+            .and(choice.map(|name| advice!("--timeline={}", name)));
         ProtectError::Diverged {
             file: options.name(),
             end,

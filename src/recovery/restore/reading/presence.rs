@@ -19,7 +19,7 @@ use super::contents::{Logs, StoredTarget, TargetContents, open_timelines};
 use super::location::TargetLocation;
 use super::open_target::OpenTarget;
 use super::reader::Archive;
-use super::store::{ArchiveError, TIMELINES};
+use super::store::{ArchiveError, DIRECTORY_HINT, TIMELINES};
 use crate::common::os::fs;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
@@ -187,7 +187,7 @@ impl TargetContents {
         check_access(source)?;
         let place = source.place();
         Err(ArchiveError::Damaged(format!(
-            "there is no backup at {place}. If it is a disk, mount it"
+            "there is no backup at {place}. If it is a disk, mount it. {DIRECTORY_HINT}"
         )))
     }
 }

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::ops::Range;
 
 use super::downloads::Downloads;
-use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, OrDamage};
+use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, DIRECTORY_HINT, OrDamage};
 use super::takeover::SuccessorTimeline;
 use super::time_search;
 use super::timelines::KnownTimelines;
@@ -91,8 +91,8 @@ impl Archive {
 
     fn none_error(store: &ArchiveStore) -> ArchiveError {
         ArchiveError::Damaged(format!(
-            "the target has no archive {} with a backup. If it is a disk, mount it. Check the \
-             directory and the name. For a target without \"log\": \"10s\", use restore \
+            "the target has no archive {} with a backup. If it is a disk, mount it. \
+             {DIRECTORY_HINT}. Check the directory and the name. For a target without \"log\": \"10s\", use restore \
              --newest-copy. If only its file timelines is lost, give the NAME of a file NAME.index \
              there to --timeline, with --exact",
             store.path("")

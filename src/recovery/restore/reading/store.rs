@@ -35,6 +35,10 @@ use crate::recovery::restore::format::log_file::{
 };
 use crate::replication::storage::Entry;
 
+/// The target of a protected directory has no backups of its own, so it looks empty.
+pub(in crate::recovery::restore) const DIRECTORY_HINT: &str = "If it is the target of a protected directory, add the \
+    path of one database to the URL, or use restore --all or verify --all";
+
 /// The file that lists the timelines. It is plain text, so that an operator can repair it.
 pub(crate) const TIMELINES: &str = "timelines";
 
