@@ -7,9 +7,9 @@
 //! A server may respond and close the connection during an upload, for example if its disk is full.
 //! Sending then stops, but the response is still read.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -73,9 +73,21 @@ impl<C: Connector> Connector for UnixConnector<C> {
             Some(path) if is_socket(details.uri) => path,
             Some(_) | None => return Ok(self.1.connect(details, chained)?.map(Either::A)),
         };
-        let stream = socket_file::connect(path).map_err(|error| durable::at(path, &error))?;
+        let stream = socket_file::connect(path).map_err(|error| explain_socket(path, &error))?;
         Ok(Some(Either::B(CoalescingSocket::new(OwnedFd::from(stream).into(), details.config))))
     }
+}
+
+fn explain_socket(path: &Path, error: &io::Error) -> io::Error {
+    if !matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) {
+        return durable::at(path, error);
+    }
+    let text = format!(
+        "no server or protect is running at {}. If protect runs with --state or --socket, give that \
+         path to -H",
+        path.display()
+    );
+    io::Error::new(error.kind(), text)
 }
 
 /// Puts a [`TrackedTransport`] around connections to the target.

@@ -51,7 +51,7 @@ pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
         Ok(targets) if !targets.specs.is_empty() => return Ok(targets),
         Ok(targets) if targets.unread.is_empty() => "the cluster has no backup target".to_owned(),
         Ok(targets) => Vec::from_iter(targets.unread.iter().map(ToString::to_string)).join("; "),
-        Err(failure) => format!("the cluster does not report its targets ({failure})"),
+        Err(failure) => format!("cannot get the backup targets ({failure})"),
     };
     Err(targets_required(&reason))
 }
@@ -59,7 +59,7 @@ pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
 /// Returns a usage error that asks the user to specify the targets.
 pub(in crate::client) fn targets_required(reason: &str) -> Failure {
     Failure::usage(format!(
-        "{reason}: specify a URL or the -auto-backup file with --from, or in {ARCHIVE_VARIABLE}"
+        "{reason}: specify a URL or a file of targets with --from, or in {ARCHIVE_VARIABLE}"
     ))
 }
 

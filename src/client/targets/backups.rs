@@ -276,7 +276,7 @@ fn send_to_leader(
     let advice = if is_backup_now {
         ""
     } else {
-        ". Without a node, specify the -auto-backup file with --from"
+        ". To read a target directly, specify its URL or file with --from"
     };
     let response =
         response.map_err(|error| Failure::new(error.status, format!("{}{advice}", error.text)))?;

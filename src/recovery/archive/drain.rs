@@ -24,7 +24,7 @@ use crate::recovery::core::state::archive::{ArchiveEvent, SourcePhase};
 use crate::recovery::core::state::archive_alarms::write_alarm;
 use crate::recovery::core::uploads::UploadRequest;
 use crate::recovery::driver::TaskHandle;
-use crate::recovery::source::Source;
+use crate::recovery::source::{Source, SourceKind};
 
 /// Interval between progress checks, and between a follower's requests to the leader.
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -124,10 +124,10 @@ impl ArchiverHandle {
             let is_backing_up =
                 needs_backup && self.status.read(|status| status.backups.is_running);
             if is_backing_up && !std::mem::replace(&mut has_logged, true) {
-                log::info!(
-                    "waiting for a backup that the archive needs; send a second signal to stop \
-                     waiting"
-                );
+                // `protect` also stops without a signal, when its command has ended.
+                let is_file = matches!(self.node.kind(), SourceKind::File(_));
+                let hint = if is_file { "" } else { "; send a second signal to stop waiting" };
+                log::info!("waiting for a backup that the archive needs{hint}");
             }
             if is_backing_up || archived != reached {
                 (progressed_at, reached) = (os::now(), archived);

@@ -10,7 +10,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::times::mark;
-use super::{Machine, Service, WAIT_MAX};
+use super::{Machine, Service, WAIT_MAX, assert_plain_words};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 use crate::support::skipping::skip;
@@ -76,7 +76,12 @@ fn every_database_is_found_and_comes_back_with_its_access() {
     machine.add_row("apps/a/app");
     machine.add_row("apps/last.db");
     service.assert_plain_words();
+    let verified = control(&machine, &["verify"]);
+    verified.fails(2, "--from");
     assert_eq!(service.stop(), Some(0));
+    let listed = control(&machine, &["backups"]);
+    listed.fails(3, "no server or protect is running at ./apps");
+    assert_plain_words(&(verified.stderr + &listed.stderr));
     assert_eq!(
         listing(&machine),
         ["a/app", ODD, "last.db", "new/deep/later.db"].map(|name| format!("listed {name}"))
@@ -340,12 +345,13 @@ fn a_configuration_lists_paths_whose_targets_must_differ() {
     machine.add_row("one.db");
     let write = |second: &str| {
         let paths = json!([
-            { "path": "apps", "targets": [machine.url_of("first")] },
+            { "path": "apps", "targets": [machine.url_of("first")], "exclude": ["$RECYCLE.BIN"] },
             { "path": "one.db", "targets": [machine.url_of(second)] },
         ]);
         fs::write(machine.path("protect.json"), json!({ "paths": paths }).to_string()).unwrap();
         machine.run(&["protect", "--once", "--config", "protect.json"])
     };
+    write("$NO_SUCH_DISK").fails(2, "$NO_SUCH_DISK is not set");
     write("first/inner").fails(2, "have the same target");
     write("second").expect();
     assert_eq!(

@@ -212,13 +212,8 @@ impl Service {
         eventually(words, WAIT_MAX, has_words);
     }
 
-    /// Fails if the log has a word that only concerns a server.
     fn assert_plain_words(&self) {
-        let log = fs::read_to_string(&self.log).expect("there is a log");
-        assert!(
-            !["cluster", "leader", "auto-backup"].iter().any(|word| log.contains(word)),
-            "{log}"
-        );
+        assert_plain_words(&fs::read_to_string(&self.log).expect("there is a log"));
     }
 
     /// Stops the service as systemd would, and returns its exit status.
@@ -226,4 +221,10 @@ impl Service {
         self.process.signal(Signal::TERM);
         self.process.status()
     }
+}
+
+/// Fails if `text` has a word that only concerns a server.
+fn assert_plain_words(text: &str) {
+    let words = ["cluster", "leader", "auto-backup", "second signal"];
+    assert!(!words.iter().any(|word| text.contains(word)), "{text}");
 }

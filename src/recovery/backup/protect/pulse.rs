@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::destination::unusable;
 use super::error::ProtectError;
 use super::overview::Overview;
 use crate::common::findings::Probe;
@@ -25,7 +24,7 @@ pub(super) struct Pulse {
 
 impl Pulse {
     pub(super) fn parse(url: &str) -> Result<MonitorHeartbeat, ProtectError> {
-        MonitorHeartbeat::new(url).map_err(|error| unusable(&error))
+        MonitorHeartbeat::new(url).map_err(|error| ProtectError::Usage(error.to_string()))
     }
 
     pub(super) fn new(heartbeat: MonitorHeartbeat) -> Self {
