@@ -182,10 +182,13 @@ fn a_stated_retention_ends_the_backups_of_a_deleted_file_unless_one_is_pinned() 
         .iter()
         .for_each(|name| fs::remove_file(machine.path(name)).unwrap());
     service.await_line("its backups were removed");
-    assert_eq!(service.stop(), Some(0));
     assert_eq!(listing(&machine), ["deleted pinned.db", "listed stays.db"]);
     machine.read(&["restore", "--all", "--pin", "upgrade", "-o", "back"]).expect();
     assert_eq!(machine.rows("back/pinned.db"), 1);
+    machine.follow_advice(&used.stderr, "quorlite backups unpin");
+    service.await_line("pinned.db has ended");
+    assert_eq!(service.stop(), Some(0));
+    assert_eq!(listing(&machine), ["listed stays.db"]);
 }
 
 #[test]

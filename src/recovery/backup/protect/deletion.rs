@@ -11,8 +11,9 @@ use super::error::ProtectError;
 use super::root::Root;
 use crate::common::os;
 use crate::common::util::stop::Stop;
+use crate::recovery::backup::{TargetOutcome, remove_pin};
 use crate::recovery::core::policy::RetentionPolicy;
-use crate::recovery::restore::{ArchiveStore, files_of_unpinned};
+use crate::recovery::restore::{ArchiveStore, PinName, files_of_unpinned};
 
 fn open_store(destination: &Destination, name: &str) -> Result<ArchiveStore, ProtectError> {
     let plan = destination.plan_for(Some(name));
@@ -33,6 +34,28 @@ pub(super) fn announce(root: &Root, name: &str, time: i64) -> Result<(), Protect
         })
     };
     Vec::from_iter(root.destinations.iter().enumerate().map(announce)).into_iter().collect()
+}
+
+/// Removes a pin of the missing file `name` at each target.
+pub(super) fn unpin(root: &Root, name: &str, pin: &PinName) -> Vec<TargetOutcome> {
+    let unpin = |(number, destination): (usize, &Destination)| {
+        let plan = destination.plan_for(Some(name));
+        let remove = || {
+            root.check_target(number)?;
+            Ok(is_stored(destination, name, &open_store(destination, name)?)?
+                && remove_pin(&plan.location(), pin, plan.is_append_only)
+                    .map_err(ProtectError::target)?)
+        };
+        let removed: Result<bool, ProtectError> = remove();
+        let (result, backup, error) = match removed {
+            Ok(true) => ("deleted", Some(pin.to_string()), None),
+            Ok(false) => ("absent", None, None),
+            Err(error) => ("failed", None, Some(error.to_string())),
+        };
+        let (label, result) = (plan.label, result.to_owned());
+        TargetOutcome { label, place: String::new(), result, backup, error, warning: None }
+    };
+    root.destinations.iter().enumerate().map(unpin).collect()
 }
 
 fn is_stored(

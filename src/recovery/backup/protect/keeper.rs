@@ -24,9 +24,10 @@ use super::uploads::Uploads;
 use crate::common::findings::{Finding, Probe};
 use crate::common::os::{self, fs};
 use crate::engine::follow::error::FollowError;
+use crate::recovery::backup::TargetOutcome;
 use crate::recovery::core::state::archive::ArchiveEvent;
 use crate::recovery::driver::{Driver, Mailbox, Nudge, Task, TaskHandle};
-use crate::recovery::restore::remove_new_target_marker;
+use crate::recovery::restore::{PinName, remove_new_target_marker};
 
 /// A deleted file looks at the clock this often, for the end of its retention.
 const DELETED_PAUSE_MAX: Duration = Duration::from_hours(1);
@@ -364,6 +365,13 @@ impl FileKeeper {
             Err(_) if is_awaited && !fs::is_present(&self.root.options.path) => Ok(false),
             result => result.map(|()| true),
         }
+    }
+
+    /// Removes a pin of a file that [`Self::catch_up`] has found missing.
+    pub(super) fn unpin_missing(&self, pin: &PinName) -> Vec<TargetOutcome> {
+        // The pin may have been all that kept its backups.
+        self.nudge.send();
+        self.below.as_ref().map_or_default(|name| deletion::unpin(&self.root, name, pin))
     }
 
     /// Ends the protection after [`Self::catch_up`]. Succeeds only if a restore from each target then

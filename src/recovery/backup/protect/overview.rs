@@ -200,17 +200,16 @@ fn run(
     keep_waiting: &dyn Fn() -> bool,
 ) -> Vec<TargetOutcome> {
     let name = file.path.display().to_string();
+    let with_name =
+        |own: TargetOutcome| TargetOutcome { label: format!("{} of {name}", own.label), ..own };
     let recorded = os::lock(&file.keeper).catch_up();
     let report = os::lock(&file.report).clone();
     let mut outcomes = match recorded {
         Ok(true) => {
             Vec::from_iter(report.problems.into_iter().map(|finding| failure(&name, finding.text)))
         }
-        Ok(false) if matches!(command, FileCommand::Unpin(_)) => {
-            return vec![outcome(
-                &name,
-                "not changed, because the file is gone; unpin it with --from URL/NAME",
-            )];
+        Ok(false) if let FileCommand::Unpin(pin) = command => {
+            return os::lock(&file.keeper).unpin_missing(pin).into_iter().map(with_name).collect();
         }
         Ok(false) => return vec![outcome(&name, "the file is gone")],
         Err(error) => return vec![failure(&name, error.to_string())],
@@ -240,10 +239,7 @@ fn run(
         }
     };
     match own {
-        Ok(own) => outcomes.extend(
-            own.into_iter()
-                .map(|own| TargetOutcome { label: format!("{} of {name}", own.label), ..own }),
-        ),
+        Ok(own) => outcomes.extend(own.into_iter().map(with_name)),
         Err(refusal) => outcomes.push(failure(&name, refusal.to_string())),
     }
     outcomes
