@@ -90,8 +90,10 @@ fn an_application_waits_for_the_disk_of_its_protected_file() {
         assert!(unit.contains(&line.replace("PREPARE", "/usr/local/libexec/quorlite/prepare")));
     }
     let script = r#"
-        sed -i "s|/run/quorlite-protect|$PWD/run|" prepare
-        mkdir etc/protect
+        sed -i "s|/run/quorlite-protect|$PWD/run|; s|/var/lib/quorlite-protect|$PWD/state|" prepare
+        mkdir state nas
+        ln -s data/app.db link.db
+        protect() { quorlite protect --once --state state/app link.db "file://$PWD/nas?same_disk=true"; }
         # An outdated file stays below the mount point.
         touch data/app.db
         mount -t tmpfs none data
@@ -99,7 +101,12 @@ fn an_application_waits_for_the_disk_of_its_protected_file() {
         test ! -e run/app.ready
         sh prepare --protected app $PWD/data/app.db
         test -e run/app.ready
+        # Even a start that finds an empty file records the disk.
+        : >data/app.db
+        fails protect
         umount data
+        fails protect
+        grep "which is not mounted" said
         for remedy in 'mount -t tmpfs none data' 'eval "$(grep -o "sudo .*" said)"'; do
             : >said
             timeout 120 sh prepare --protect app $PWD/data/app.db 2>said &

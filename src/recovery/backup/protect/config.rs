@@ -70,7 +70,6 @@ impl ProtectConfig {
             excluded: root.exclude,
             restores: root.restore_if_missing,
             may_lock: root.allow_lock,
-            keeps_disk: true,
             ..RootOptions::new(os::parent_dir(path).join(root.path), root.targets)
         };
         Ok(Self { roots: paths.into_iter().map(to_options).collect(), heartbeat, metrics })

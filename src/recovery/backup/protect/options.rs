@@ -38,9 +38,6 @@ pub(crate) struct RootOptions {
     pub(crate) restores: bool,
     /// Whether that includes the files that a directory lacks next to others, as before a command.
     pub(crate) restores_each: bool,
-    /// Whether a file must stay on its disk, as a directory always must. The service for a single file
-    /// has its own record of that.
-    pub(crate) keeps_disk: bool,
 }
 
 /// The files that are declared to replace whatever their targets hold.

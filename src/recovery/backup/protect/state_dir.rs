@@ -18,12 +18,16 @@ use super::options::{RootOptions, Superseding};
 use crate::common::disk::durable;
 use crate::common::disk::lock::{DirectoryLock, LockError};
 use crate::common::os::{self, MountTable, fs};
+use crate::recovery::backup::shared::destination;
 use crate::recovery::restore::format::sidecar;
 
 /// The state directory holds changed pages, so it is as sensitive as the database.
 const STATE_MODE: u32 = 0o700;
 
 const RECORD: &str = "root.json";
+
+/// The most symbolic links that the kernel follows in one path (`path_resolution(7)`).
+const LINKS_MAX: usize = 40;
 
 /// What a state directory has been used for. Release 0.8.0 has not recorded this.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -34,7 +38,8 @@ struct RootRecord {
     /// The options of the process that has locked it last.
     #[serde(default)]
     coverage: Coverage,
-    /// The mount point of a root that must stay on its disk.
+    /// The mount point of the root's disk, unless that has the state too. The `prepare` script of the
+    /// service also reads it.
     mount: Option<String>,
 }
 
@@ -76,6 +81,13 @@ pub(super) fn mount_of(path: &Path) -> Option<String> {
     MountTable::read().mount_point(path).map(|point| point.to_string_lossy().into_owned())
 }
 
+/// The canonical path of the data at `path`, even if that is a link to a disk that is not mounted.
+fn behind_links(path: &Path) -> PathBuf {
+    let follow = |link: &PathBuf| fs::read_link(link).ok().map(|to| os::parent_dir(link).join(to));
+    let last = std::iter::successors(Some(path.to_owned()), follow).take(LINKS_MAX).last();
+    destination::real_path(last.as_deref().unwrap_or(path))
+}
+
 /// Fails if `path` was on the disk at `known`, and that disk is gone. The record is in `record`.
 pub(super) fn check_mounted(
     path: &Path,
@@ -99,7 +111,7 @@ pub(crate) fn check_recorded_disk(root: &RootOptions, path: &Path) -> Result<(),
     let states = root.state.iter().flat_map(fs::read_dir).flatten().flatten();
     states.map(|entry| entry.path()).try_for_each(|dir| {
         let record = read_record(&dir);
-        let known = record.mount.as_deref().filter(|_| Path::new(&record.path) == path);
+        let known = record.mount.as_deref().filter(|_| behind_links(record.path.as_ref()) == path);
         check_mounted(path, known, &dir.join(RECORD))
     })
 }
@@ -174,9 +186,12 @@ impl StateDir {
             (Self::choose(root, &parent, path, ids)?, path.to_string_lossy().into_owned());
         let (known, record_path) = (read_record(&state.dir), state.dir.join(RECORD));
         check_same_root(root, &known, path)?;
-        check_mounted(path, known.mount.as_deref().filter(|_| known.path == name), &record_path)?;
+        let data = behind_links(path);
+        check_mounted(&data, known.mount.as_deref().filter(|_| known.path == name), &record_path)?;
         let targets = known.targets.iter().chain(ids).cloned().collect();
-        let mount = (root.is_directory || root.keeps_disk).then(|| mount_of(path)).flatten();
+        // A record on the same disk would vanish with it, and a container may mount both elsewhere.
+        let mount = mount_of(if root.is_directory { &data } else { os::parent_dir(&data) })
+            .filter(|mount| mount_of(&destination::real_path(&state.dir)).as_ref() != Some(mount));
         let record = RootRecord { path: name, targets, coverage: Coverage::new(root, ids), mount };
         if record != known {
             durable::replace(&record_path, json!(record).to_string().as_bytes())?;
