@@ -7,6 +7,7 @@
 //! * The local state belongs to the newest timeline at the target, and is not behind it.
 //! * The target has no backups.
 //! * The file was restored from the newest state or a later one, as its sidecar (`FILE.json`) shows.
+//!   Among diverged timelines, that is the one that the restore has named.
 //! * The user has given `--supersede`.
 //!
 //! Unless the local state can go on, the file begins a timeline under a new name. A target that is

@@ -40,6 +40,8 @@ pub(crate) struct LiveState {
 pub(crate) struct TimelineDivergence {
     /// Whether the restore would ask the user to choose. Otherwise it would use the other timeline.
     pub(crate) would_ask: bool,
+    /// Whether the user has made that choice, and only the first backup of its result is missing.
+    is_settled: bool,
     /// The name of the other timeline. If there are several, it is the one that was stored last.
     pub(crate) name: String,
     pub(crate) has_log: bool,
@@ -84,6 +86,16 @@ impl LiveState {
         self.version.continues(&state.data_version, state.backup.is_left)
     }
 
+    /// Whether the live state claims `timeline` up to its last write and its last sign of life.
+    fn has_claimed(&self, timeline: &TimelineStates<'_>) -> bool {
+        let (ancestors, head) = (&self.version.lineage.ancestors, timeline.head());
+        let seen_at = ancestors.iter().filter_map(|ancestor| match ancestor {
+            Ancestor::Alive(name, time) if *name == head.data_version.cluster => Some(*time),
+            _ => None,
+        });
+        head.is_claimed_by(ancestors) && seen_at.max().unwrap_or(0) >= timeline.alive_at()
+    }
+
     /// Whether the live cluster has all writes of `state`.
     pub(in crate::recovery::restore) fn holds(&self, state: &StoredState) -> bool {
         let version = &state.data_version;
@@ -106,13 +118,14 @@ pub(crate) fn find_divergence(
 }
 
 /// Like [`find_divergence`], for a writer that may have stored nothing yet. A target without an
-/// archive is then no error.
+/// archive is then no error, and neither are diverged timelines among which its restore has chosen.
 pub(crate) fn find_divergence_at_start(
     location: TargetLocation,
     live: &dyn Fn() -> LiveState,
     stop: &Stop,
 ) -> Result<Option<TimelineDivergence>, ArchiveError> {
-    compare(location, live, || Logs::ConfiguredIfAny, stop)
+    let divergence = compare(location, live, || Logs::ConfiguredIfAny, stop)?;
+    Ok(divergence.filter(|divergence| !divergence.is_settled))
 }
 
 fn compare(
@@ -233,6 +246,9 @@ fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDiver
     let now = os::unix_milliseconds().unsigned_abs();
     Some(TimelineDivergence {
         would_ask: top.len() > 1,
+        is_settled: own.is_empty()
+            && top.iter().any(|timeline| live.holds(restored(timeline)))
+            && top.iter().all(|timeline| live.has_claimed(timeline)),
         name: other.name(),
         has_log: other.logs().next().is_some(),
         is_rolled_back: other.head().data_version.cluster == live.version.cluster,
