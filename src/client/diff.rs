@@ -226,7 +226,10 @@ impl<'a> DiffSide<'a> {
 fn may_be_in_use(path: &Path, is_of_file: bool) -> bool {
     let Ok(real) = path.canonicalize() else { return false };
     let has_journal = ["-wal", "-journal"].iter().any(|ending| with_suffix(&real, ending).exists());
-    let is_backup = Sidecar::read(&real).is_some_and(|sidecar| sidecar.facts.sequence != Some(0));
+    let is_backup = Sidecar::read(&real).is_some_and(|Sidecar { facts, .. }| {
+        let is_restored = facts.sequence == Some(0);
+        !(is_restored && (has_journal || facts.placed_at.is_some()))
+    });
     inspect::starts_with(&real, SQLITE_MAGIC) && (has_journal || is_of_file) && !is_backup
 }
 

@@ -74,12 +74,26 @@ fn the_command_does_not_start_after_a_failed_restore_or_on_a_refused_file() {
 }
 
 #[test]
+fn a_command_that_creates_no_database_is_no_success() {
+    let machine = Machine::new("");
+    fs::write(machine.path("disk/.quorlite-new"), "").unwrap();
+    for (path, script, status) in [("typo.db", ":", 8), ("typo/", ":", 8), ("x.db", "exit 5", 5)] {
+        let output = machine.run(&["protect", path, &machine.url, "--", "sh", "-c", script]);
+        output.fails(status, "has created no database");
+    }
+}
+
+#[test]
 fn a_second_process_on_the_same_volume_starts_at_once_and_takes_over() {
     let machine = lost_machine();
     let first = start(&machine, "first");
     let [brief, second] = ["brief", "second"].map(|name| start(&machine, name));
     machine.add_row("app.db");
     assert_eq!((brief.stop(), machine.stored_rows(&machine.url)), (Some(5), Some(2)));
+    fs::create_dir(machine.path("added")).unwrap();
+    machine
+        .run(&["protect", "app.db", &machine.url, &machine.url_of("added"), "--", "true"])
+        .fails(3, "lacks one of these targets");
     assert_eq!(first.stop(), Some(5));
     second.await_line("the file is protected");
     machine.add_row("app.db");

@@ -4,12 +4,13 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
 
 use super::times::mark;
-use super::{Machine, Service, WAIT_MAX};
+use super::{Machine, Service, WAIT_MAX, assert_plain_words};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 use crate::support::skipping::skip;
@@ -49,6 +50,15 @@ fn listing(machine: &Machine) -> Vec<String> {
     machine.read(&["backups"]).expect().lines().map(line).collect()
 }
 
+/// Moves the full backup of a database to the file `hidden`, and returns its former path.
+fn hide_backup(machine: &Machine, name: &str) -> PathBuf {
+    let files = fs::read_dir(machine.path("nas").join(name)).unwrap().flatten();
+    let mut paths = files.map(|entry| entry.path());
+    let backup = paths.find(|path| path.to_str().unwrap().ends_with("_quorlite.db.gz")).unwrap();
+    fs::rename(&backup, machine.path("hidden")).unwrap();
+    backup
+}
+
 #[test]
 fn every_database_is_found_and_comes_back_with_its_access() {
     let machine = machine(&["a/app", ODD, "cache/x.db", "a/app.before-restore-2027-01-09"]);
@@ -66,13 +76,22 @@ fn every_database_is_found_and_comes_back_with_its_access() {
     machine.add_row("apps/a/app");
     machine.add_row("apps/last.db");
     service.assert_plain_words();
+    let verified = control(&machine, &["verify"]);
+    verified.fails(2, "--from");
     assert_eq!(service.stop(), Some(0));
+    let listed = control(&machine, &["backups"]);
+    listed.fails(3, "no server or protect is running at ./apps");
+    assert_plain_words(&(verified.stderr + &listed.stderr));
     assert_eq!(
         listing(&machine),
         ["a/app", ODD, "last.db", "new/deep/later.db"].map(|name| format!("listed {name}"))
     );
 
     fs::remove_dir_all(machine.path("apps")).unwrap();
+    for words in [&["restore", "-o", "x.db"][..], &["verify"], &["history"], &["query", "SELECT 1"]]
+    {
+        machine.read(words).fails(7, "--all");
+    }
     let plan = machine.read(&["restore", "--all", "-o", "apps", "--dry-run"]).expect();
     assert!(plan.lines().count() == 4 && !machine.path("apps").exists(), "{plan}");
     machine.read(&["restore", "--all", "-o", "apps"]).expect();
@@ -90,6 +109,20 @@ fn every_database_is_found_and_comes_back_with_its_access() {
     machine.read(&["restore", "--all", "-o", "apps", "--only-missing"]).expect();
     machine.run(&["protect", "--once", "apps", &machine.url]).expect();
     assert_eq!(machine.stored_rows(&machine.url_of("nas/a/app")), Some(3));
+}
+
+#[test]
+fn a_database_may_have_the_name_of_a_sidecar() {
+    let machine = machine(&["x.db", "x.db.json"]);
+    let once = || machine.run(&["protect", "--once", "apps", &machine.url]).expect();
+    once();
+    // First the sidecar has the name, and then the database.
+    for lost in ["apps", "apps/.quorlite-state"] {
+        fs::remove_dir_all(machine.path(lost)).unwrap();
+        machine.read(&["restore", "--all", "-o", "apps", "--replace"]).expect();
+        once();
+        assert_eq!([machine.rows("apps/x.db"), machine.rows("apps/x.db.json")], [1, 1]);
+    }
 }
 
 #[test]
@@ -141,16 +174,21 @@ fn a_stated_retention_ends_the_backups_of_a_deleted_file_unless_one_is_pinned() 
     machine.url += "&keep=1s";
     let service = start(&machine, &[]);
     control(&machine, &["backups", "now", "--pin", "upgrade"]).expect();
+    let used = control(&machine, &["backups", "now", "--pin", "upgrade"]);
+    used.fails(1, "quorlite backups unpin upgrade -H ./apps");
     machine.add_row("apps/plain.db");
     control(&machine, &["backups", "sync"]).expect();
     ["apps/pinned.db", "apps/plain.db"]
         .iter()
         .for_each(|name| fs::remove_file(machine.path(name)).unwrap());
     service.await_line("its backups were removed");
-    assert_eq!(service.stop(), Some(0));
     assert_eq!(listing(&machine), ["deleted pinned.db", "listed stays.db"]);
     machine.read(&["restore", "--all", "--pin", "upgrade", "-o", "back"]).expect();
     assert_eq!(machine.rows("back/pinned.db"), 1);
+    machine.follow_advice(&used.stderr, "quorlite backups unpin");
+    service.await_line("pinned.db has ended");
+    assert_eq!(service.stop(), Some(0));
+    assert_eq!(listing(&machine), ["listed stays.db"]);
 }
 
 #[test]
@@ -173,17 +211,33 @@ fn a_missing_directory_is_an_alarm_and_no_deletion() {
     assert_eq!(service.stop(), Some(0));
 }
 
+/// Runs `protect --once` while the directory `volume` is mounted at `point`. Returns whether it could.
+fn protect_with_mount(machine: &Machine, point: &str) -> bool {
+    let script = r#"mount --bind volume "$2" && "$0" protect --once apps "$1""#;
+    let mut mounted = Command::new("unshare");
+    mounted.args(["-m", "sh", "-c", script, client_program(), &machine.url, point]);
+    mounted.current_dir(machine.path("")).output().is_ok_and(|output| output.status.success())
+}
+
+#[test]
+fn a_target_that_was_a_bind_mount_gets_nothing_while_it_is_unmounted() {
+    let machine = machine(&["x.db"]);
+    fs::create_dir(machine.path("volume")).unwrap();
+    if !protect_with_mount(&machine, "disk") {
+        return skip("a mount namespace needs root");
+    }
+    machine.add_row("apps/new.db");
+    machine.run(&["protect", "--once", "apps", &machine.url]).fails(3, "mount it");
+    assert_eq!(fs::read_dir(machine.path("disk")).unwrap().count(), 0);
+    assert!(protect_with_mount(&machine, "disk") && machine.path("volume/new.db").exists());
+}
+
 #[test]
 fn an_unmounted_disk_is_an_alarm_and_no_deletion() {
     let machine = machine(&["x.db"]);
     machine.add_row("volume/y.db");
     fs::create_dir(machine.path("apps/v")).unwrap();
-    let script = r#"mount --bind volume apps/v && "$0" protect --once apps "$1""#;
-    let mut mounted = Command::new("unshare");
-    mounted
-        .args(["-m", "sh", "-c", script, client_program(), &machine.url])
-        .current_dir(machine.path(""));
-    if !mounted.output().is_ok_and(|output| output.status.success()) {
+    if !protect_with_mount(&machine, "apps/v") {
         return skip("a mount namespace needs root");
     }
     machine.run(&["protect", "--once", "apps", &machine.url]).fails(8, "is not mounted");
@@ -210,7 +264,11 @@ fn a_bad_file_fails_the_status_and_affects_no_other() {
     assert_eq!(machine.stored_rows(&machine.url_of("nas/good.db")), Some(2));
     let [status, doctor] = ["status", "doctor"].map(|word| control(&machine, &[word]));
     assert_eq!((status.status, doctor.status), (Some(4), Some(4)));
-    assert!(doctor.stdout.contains("bad.db is corrupt"), "{}", doctor.stdout);
+    assert!(
+        doctor.stdout.contains("bad.db is corrupt") && !doctor.stdout.contains("restore"),
+        "{}",
+        doctor.stdout
+    );
     assert_eq!(
         fs::metadata(machine.path("apps/.quorlite-state/socket")).unwrap().mode() & 0o777,
         0o600
@@ -233,11 +291,7 @@ fn one_file_of_a_directory_can_supersede_its_backups() {
         ["nas/a.db", "nas/b.db"].map(|path| machine.stored_rows(&machine.url_of(path))),
         [Some(2), Some(1)]
     );
-    let advice = output.stderr.split('`').nth(1).unwrap().replacen("quorlite", client_program(), 1);
-    assert!(
-        Command::new("sh").args(["-c", &advice]).output().unwrap().status.success(),
-        "{advice}"
-    );
+    machine.follow_advice(&output.stderr, "quorlite restore");
     machine.run(&["protect", "--once", "apps", &machine.url]).expect();
 }
 
@@ -247,13 +301,7 @@ fn a_lost_directory_is_restored_whole_even_after_an_interruption() {
     let once = || machine.run(&["protect", "--once", "--restore-if-missing", "apps", &machine.url]);
     once().expect();
     fs::remove_dir_all(machine.path("apps")).unwrap();
-    let backup =
-        fs::read_dir(machine.path("nas/sub/b.db")).unwrap().flatten().map(|entry| entry.path());
-    let backup = backup
-        .into_iter()
-        .find(|path| path.to_str().unwrap().ends_with("_quorlite.db.gz"))
-        .unwrap();
-    fs::rename(&backup, machine.path("hidden")).unwrap();
+    let backup = hide_backup(&machine, "sub/b.db");
     once().fails(7, "1 of 2");
     fs::rename(machine.path("hidden"), &backup).unwrap();
     once().expect();
@@ -264,17 +312,49 @@ fn a_lost_directory_is_restored_whole_even_after_an_interruption() {
 }
 
 #[test]
+fn a_command_waits_for_the_rest_of_a_manual_restore_unless_the_user_gives_that_up() {
+    let machine = machine(&["a.db", "b.db"]);
+    machine.run(&["protect", "--once", "apps", &machine.url]).expect();
+    let backup = hide_backup(&machine, "b.db");
+    let restore = |dir, more: &[&str]| {
+        machine.read(&[&["restore", "--all", "-o", dir], more].concat()).fails(7, "1 of 2");
+    };
+    restore("first", &[]);
+    restore("second", &["--replace"]);
+    fs::rename(machine.path("hidden"), backup).unwrap();
+
+    // A container sees the directory under another path.
+    fs::rename(machine.path("first"), machine.path("volume")).unwrap();
+    machine.set_target_available(false);
+    let waiting = machine.protect("log", &["volume", &machine.url, "--", "touch", "ran"]);
+    waiting.await_line("waiting to restore");
+    drop(waiting);
+    machine.set_target_available(true);
+    assert!(!machine.path("ran").exists());
+    machine.read(&["restore", "--all", "-o", "volume", "--only-missing"]).expect();
+    assert!(!machine.path("volume/.quorlite-restoring").exists());
+
+    let start = || machine.run(&["protect", "second", &machine.url, "--", "touch", "ran"]);
+    let refused = start();
+    refused.fails(1, "has not finished");
+    machine.follow_advice(&refused.stderr, "mv ");
+    start().expect();
+    assert!(machine.path("ran").exists() && !machine.path("second/b.db").exists());
+}
+
+#[test]
 fn a_configuration_lists_paths_whose_targets_must_differ() {
     let machine = machine(&["x.db"]);
     machine.add_row("one.db");
     let write = |second: &str| {
         let paths = json!([
-            { "path": "apps", "targets": [machine.url_of("first")] },
+            { "path": "apps", "targets": [machine.url_of("first")], "exclude": ["$RECYCLE.BIN"] },
             { "path": "one.db", "targets": [machine.url_of(second)] },
         ]);
         fs::write(machine.path("protect.json"), json!({ "paths": paths }).to_string()).unwrap();
         machine.run(&["protect", "--once", "--config", "protect.json"])
     };
+    write("$NO_SUCH_DISK").fails(2, "$NO_SUCH_DISK is not set");
     write("first/inner").fails(2, "have the same target");
     write("second").expect();
     assert_eq!(
@@ -360,7 +440,8 @@ fn an_emptied_directory_is_an_alarm_and_is_restored_before_a_command() {
     assert!(has_both(), "one file is missing");
     fs::remove_file(machine.path("apps/b.db")).unwrap();
     fs::remove_dir_all(machine.path("apps/.quorlite-state")).unwrap();
-    machine.run(&["protect", "apps", &machine.url, "--", "true"]);
+    // Without the state, nothing shows that the remaining file continues its backups.
+    machine.run(&["protect", "apps", &machine.url, "--", "true"]).fails(1, "a.db is not known");
     assert!(fs::metadata(machine.path("apps/b.db")).is_ok(), "there is no state");
 }
 

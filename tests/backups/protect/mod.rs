@@ -21,6 +21,7 @@ mod verdicts;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -29,6 +30,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::client::program::{RunOutput, Running, command, quorlite_alone};
+use crate::support::programs::client_program;
 use crate::support::{database, eventually};
 
 const WAIT_MAX: Duration = Duration::from_mins(3);
@@ -131,6 +133,20 @@ impl Machine {
         self.run(&[arguments, &["--from", &self.url]].concat())
     }
 
+    /// Runs the command that a `message` advises. It begins with `start`, and ends at a backtick, at
+    /// two spaces, or with its line or sentence.
+    fn follow_advice(&self, message: &str, start: &str) {
+        let rest =
+            &message[message.find(start).unwrap_or_else(|| panic!("{start} in {message}"))..];
+        let ends = ["`", "\n", "  ", ". "].iter().filter_map(|end| rest.find(end));
+        let line = &rest[..ends.min().unwrap_or(rest.len())];
+        let script = format!("quorlite() {{ \"$0\" \"$@\"; }}; {line}");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, client_program()]).current_dir(self.path(""));
+        let output = shell.output().expect("there is a shell");
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+
     pub(crate) fn once(&self, options: &[&str]) -> RunOutput {
         self.run(&[&["protect", "--once", "app.db", &self.url], options].concat())
     }
@@ -199,13 +215,8 @@ impl Service {
         eventually(words, WAIT_MAX, has_words);
     }
 
-    /// Fails if the log has a word that only concerns a server.
     fn assert_plain_words(&self) {
-        let log = fs::read_to_string(&self.log).expect("there is a log");
-        assert!(
-            !["cluster", "leader", "auto-backup"].iter().any(|word| log.contains(word)),
-            "{log}"
-        );
+        assert_plain_words(&fs::read_to_string(&self.log).expect("there is a log"));
     }
 
     /// Stops the service as systemd would, and returns its exit status.
@@ -213,4 +224,10 @@ impl Service {
         self.process.signal(Signal::TERM);
         self.process.status()
     }
+}
+
+/// Fails if `text` has a word that only concerns a server.
+fn assert_plain_words(text: &str) {
+    let words = ["cluster", "leader", "auto-backup", "second signal"];
+    assert!(!words.iter().any(|word| text.contains(word)), "{text}");
 }

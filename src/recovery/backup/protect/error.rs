@@ -27,6 +27,11 @@ pub(crate) enum ProtectError {
     )]
     Corrupt { file: String, damage: String, restore: Advice },
     #[error(
+        "{file} is corrupt: {damage}. It has no backup, and gets none until it is repaired, for \
+         example with the .recover command of sqlite3"
+    )]
+    CorruptWithoutBackup { file: String, damage: String },
+    #[error(
         "{file} has changed without a commit, so it is not backed up. The cause may be a bad disk, a \
          file that was copied over it, or a transaction that was interrupted in another container, \
          whose next start rolls it back. To go back to the backups, stop the application and \
@@ -56,7 +61,12 @@ pub(crate) enum ProtectError {
         "{root} is protected by another process, and its state directory is in use ({holder}). \
          Stop that process, or give it all targets"
     )]
-    InUse { root: String, holder: String },
+    InUse {
+        root: String,
+        holder: String,
+        /// Whether that process stores all files that this one would, at all of its targets.
+        is_covered: bool,
+    },
     /// The errors of several files, which have been logged.
     #[error("not everything is protected: see the errors above ({count})")]
     Several { count: usize, first: Box<Self> },
@@ -80,6 +90,7 @@ impl ProtectError {
         matches!(
             self,
             Self::Corrupt { .. }
+                | Self::CorruptWithoutBackup { .. }
                 | Self::Uncommitted { .. }
                 | Self::Earlier { .. }
                 | Self::Emptied { .. }

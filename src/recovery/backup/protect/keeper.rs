@@ -2,7 +2,6 @@
 //! deletion. A failure concerns only this file.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use super::census::Absence;
 use super::confirmation::Confirmation;
 use super::deletion;
 use super::error::{ProtectError, Reporter};
+use super::known_file::KnownFile;
 use super::notice::Notice;
 use super::options::FileOptions;
 use super::root::Root;
@@ -20,14 +20,14 @@ use super::schedule::RECHECK_MAX;
 use super::source::ProtectedFile;
 use super::start::FileStart;
 use super::state_dir;
-use super::tenancy::Tenancy;
 use super::uploads::Uploads;
 use crate::common::findings::{Finding, Probe};
 use crate::common::os::{self, fs};
 use crate::engine::follow::error::FollowError;
+use crate::recovery::backup::TargetOutcome;
 use crate::recovery::core::state::archive::ArchiveEvent;
 use crate::recovery::driver::{Driver, Mailbox, Nudge, Task, TaskHandle};
-use crate::recovery::restore::remove_new_target_marker;
+use crate::recovery::restore::{PinName, remove_new_target_marker};
 
 /// A deleted file looks at the clock this often, for the end of its retention.
 const DELETED_PAUSE_MAX: Duration = Duration::from_hours(1);
@@ -45,9 +45,11 @@ pub(super) struct KeptFile {
     /// Locked for a whole turn, which can take minutes.
     pub(super) keeper: Mutex<FileKeeper>,
     pub(super) report: Arc<Mutex<FileReport>>,
-    mailbox: Mailbox<(), ()>,
-    has_new_mounts: AtomicBool,
+    mailbox: Mailbox<MountsChanged, ()>,
 }
+
+/// Tells a keeper that its file may be on another disk now.
+struct MountsChanged;
 
 /// The result of the last turn.
 #[derive(Clone, Default)]
@@ -70,7 +72,7 @@ pub(super) struct FileKeeper {
     /// `--supersede` applies only to the first start.
     has_started: bool,
     has_existed: bool,
-    /// As in its [`Tenancy`].
+    /// As in its [`KnownFile`].
     is_stored: bool,
     reporter: Reporter,
     report: Arc<Mutex<FileReport>>,
@@ -87,8 +89,8 @@ impl Task for Arc<KeptFile> {
     fn turn(&mut self, _: &dyn Fn() -> bool) -> Duration {
         self.mailbox.nudge().take();
         let mut keeper = os::lock(&self.keeper);
-        if self.has_new_mounts.swap(false, Ordering::Relaxed) {
-            keeper.update_tenancy();
+        while let Some((MountsChanged, _)) = self.mailbox.next() {
+            keeper.update_record();
         }
         keeper.turn()
     }
@@ -99,7 +101,7 @@ impl KeptFile {
         let (mailbox, report) = (Mailbox::new(&workers.rounds), Arc::<Mutex<_>>::default());
         let path = root.file(below.as_deref());
         let is_stored = below.as_ref().is_some_and(|name| {
-            let known = Tenancy::read(&root.state_of(Some(name)));
+            let known = KnownFile::read(&root.state_of(Some(name)));
             let is_stored = known.is_some_and(|known| known.is_stored);
             os::lock(&root.census).record(name, is_stored);
             is_stored
@@ -117,7 +119,7 @@ impl KeptFile {
             reporter: Reporter::default(),
             report: Arc::clone(&report),
         };
-        Self { path, keeper: Mutex::new(keeper), report, mailbox, has_new_mounts: false.into() }
+        Self { path, keeper: Mutex::new(keeper), report, mailbox }
     }
 
     /// Gives the keeper turns until the result is dropped.
@@ -135,8 +137,7 @@ impl KeptFile {
     }
 
     pub(super) fn report_new_mounts(&self) {
-        self.has_new_mounts.store(true, Ordering::Relaxed);
-        self.nudge();
+        drop(self.mailbox.send(MountsChanged));
     }
 
     pub(super) fn nudge(&self) {
@@ -168,7 +169,7 @@ impl FileKeeper {
             });
         };
         if self.missed_at.take().is_some() {
-            self.update_tenancy();
+            self.update_record();
         }
         self.publish();
         pause
@@ -206,7 +207,7 @@ impl FileKeeper {
             return Err(ProtectError::Usage(format!("{} {text}", options.name())));
         }
         (self.has_existed, self.missed_at) = (true, None);
-        self.save_tenancy()?;
+        self.save_record()?;
         let nudge = self.nudge.clone();
         let wake = Arc::new(move || nudge.send());
         let source =
@@ -220,24 +221,20 @@ impl FileKeeper {
     }
 
     /// Records that a file of a directory exists, and on which disk.
-    fn save_tenancy(&self) -> Result<(), ProtectError> {
+    fn save_record(&self) -> Result<(), ProtectError> {
         let (root, is_stored, Some(name)) = (&self.root, self.is_stored, &self.below) else {
             return Ok(());
         };
         root.check_present()?;
         os::lock(&root.census).record(name, is_stored);
         let mount = state_dir::mount_of(&root.file(Some(name)));
-        let tenancy = Tenancy { name: name.to_string(), mount, is_stored, deleted_at: None };
+        let known = KnownFile { name: name.to_string(), mount, is_stored, deleted_at: None };
         // The mount point of a file that has just gone is not that of its disk.
-        Ok(if is_gone(root, Some(name)) {
-            Ok(())
-        } else {
-            tenancy.save(&root.state_of(Some(name)))
-        }?)
+        Ok(if is_gone(root, Some(name)) { Ok(()) } else { known.save(&root.state_of(Some(name))) }?)
     }
 
-    fn update_tenancy(&self) {
-        if let Err(error) = self.save_tenancy() {
+    fn update_record(&self) {
+        if let Err(error) = self.save_record() {
             log::debug!("cannot update the record of {}: {error}", self.name());
         }
     }
@@ -245,7 +242,7 @@ impl FileKeeper {
     /// Records that the targets can restore the file.
     pub(super) fn mark_stored(&mut self) {
         if !std::mem::replace(&mut self.is_stored, true) {
-            self.update_tenancy();
+            self.update_record();
         }
     }
 
@@ -256,10 +253,10 @@ impl FileKeeper {
         let (missed_at, time) =
             *self.missed_at.get_or_insert_with(|| (os::now(), os::unix_milliseconds()));
         let dir = root.state_of(Some(&name));
-        let mut tenancy = Tenancy::read(&dir);
+        let mut known = KnownFile::read(&dir);
         root.check_present()?;
-        if let Some(tenancy) = tenancy.as_mut().filter(|tenancy| tenancy.deleted_at.is_none()) {
-            root.check_visible(&name, tenancy.mount.as_deref())?;
+        if let Some(known) = known.as_mut().filter(|known| known.deleted_at.is_none()) {
+            root.check_visible(&name, known.mount.as_deref())?;
             if let Some(wait) =
                 grace.checked_sub(os::since(missed_at)).filter(|wait| !wait.is_zero())
             {
@@ -282,12 +279,12 @@ impl FileKeeper {
             // Dropping the tasks uploads the last entry.
             self.phase = Phase::Waiting(0, os::now());
             deletion::announce(&root, &name, time)?;
-            (tenancy.deleted_at, tenancy.is_stored, self.is_stored) = (Some(time), false, false);
-            tenancy.save(&dir)?;
+            (known.deleted_at, known.is_stored, self.is_stored) = (Some(time), false, false);
+            known.save(&dir)?;
             self.reporter = Reporter::default();
             log::info!("{}: the file was deleted, and its backups stay", self.name());
         }
-        let deleted_at = tenancy.and_then(|tenancy| tenancy.deleted_at);
+        let deleted_at = known.and_then(|known| known.deleted_at);
         *os::lock(&self.report) =
             FileReport { deleted_at, is_protected: true, ..FileReport::default() };
         let expire = |time| deletion::expire(&root, &name, time);
@@ -356,7 +353,7 @@ impl FileKeeper {
         let result = if let Phase::Running(running) = &mut self.phase {
             let recorded = running.record_now();
             running.uploads.join_now();
-            self.update_tenancy();
+            self.update_record();
             recorded
         } else {
             self.start()
@@ -368,6 +365,13 @@ impl FileKeeper {
             Err(_) if is_awaited && !fs::is_present(&self.root.options.path) => Ok(false),
             result => result.map(|()| true),
         }
+    }
+
+    /// Removes a pin of a file that [`Self::catch_up`] has found missing.
+    pub(super) fn unpin_missing(&self, pin: &PinName) -> Vec<TargetOutcome> {
+        // The pin may have been all that kept its backups.
+        self.nudge.send();
+        self.below.as_ref().map_or_default(|name| deletion::unpin(&self.root, name, pin))
     }
 
     /// Ends the protection after [`Self::catch_up`]. Succeeds only if a restore from each target then

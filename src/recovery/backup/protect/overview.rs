@@ -211,17 +211,16 @@ fn run(
     keep_waiting: &dyn Fn() -> bool,
 ) -> Vec<TargetOutcome> {
     let name = file.path.display().to_string();
+    let with_name =
+        |own: TargetOutcome| TargetOutcome { label: format!("{} of {name}", own.label), ..own };
     let recorded = os::lock(&file.keeper).catch_up();
     let report = os::lock(&file.report).clone();
     let mut outcomes = match recorded {
         Ok(true) => {
             Vec::from_iter(report.problems.into_iter().map(|finding| failure(&name, finding.text)))
         }
-        Ok(false) if matches!(command, FileCommand::Unpin(_)) => {
-            return vec![outcome(
-                &name,
-                "not changed, because the file is gone; unpin it with --from URL/NAME",
-            )];
+        Ok(false) if let FileCommand::Unpin(pin) = command => {
+            return os::lock(&file.keeper).unpin_missing(pin).into_iter().map(with_name).collect();
         }
         Ok(false) => return vec![outcome(&name, "the file is gone")],
         Err(error) => return vec![failure(&name, error.to_string())],
@@ -237,22 +236,21 @@ fn run(
         target.status.outcome(if error.is_none() { "synced" } else { "failed" }, None, error)
     };
     let own = match command {
-        FileCommand::Sync => Ok(report.targets.iter().map(sync).collect()),
+        FileCommand::Sync => {
+            let synced = Vec::from_iter(report.targets.iter().map(sync));
+            if synced.iter().any(|target| target.error.is_none()) {
+                os::lock(&file.keeper).mark_stored();
+            }
+            Ok(synced)
+        }
         FileCommand::BackUp => Ok(backups.take_now(keep_waiting).targets),
         FileCommand::Pin(pin) => backups.pin(pin, keep_waiting).map(|answer| answer.targets),
         FileCommand::Unpin(pin) => {
             Ok(backups.unpin(pin).map_or_else(|_| Vec::new(), |answer| answer.targets))
         }
     };
-    let is_synced = |own: &Vec<TargetOutcome>| own.iter().any(|target| target.result == "synced");
-    if own.as_ref().is_ok_and(is_synced) {
-        os::lock(&file.keeper).mark_stored();
-    }
     match own {
-        Ok(own) => outcomes.extend(
-            own.into_iter()
-                .map(|own| TargetOutcome { label: format!("{} of {name}", own.label), ..own }),
-        ),
+        Ok(own) => outcomes.extend(own.into_iter().map(with_name)),
         Err(refusal) => outcomes.push(failure(&name, refusal.to_string())),
     }
     outcomes

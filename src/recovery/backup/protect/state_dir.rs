@@ -13,16 +13,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::error::ProtectError;
+use super::known_file::KnownFile;
 use super::options::{RootOptions, Superseding};
-use super::tenancy::Tenancy;
 use crate::common::disk::durable;
 use crate::common::disk::lock::{DirectoryLock, LockError};
 use crate::common::os::{self, MountTable, fs};
+use crate::recovery::backup::shared::destination;
+use crate::recovery::restore::format::sidecar;
 
 /// The state directory holds changed pages, so it is as sensitive as the database.
 const STATE_MODE: u32 = 0o700;
 
 const RECORD: &str = "root.json";
+
+/// The most symbolic links that the kernel follows in one path (`path_resolution(7)`).
+const LINKS_MAX: usize = 40;
 
 /// What a state directory has been used for. Release 0.8.0 has not recorded this.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -30,8 +35,30 @@ struct RootRecord {
     path: String,
     /// The ids of the targets.
     targets: BTreeSet<String>,
-    /// The mount point of a root that must stay on its disk.
+    /// The options of the process that has locked it last.
+    #[serde(default)]
+    coverage: Coverage,
+    /// The mount point of the root's disk, unless that has the state too. The `prepare` script of the
+    /// service also reads it.
     mount: Option<String>,
+}
+
+/// Which files a process stores, and where.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Coverage {
+    targets: BTreeSet<String>,
+    excluded: BTreeSet<String>,
+}
+
+impl Coverage {
+    fn new(root: &RootOptions, ids: &[String]) -> Self {
+        let [targets, excluded] = [ids, &root.excluded].map(|all| all.iter().cloned().collect());
+        Self { targets, excluded }
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        self.targets.is_superset(&other.targets) && self.excluded.is_subset(&other.excluded)
+    }
 }
 
 pub(super) struct StateDir {
@@ -52,6 +79,13 @@ pub(crate) fn default_parent(root: &Path, is_directory: bool) -> PathBuf {
 /// The mount point of the canonical `path`, which need not exist.
 pub(super) fn mount_of(path: &Path) -> Option<String> {
     MountTable::read().mount_point(path).map(|point| point.to_string_lossy().into_owned())
+}
+
+/// The canonical path of the data at `path`, even if that is a link to a disk that is not mounted.
+fn behind_links(path: &Path) -> PathBuf {
+    let follow = |link: &PathBuf| fs::read_link(link).ok().map(|to| os::parent_dir(link).join(to));
+    let last = std::iter::successors(Some(path.to_owned()), follow).take(LINKS_MAX).last();
+    destination::real_path(last.as_deref().unwrap_or(path))
 }
 
 /// Fails if `path` was on the disk at `known`, and that disk is gone. The record is in `record`.
@@ -77,22 +111,22 @@ pub(crate) fn check_recorded_disk(root: &RootOptions, path: &Path) -> Result<(),
     let states = root.state.iter().flat_map(fs::read_dir).flatten().flatten();
     states.map(|entry| entry.path()).try_for_each(|dir| {
         let record = read_record(&dir);
-        let known = record.mount.as_deref().filter(|_| Path::new(&record.path) == path);
+        let known = record.mount.as_deref().filter(|_| behind_links(record.path.as_ref()) == path);
         check_mounted(path, known, &dir.join(RECORD))
     })
 }
 
 /// What the state of a directory knows about the databases that belong in it.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Holdings {
+pub(crate) enum Completeness {
     /// None is missing, or a running process looks after them.
     Complete,
-    Lacking,
+    Incomplete,
     /// There is no state.
     Unknown,
 }
 
-impl Holdings {
+impl Completeness {
     /// Fails if a missing database is on a disk that is not mounted.
     pub(crate) fn read(root: &RootOptions) -> Result<Self, ProtectError> {
         let parent = root.state.clone().unwrap_or_else(|| default_parent(&root.path, true));
@@ -102,15 +136,16 @@ impl Holdings {
         let Some(dir) = states.find(|dir| Path::new(&read_record(dir).path) == path) else {
             return Ok(Self::Unknown);
         };
-        let is_lost = |known: &Tenancy| {
-            known.deleted_at.is_none() && !fs::is_present(&path.join(&known.name))
+        let is_lost = |known: &KnownFile| {
+            let file = path.join(&known.name);
+            known.deleted_at.is_none() && (!fs::is_present(&file) || sidecar::is_at(&file))
         };
-        let lost = Vec::from_iter(Tenancy::all(&dir).filter(is_lost));
-        for Tenancy { name, mount, .. } in &lost {
-            check_mounted(&path.join(name), mount.as_deref(), &Tenancy::dir(&dir, name))?;
+        let lost = Vec::from_iter(KnownFile::all(&dir).filter(is_lost));
+        for KnownFile { name, mount, .. } in &lost {
+            check_mounted(&path.join(name), mount.as_deref(), &KnownFile::dir(&dir, name))?;
         }
         Ok(if !lost.is_empty() && StateDir::take(dir).is_ok() {
-            Self::Lacking
+            Self::Incomplete
         } else {
             Self::Complete
         })
@@ -151,10 +186,13 @@ impl StateDir {
             (Self::choose(root, &parent, path, ids)?, path.to_string_lossy().into_owned());
         let (known, record_path) = (read_record(&state.dir), state.dir.join(RECORD));
         check_same_root(root, &known, path)?;
-        check_mounted(path, known.mount.as_deref().filter(|_| known.path == name), &record_path)?;
+        let data = behind_links(path);
+        check_mounted(&data, known.mount.as_deref().filter(|_| known.path == name), &record_path)?;
         let targets = known.targets.iter().chain(ids).cloned().collect();
-        let mount = (root.is_directory || root.keeps_disk).then(|| mount_of(path)).flatten();
-        let record = RootRecord { path: name, targets, mount };
+        // A record on the same disk would vanish with it, and a container may mount both elsewhere.
+        let mount = mount_of(if root.is_directory { &data } else { os::parent_dir(&data) })
+            .filter(|mount| mount_of(&destination::real_path(&state.dir)).as_ref() != Some(mount));
+        let record = RootRecord { path: name, targets, coverage: Coverage::new(root, ids), mount };
         if record != known {
             durable::replace(&record_path, json!(record).to_string().as_bytes())?;
         }
@@ -186,10 +224,12 @@ impl StateDir {
         create(&dir)?;
         Self::take(dir.clone()).or_else(|error| {
             let LockError::Held { .. } = error else { return Err(io::Error::other(error).into()) };
-            check_same_root(root, &read_record(&dir), path)?;
+            let known = read_record(&dir);
+            check_same_root(root, &known, path)?;
             Err(ProtectError::InUse {
                 root: root.path.display().to_string(),
                 holder: error.to_string(),
+                is_covered: known.coverage.includes(&Coverage::new(root, ids)),
             })
         })
     }
