@@ -36,6 +36,12 @@ pub(super) struct ApplicationFile {
     pub(super) name: String,
     /// Without symbolic links.
     path: PathBuf,
+    /// The device and the inode at the start of the command.
+    inode: Option<(u64, u64)>,
+}
+
+fn inode_of(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
 }
 
 impl ApplicationFile {
@@ -65,7 +71,7 @@ impl ApplicationFile {
                  {name}, which only its application can write. Use restore -o for a separate file"
             )));
         }
-        let file = Self { name, path };
+        let file = Self { name, inode: inode_of(&path), path };
         if !is_dry_run {
             file.check_user()?;
         }
@@ -134,6 +140,11 @@ impl ApplicationFile {
         let record =
             || control::request_record(&self.path, session.client.settings().socket.as_deref());
         record();
+        if inode_of(&self.path) != self.inode {
+            let text =
+                format!("nothing was changed: {} has been replaced since the preview", self.name);
+            return Err(Failure::refused(text));
+        }
         let applied =
             run_in_file(&self.path, script, dropped).map_err(|error| self.failure(&error))?;
         if applied.is_ok() {

@@ -34,6 +34,7 @@ use crate::common::os;
 use crate::engine::files::lineage::{self, Lineage};
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::restore::SourceSettings;
+use crate::recovery::restore::format::sidecar::SourceFile;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
 /// are unlikely to help.
@@ -66,6 +67,7 @@ pub(super) struct BackupHeaders {
     pub(super) node: Option<String>,
     pub(super) taken_at: Timestamp,
     pub(super) settings: SourceSettings,
+    pub(super) source_file: Option<SourceFile>,
 }
 
 /// A backup request and the client that sends it.
@@ -163,21 +165,7 @@ impl BackupRequest<'_> {
     ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
         let (mut attempt, mut known_etag) = (1, known.and_then(Sidecar::etag));
         if let Some(path) = &self.options.input {
-            let local = self.copy_input(path)?;
-            let headers = self.local_headers(&local)?;
-            if known_etag == headers.etag.as_deref() {
-                return Ok(None);
-            }
-            let target = destination.target(headers.taken_at);
-            if target.canonicalize().is_ok_and(|target| target.to_string_lossy() == local.path()) {
-                return Err(Failure::usage(
-                    "the backup would replace its database: give -o another name",
-                ));
-            }
-            part.check_target(&target, self.spec)?;
-            let copy =
-                |write: ChunkSink<'_>| self.write_local(&local, (self.terminal, true), write);
-            return Ok(Some((headers, self.fill(part, 0, destination, copy)?)));
+            return self.store_local(&self.copy_input(path)?, part, destination, known_etag);
         }
         loop {
             let taken_at = now();
@@ -239,7 +227,7 @@ impl BackupRequest<'_> {
 
     /// Empties `part` and has `copy` write into it, through an encryptor if there are recipients.
     /// `length` is 0 if it is not known.
-    fn fill<E: From<Failure>>(
+    pub(super) fn fill<E: From<Failure>>(
         &self,
         part: &mut PartFile,
         length: u64,
@@ -315,6 +303,7 @@ impl BackupRequest<'_> {
             node: Some(node.to_owned()),
             taken_at,
             settings: SourceSettings::from_header(response.header(SourceSettings::HEADER)),
+            source_file: None,
         }
     }
 }

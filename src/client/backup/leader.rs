@@ -20,8 +20,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 impl BackupRequest<'_> {
     /// Whether `new` lacks writes of `old` only because its node has not applied them yet.
     pub(super) fn is_lagging(&mut self, new: &DataVersion, old: &DataVersion) -> bool {
-        let is_behind = new.verdict_on(old) == CopyVerdict::Ahead && new.changed < old.changed;
-        if !is_behind || self.options.input.is_some() {
+        if new.verdict_on(old) != CopyVerdict::Ahead || new.changed >= old.changed {
             return false;
         }
         // With the leader's lineage, the node is lagging if the leader has all writes of `old`. The

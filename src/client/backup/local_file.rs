@@ -1,23 +1,27 @@
 //! Produces the backup of `--in FILE` from a copy of that file, in the forms that a server sends.
 //!
-//! A file has no lineage. Its identity takes the place of the cluster's name, and its change counter
-//! that of the log index. An older backup is therefore replaced or pruned only by one of the same
-//! file, and never by one of the empty database that an application creates after a loss.
+//! A file has no lineage. Its backups instead form a *series*, whose random name takes the place of a
+//! cluster's, so that only a backup of the same series replaces or prunes an older one. A new series
+//! begins when the file may no longer descend from the last backup, like the empty database that an
+//! application creates after a loss.
 
 use std::io::{self, Read};
 use std::path::Path;
 
 use serde_json::json;
 
+use super::destination::{FileDestination, PartFile};
 use super::download::{self, ChunkSink, DownloadError, Downloaded};
 use super::fetch::{BackupHeaders, BackupRequest, no_such_table, now};
+use super::retention::BackupDir;
 use super::source::BackupFileFormat;
 use crate::client::command_line::values::name_of;
 use crate::client::failure::Failure;
 use crate::client::input::file_copy::FileCopy;
 use crate::client::input::inspect;
 use crate::client::temporary::private_dir;
-use crate::client::terminal::Terminal;
+use crate::client::terminal::{Terminal, warn};
+use crate::common::os;
 use crate::common::os::fs::File;
 use crate::engine::check::load;
 use crate::engine::compare;
@@ -27,7 +31,12 @@ use crate::engine::export::{compress, copy};
 use crate::engine::files::header::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
+use crate::engine::state_pages::StatePages as _;
+use crate::recovery::restore::format::sidecar::{Sidecar, SourceFile};
 use crate::recovery::restore::{RestoredFile, SourceSettings};
+
+/// A database that has shrunk by more than this factor may have been emptied.
+const SHRINKING_MAX: u64 = 10;
 
 pub(super) struct LocalBackup {
     name: String,
@@ -50,13 +59,65 @@ impl BackupRequest<'_> {
         Ok(LocalBackup { name, copy })
     }
 
-    pub(super) fn local_headers(&self, local: &LocalBackup) -> Result<BackupHeaders, Failure> {
+    /// Writes the backup into `part`, unless the one with `known_etag` is still current.
+    pub(super) fn store_local(
+        &self,
+        local: &LocalBackup,
+        part: &mut PartFile,
+        destination: &FileDestination,
+        known_etag: Option<&str>,
+    ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
+        let last = BackupDir::read(destination)?.newest_path();
+        let headers = self.local_headers(local, last.as_deref().and_then(Sidecar::read))?;
+        if known_etag == headers.etag.as_deref() {
+            return Ok(None);
+        }
+        let target = destination.target(headers.taken_at);
+        if local.has_file(&target) {
+            let text = "the backup would replace a file of its database: give -o another name";
+            return Err(Failure::usage(text));
+        }
+        part.check_target(&target, self.spec)?;
+        let copy = |write: ChunkSink<'_>| self.write_local(local, (self.terminal, true), write);
+        let written = self.fill(part, 0, destination, copy)?;
+        let is_other = |old: Sidecar| old.data_version().cluster != headers.version.cluster;
+        if let Some(last) =
+            last.filter(|last| *last != target && Sidecar::read(last).is_some_and(is_other))
+        {
+            warn(format_args!(
+                "{} has been replaced or emptied since {}, so --keep no longer removes that backup and \
+                 the earlier ones",
+                local.name,
+                last.display()
+            ));
+        }
+        Ok(Some((headers, written)))
+    }
+
+    /// `last` describes the newest backup so far.
+    fn local_headers(
+        &self,
+        local: &LocalBackup,
+        last: Option<Sidecar>,
+    ) -> Result<BackupHeaders, Failure> {
         let (FileCopy { pages, record, .. }, spec) = (&local.copy, self.spec);
         let content = pages.content_sum().map_err(|error| local.failure(&error))?;
         let form = json!([name_of(&spec.format), spec.vacuum, spec.compress, spec.tables]);
         let form = crc32c::crc32c(form.to_string().as_bytes());
-        let tag = DataVersion::tag_for_file(record.identity, record.counter().unwrap_or(0));
-        let etag = format!("\"{tag}-sum{content:016x}{form:08x}\"");
+        let used_pages = pages.pages().saturating_sub(record.free_pages());
+        let file = SourceFile {
+            identity: format!("{:016x}", record.identity),
+            change_counter: record.counter().unwrap_or(0),
+            used_bytes: u64::from(used_pages) * u64::from(pages.page_bytes()),
+        };
+        let continued =
+            last.filter(|last| last.facts.source_file.iter().any(|old| continues(&file, old)));
+        let series = continued.map_or_else(
+            || format!("{:016x}", os::random_u64()),
+            |last| last.data_version().cluster,
+        );
+        let etag =
+            format!("\"{}-sum{content:016x}{form:08x}\"", DataVersion::tag_for_series(&series));
         Ok(BackupHeaders {
             index: None,
             term: None,
@@ -65,6 +126,7 @@ impl BackupRequest<'_> {
             node: None,
             taken_at: now(),
             settings: SourceSettings::default().with_source(Some(&RestoredFile::default())),
+            source_file: Some(file),
         })
     }
 
@@ -116,12 +178,24 @@ impl BackupRequest<'_> {
 }
 
 impl LocalBackup {
-    /// The path of the database, without symbolic links.
-    pub(super) fn path(&self) -> &str {
-        &self.copy.record.path
+    /// Whether `path` is the database or one of its journals.
+    fn has_file(&self, path: &Path) -> bool {
+        let in_real_dir = os::parent_dir(path)
+            .canonicalize()
+            .map(|dir| dir.join(path.file_name().unwrap_or_default()));
+        let real = path.canonicalize().or(in_real_dir).unwrap_or_default();
+        let ending = real.to_string_lossy().strip_prefix(&self.copy.record.path).map(str::to_owned);
+        ending.is_some_and(|ending| ["", "-wal", "-shm", "-journal"].contains(&&*ending))
     }
 
     fn failure(&self, error: &io::Error) -> Failure {
         Failure::local(format!("cannot back up {}", self.name), error)
     }
+}
+
+/// Whether `now` is the same file, which has neither gone back nor lost most of its content.
+fn continues(now: &SourceFile, then: &SourceFile) -> bool {
+    now.identity == then.identity
+        && now.change_counter.wrapping_sub(then.change_counter).cast_signed() >= 0
+        && now.used_bytes >= then.used_bytes / SHRINKING_MAX
 }

@@ -94,8 +94,8 @@ Exit status:
 A nightly backup that keeps the last seven (in a crontab, write \\% for each %):
   quorlite backup -q -o 'app-%Y%m%d.db' --keep 7 --if-changed
 
---in needs no server, and space for a copy in TMPDIR. A file that has been replaced counts as another
-database, so the backups of its predecessor stay.";
+--in needs no server, and space for a copy in TMPDIR. A file that has been replaced or emptied counts as
+another database, so the earlier backups stay. \"quorlite restore BACKUP -o FILE\" unpacks a backup.";
 
 /// Help text below the options of `dump`.
 const DUMP_HELP: &str = "\

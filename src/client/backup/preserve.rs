@@ -85,12 +85,11 @@ impl PreserveReason {
         }
     }
 
-    /// Returns the reason as a phrase that follows the file's name in a message. `source` is what the
-    /// backups are taken of.
-    pub(super) fn phrase(self, source: &str) -> String {
-        String::from(match self {
-            PreserveReason::OtherCluster => return format!("is a backup of another {source}"),
-            PreserveReason::Ahead => return format!("has writes that the {source} has lost"),
+    /// Returns the reason as a phrase that follows the file's name in a message.
+    pub(super) fn phrase(self) -> &'static str {
+        match self {
+            PreserveReason::OtherCluster => "is a backup of another cluster",
+            PreserveReason::Ahead => "has writes that the cluster has lost",
             PreserveReason::Replaced => "is replaced by a restore",
             PreserveReason::Changed => "has changed since it was taken",
             PreserveReason::Unknown => "is not known to be an earlier backup of this database",
@@ -98,7 +97,7 @@ impl PreserveReason {
                 "has a sidecar that is too old to prove that the cluster has its writes, which is \
                  expected once after an upgrade"
             }
-        })
+        }
     }
 
     /// Returns the suffix for the new name.
@@ -162,7 +161,7 @@ impl PreservedFile {
 
     /// Builds the error for an old file that must be kept but could not get its new name.
     pub(in crate::client) fn failure(&self, error: &io::Error, advice: &str) -> io::Error {
-        let (reason, path) = (self.reason.phrase("cluster"), self.path.display());
+        let (reason, path) = (self.reason.phrase(), self.path.display());
         let text = format!("it {reason}, and cannot be kept as {path}: {error}; {advice}");
         io::Error::new(error.kind(), text)
     }
@@ -181,19 +180,15 @@ impl PreservedFile {
         self.warning_with(&advice)
     }
 
-    /// Like [`Self::warning`], with the caller's `advice`.
-    pub(in crate::client) fn warning_with(&self, advice: &str) -> String {
-        self.describe("cluster", advice)
-    }
-
     /// Like [`Self::warning`], after a backup of an application's file.
     pub(super) fn warning_for_file(&self, file: &Path, settings: &ConnectionSettings) -> String {
-        self.describe("database", &how_to_compare(&self.path, &absolute(file), settings))
+        self.warning_with(&how_to_compare(&self.path, &absolute(file), settings))
     }
 
-    fn describe(&self, source: &str, advice: &str) -> String {
+    /// Like [`Self::warning`], with the caller's `advice`.
+    pub(in crate::client) fn warning_with(&self, advice: &str) -> String {
         let (old, path) = (self.old.display(), self.path.display());
-        let reason = self.reason.phrase(source);
+        let reason = self.reason.phrase();
         format!(
             "the old {old} {reason}: it is kept as {path}; remove that file when you no longer \
              need it. {advice}"
@@ -262,6 +257,9 @@ fn preserve_reason(path: &Path, new: &DataVersion, terminal: Terminal) -> Option
     match new.verdict_on(&old) {
         CopyVerdict::Unknown if old.cluster == new.cluster && old.lineage.is_empty() => {
             Some(PreserveReason::OlderSidecar)
+        }
+        CopyVerdict::Foreign if sidecar.facts.source_file.is_some() => {
+            Some(PreserveReason::Unknown)
         }
         verdict => PreserveReason::from_verdict(verdict),
     }

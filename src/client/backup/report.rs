@@ -71,6 +71,7 @@ impl BackupRequest<'_> {
             origin: Lineage::default(),
             inode: None,
             placed_at: None,
+            source_file: head.source_file.clone(),
             settings: head.settings,
             form: BackupForm {
                 format: Some(name_of(&self.spec.format)),
@@ -135,7 +136,7 @@ pub(super) fn pruning_summary(
         _ => format!("; {others} backups of other {source}s stay"),
     };
     listed("removed", removed)
-        + &listed(&format!("kept for writes that the {source} may lack"), spared)
+        + &listed("kept for writes that the cluster may lack", spared)
         + &others
 }
 

@@ -26,7 +26,7 @@ use super::encryptor::{self, BackupEncryptor};
 use super::fetch::{ATTEMPTS, BackupRequest, no_such_table, truncated};
 use super::options::SharedBackupOptions;
 use super::preserve::{ExistingFile, PreserveReason, PreservedFile};
-use super::recovery::{how_to_compare, how_to_restore};
+use super::recovery::how_to_restore;
 use super::report::{FinishedBackup, pruning_summary};
 use super::retention::{BackupDir, PrunedFiles};
 use super::source::{BackupFileFormat, BackupSpec};
@@ -41,7 +41,6 @@ use crate::common::disk::durable;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
 use crate::common::os::fs::File;
-use crate::common::util::advice::absolute;
 use crate::engine::check::upload::Kind;
 use crate::engine::files::verdict::{CopyVerdict, DataVersion};
 use crate::replication::storage::copies;
@@ -258,12 +257,8 @@ impl BackupRequest<'_> {
         let Some(old) = Sidecar::read(&last).map(|sidecar| sidecar.data_version()) else { return };
         let new = &done.headers.version;
         if new.verdict_on(&old) == CopyVerdict::Ahead && !self.is_lagging(new, &old) {
-            let (reason, settings) =
-                (PreserveReason::Ahead.phrase(self.source_noun()), self.client.settings());
-            let advice = match &self.options.input {
-                Some(input) => how_to_compare(&last, &absolute(input), settings),
-                None => how_to_restore(&last, settings),
-            };
+            let (reason, advice) =
+                (PreserveReason::Ahead.phrase(), how_to_restore(&last, self.client.settings()));
             let last = last.display();
             warn(format_args!("{last} {reason}, so --keep does not remove it. {advice}"));
         }

@@ -261,6 +261,11 @@ impl HistoryCommand {
         let (mut is_complete, mut wants_more, mut entry) =
             (true, Ok(true), Vec::<LoggedStatement>::new());
         self.clock.replace(archive.clock_record().clone());
+        if archive.is_protected_file() && self.grep.is_some() {
+            session
+                .terminal
+                .remark("a file's entries have no SQL, so --grep finds only names of tables");
+        }
         if archive.is_protected_file() && !self.quick {
             self.counted.replace(self.count_rows(archive, session.terminal)?);
         }

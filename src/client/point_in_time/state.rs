@@ -48,7 +48,12 @@ impl StateInArchive {
                 warn_of_shared_entry(&left_out);
                 return Ok(());
             }
-            Err(failure) if failure.status == Status::Unreachable => return Err(failure),
+            Err(mut failure) if failure.status == Status::Unreachable => {
+                if self.archive.is_protected_file() {
+                    failure.text += ". Without a server, add -o FILE, or --table NAME --into FILE";
+                }
+                return Err(failure);
+            }
             _ if live_cluster::is_new(client) => return Ok(()),
             Ok(_) => Failure::refused("it writes another timeline, with entry numbers of its own"),
             Err(failure) => failure,

@@ -125,11 +125,11 @@ pub(super) struct RestoreCommand {
     /// Write the restored database to this file, which must be new unless --replace is given, or to
     /// standard output, and leave the cluster unchanged
     #[arg(short, long, value_name = "FILE|-")]
-    #[arg(conflicts_with_all = ["file", "tables", "delta"])]
+    #[arg(conflicts_with_all = ["tables", "delta"])]
     output: Option<PathBuf>,
     /// Restore every database below the URL of --from, into the directory of -o
     #[arg(long, requires = "output")]
-    #[arg(conflicts_with_all = ["before", "timeline", "skipped", "newest_copy", "reindex", "offline"])]
+    #[arg(conflicts_with_all = ["file", "before", "timeline", "skipped", "newest_copy", "reindex", "offline"])]
     all: bool,
     /// For a file of `--all`: how many of its directories may be created under any name.
     #[arg(skip)]
@@ -222,7 +222,7 @@ impl RestoreCommand {
         if let Some(name) = &self.new_name {
             self.check_new_name(name, None, session)?;
         }
-        if let Some(file) = &self.file {
+        if let Some(file) = self.file.as_ref().filter(|_| self.output.is_none()) {
             return self.restore(file, None, session);
         }
         if let Some(name) = &self.output {

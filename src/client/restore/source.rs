@@ -1,19 +1,21 @@
-//! Fetches the source of a `restore` that has no `FILE`: a scheduled backup, a named backup, or a
-//! historical state (the database at an earlier point in time).
+//! Fetches the source of a `restore`: a scheduled backup, a named backup, a historical state (the
+//! database at an earlier point in time), or the `FILE` that `-o` unpacks.
 //!
 //! Each source becomes a verified database in a temporary directory, a [`FetchedFile`]. The actions
 //! of the command therefore need not know where their file came from.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
 use super::RestoreCommand;
 use crate::client::failure::Failure;
-use crate::client::input::inspect;
+use crate::client::input::local::{self, OnBrokenIndex};
+use crate::client::input::{CheckedInput, inspect};
 use crate::client::point_in_time::{FoundState, OutputFile, temp_dir_in};
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
+use crate::common::os::fs::File;
 use crate::engine::files::lineage::Lineage;
 use crate::recovery::restore::{Point, RestorePurpose, RestoredFile, SourceSettings};
 
@@ -55,6 +57,9 @@ impl RestoreCommand {
         output: Option<&OutputFile<'_>>,
         session: &mut Session,
     ) -> Result<FetchedFile, Failure> {
+        if let Some((file, output)) = self.file.as_ref().zip(output) {
+            return self.unpack(file, output, session);
+        }
         if self.offline {
             self.past.origin.check_offline()?;
         }
@@ -84,6 +89,42 @@ impl RestoreCommand {
             Some(_) if self.common.no_verify => RestorePurpose::Unverified,
             Some(_) => RestorePurpose::File,
         }
+    }
+
+    /// Checks a local backup, and turns it into a plain database.
+    fn unpack(
+        &self,
+        file: &Path,
+        output: &OutputFile<'_>,
+        session: &Session,
+    ) -> Result<FetchedFile, Failure> {
+        let (input, terminal) =
+            (CheckedInput::from_argument(file, session)?.spooled()?, session.terminal);
+        let (name, plain) = (&input.name, input.path().expect("a stream is spooled"));
+        let settings = input.sidecar.as_ref().map_or_default(|sidecar| sidecar.facts.settings);
+        let verified = if self.common.no_verify {
+            inspect::check_header(name, plain, terminal)?
+        } else if self.reindex {
+            local::check_reindexed(name, plain, OnBrokenIndex::Reindex, terminal)?
+        } else {
+            inspect::examine_structure(name, plain, terminal)?.loadable()?
+        };
+        let (dir, temp_dir) = temp_dir_in(&output.build_dir())?;
+        let path = dir.join("copy.db");
+        File::create_new(&path)
+            .and_then(|copy| File::open(&verified.contents)?.copy_to(&copy))
+            .map_err(|error| Failure::unwritable(&path, &error))?;
+        Ok(FetchedFile {
+            path,
+            name: name.clone(),
+            ancestry: input.origin.clone(),
+            moment: None,
+            time: None,
+            is_from_target: false,
+            settings,
+            protected: Some(RestoredFile::in_mode(verified.form.is_wal)),
+            _temp_dir: temp_dir,
+        })
     }
 
     fn fetch_backup(

@@ -68,6 +68,8 @@ impl RestoreCommand {
             Some(name) if !self.dry_run => Some(ConflictsFile::reserve(name.as_deref())?),
             Some(_) | None => None,
         };
+        // A new plan for a whole table would overwrite rows that the user has not been asked about.
+        let may_replan = conflicts.is_some() && (self.only_missing || !should_ask);
         // `true`: the first plan shows its preview.
         let mut planned = self.plan(restore, true, conflicts.as_mut(), session)?;
         if self.conflicts.is_some() && (should_ask || self.dry_run) {
@@ -92,8 +94,9 @@ impl RestoreCommand {
             // The script checks only the rows that it writes, and the user may have taken long. A
             // new plan checks the rest, but is not applied, since it may overwrite newer rows.
             if into.is_some() || newest_entry(session) != planned.newest_entry {
-                let again = self.plan(restore, false, conflicts.as_mut(), session)?;
-                if conflicts.is_some() {
+                let file = conflicts.as_mut().filter(|_| may_replan);
+                let again = self.plan(restore, false, file, session)?;
+                if may_replan {
                     planned = again;
                 } else if !still_lacks_rows(&planned.result, &again.result) {
                     return Err(refusal("the tables have changed since the preview; try again"));
@@ -111,7 +114,7 @@ impl RestoreCommand {
                     session.terminal.remark(format_args!("restored {description}"));
                     break Ok(());
                 }
-                Ok(Err(RevertError::Outdated(_))) if attempts > 0 && conflicts.is_some() => {
+                Ok(Err(RevertError::Outdated(_))) if attempts > 0 && may_replan => {
                     planned = self.plan(restore, false, conflicts.as_mut(), session)?;
                 }
                 Ok(Err(error)) => return Err(refusal(&error.to_string())),

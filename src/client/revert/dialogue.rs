@@ -114,7 +114,8 @@ impl RevertDialogue {
                 )
             }
             (Status::Unknown, Some(target)) => {
-                let dry_run = self.command(target).and([advice!("--dry-run")]);
+                let dry_run =
+                    self.selection(target).and([advice!("--dry-run"), self.source.clone()]);
                 let check = format!("compare it with \"{dry_run}\"");
                 let reason = failure.text.split("; compare it with").next().unwrap_or_default();
                 Failure::new(Status::Unknown, format!("{reason}; {check}"))
@@ -204,10 +205,14 @@ impl RevertDialogue {
     }
 
     fn command(&self, target: RevertTarget) -> Advice {
+        self.selection(target).and([self.source.clone()])
+    }
+
+    /// The command, without the options that say where it runs.
+    fn selection(&self, target: RevertTarget) -> Advice {
         command_for(target)
             .and(self.whole_entry.then(|| advice!("--whole-entry")))
             .and(self.options.tables.iter().map(|name| advice!("--table {}", name)))
-            .and([self.source.clone()])
     }
 
     /// Prints the parts of the report that are new.

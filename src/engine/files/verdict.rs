@@ -71,9 +71,9 @@ impl DataVersion {
         }
     }
 
-    /// Builds the tag of a plain SQLite file from its identity and its change counter.
-    pub(crate) fn tag_for_file(identity: u64, counter: u32) -> String {
-        Self::tag(&format!("{identity:016x}"), EntryId { term: 1, index: counter.into() }, 0)
+    /// Builds the tag for the backups of a plain SQLite file, each of which may replace the others.
+    pub(crate) fn tag_for_series(name: &str) -> String {
+        Self::tag(name, EntryId { term: 1, index: 1 }, 0)
     }
 
     /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.

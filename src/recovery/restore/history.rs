@@ -6,7 +6,10 @@
 use super::format::log_file::FileDefect;
 use super::reading::reader::Archive;
 use super::reading::store::{ArchiveDamage, ArchiveError};
+use crate::engine::export::stored_record::StoredRecord;
 use crate::engine::history::{self, LoggedStatement};
+use crate::replication::command::Command;
+use crate::replication::command::sender::find_file_record;
 
 impl Archive {
     /// Passes the statements up to entry `last` to `visit`, newest first, until it returns false.
@@ -65,6 +68,20 @@ impl Archive {
         }
         Ok(())
     }
+}
+
+/// The record of the newest state, if that is a protected file's.
+pub(crate) fn newest_record(archive: &Archive) -> Result<Option<StoredRecord>, ArchiveError> {
+    let mut newest = archive.index.bases.last().and_then(|base| base.start.file.clone());
+    let Some(position) = archive.index.file_count().checked_sub(1) else { return Ok(newest) };
+    for entry in archive.store.entries(&archive.index, position)?.unwrap_or_default() {
+        let request = entry.command().and_then(Command::first_request);
+        let record = request.and_then(find_file_record).and_then(StoredRecord::parse);
+        if record.is_some() && entry.id.index > archive.last_backup_entry() {
+            newest = record;
+        }
+    }
+    Ok(newest)
 }
 
 /// Whether retention has deleted the oldest files since the index was read.

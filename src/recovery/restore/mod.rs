@@ -60,7 +60,7 @@ mod verify;
 pub(crate) use building::checksum::RecordedChecksum;
 pub use building::fetch::BackupCandidates;
 pub(crate) use building::fetch::FetchedBackup;
-pub(crate) use building::protected_file::{CHANGE_COMMENT, RestoredFile, newest_record};
+pub(crate) use building::protected_file::{CHANGE_COMMENT, RestoredFile};
 pub(crate) use building::purpose::RestorePurpose;
 pub use building::rebuild::Step;
 pub(crate) use building::stepping::StateSteps;
@@ -84,6 +84,7 @@ pub(crate) use format::settings_file::{
     FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSecrets, StoredSettings,
 };
 pub(crate) use format::source_settings::SourceSettings;
+pub(crate) use history::newest_record;
 pub(crate) use history_answers::{ArchiveAnswer, ClusterOrigin, HistoryAnswer, LockedEntries};
 pub(crate) use inventory::{
     BackupInventory, ListedTarget, ListedTimeline, backups_hint, inventory,

@@ -58,8 +58,8 @@ impl RevertedRequests {
     }
 
     /// Entries of a protected file have no requests, so their rows are shown instead.
-    pub(super) fn for_file(entry: u64, rows: &EntryRows) -> Self {
-        let describe = |sql| vec![LoggedStatement { entry, sql, ..LoggedStatement::default() }];
+    pub(super) fn for_file(rows: &EntryRows) -> Self {
+        let describe = |sql| vec![LoggedStatement { sql, ..LoggedStatement::default() }];
         Self { requests: Vec::from_iter(rows.comment().map(describe)), ..Self::default() }
     }
 

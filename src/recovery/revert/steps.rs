@@ -101,7 +101,7 @@ impl PlannedRevert {
                 // The user may have left out a table because it cannot be compared.
                 EntryRows::count(states).unwrap_or_default()
             };
-            RevertedRequests::for_file(target.last, &rows)
+            RevertedRequests::for_file(&rows)
         } else if target.is_range() {
             requests_of_range(target, plan.may_hide_changes(), source, host)?
         } else {

@@ -28,6 +28,8 @@ fn each_form_has_the_commits_that_are_only_in_the_wal() {
         let name = format!("{number}.backup");
         back_up(&machine, &[form, &["-o", &name]].concat()).expect();
         machine.run(&["diff", "--exit-code", "--identity", "key", &name, "app.db"]).expect();
+        machine.run(&["restore", &name, "--identity", "key", "-o", "out.db", "--replace"]).expect();
+        assert_eq!(database::contents(&machine.path("out.db")), machine.contents());
     }
     assert_eq!(database::contents(&machine.path("0.backup")), machine.contents());
     assert!(machine.run(&["dump", "--in", "app.db", "t"]).expect().contains("'new'"));
@@ -45,7 +47,9 @@ fn only_a_backup_of_the_same_file_replaces_an_older_one() {
     let options = ["-o", "disk/app.db", "--if-changed", "--exit-unchanged"];
     back_up(&machine, &options).expect();
     assert_eq!(back_up(&machine, &options).status, Some(10));
-    back_up(&machine, &["-o", "./app.db"]).fails(2, "would replace its database");
+    for own in ["./app.db", "app.db-wal"] {
+        back_up(&machine, &["-o", own]).fails(2, "would replace a file of its database");
+    }
     machine.write("DELETE FROM t WHERE id = 1");
     back_up(&machine, &options).expect();
     assert_eq!(
@@ -53,11 +57,25 @@ fn only_a_backup_of_the_same_file_replaces_an_older_one() {
         (1, machine.contents())
     );
 
+    let assert_kept = |count| {
+        let replaced = back_up(&machine, &options);
+        assert!(
+            replaced.stderr.contains("not known to be an earlier backup"),
+            "{}",
+            replaced.stderr
+        );
+        assert_eq!((replaced.status, names()), (Some(0), count));
+    };
     fs::rename(machine.path("app.db"), machine.path("lost.db")).unwrap();
-    machine.write("CREATE TABLE t(id)");
-    let replaced = back_up(&machine, &options);
-    assert!(replaced.stderr.contains("is a backup of another database"), "{}", replaced.stderr);
-    assert_eq!((replaced.status, names()), (Some(0), 2));
+    machine.write(SCHEMA);
+    assert_kept(2);
+    let earlier = fs::read(machine.path("app.db")).unwrap();
+    machine.write("DELETE FROM t WHERE id = 1");
+    back_up(&machine, &options).expect();
+    fs::write(machine.path("app.db"), earlier).unwrap();
+    assert_kept(3);
+    machine.write("DELETE FROM t");
+    assert_kept(4);
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn a_mistake_is_found_and_reverted_while_the_application_runs() {
         let reverted = machine.revert(&entry, &[]);
         assert_eq!(reverted.stderr.matches("later reads are unknown").count(), 1);
         assert!(reverted.expect().contains("2 rows added: 1, 2"));
-        machine.revert(&entry, &[]).ends_with(1, "an equal row has been inserted since");
+        machine.revert(&entry, &[]).ends_with(1, "already as they were before it");
 
         sync();
         let right = machine.contents();
@@ -127,6 +127,7 @@ fn a_child_does_not_go_to_the_row_that_has_taken_the_id_of_its_parent() {
     );
     let entry = machine.mistake("DELETE FROM mail");
     machine.write("DELETE FROM user WHERE id = 2; INSERT INTO user(name) VALUES('eve')");
+    machine.revert(&entry, &[]).ends_with(1, "the same key (table user)");
     machine.revert(&entry, &["--conflicts"]).ends_with(14, "1 conflicting");
     assert_eq!(machine.text("SELECT group_concat(user) FROM mail"), "1");
 }
@@ -144,6 +145,18 @@ fn a_revert_is_narrowed_to_tables_unless_a_trigger_ties_them_to_others() {
     let all =
         "SELECT (SELECT count(*) FROM issue) || (SELECT sum(issues) FROM repo) || text FROM note";
     assert_eq!(machine.text(all), "33same round");
+}
+
+#[test]
+fn the_tables_that_a_revert_leaves_out_cannot_make_it_wrong() {
+    let machine = Machine::new(TRACKER);
+    machine.write("DROP TRIGGER uncount; DELETE FROM repo WHERE id = 3");
+    let entry =
+        machine.mistake("INSERT INTO issue VALUES(7, 2, 'x'); ALTER TABLE note RENAME TO memo");
+    machine.revert(&entry, &["--table", "memo"]).ends_with(1, "may be the renamed table note");
+    let entry = machine.mistake("DELETE FROM issue WHERE repo = 2; DELETE FROM repo WHERE id = 2");
+    machine.write("INSERT INTO repo(name) VALUES('other')");
+    machine.revert(&entry, &["--table", "issue"]).ends_with(1, "the same key (table repo)");
 }
 
 #[test]
@@ -200,6 +213,9 @@ fn only_a_descendant_of_the_backups_is_changed() {
 fn a_table_that_needs_its_application_is_not_written() {
     for (definition, reason) in [
         ("(name COLLATE reverse PRIMARY KEY)", "no such collation sequence: reverse"),
+        ("(name COLLATE reverse UNIQUE, id INTEGER PRIMARY KEY)", "no such collation sequence"),
+        ("(name, folded AS (lower(name)) STORED)", "column \"folded\""),
+        ("(name COLLATE NOCASE UNIQUE)", "an index ignores the case"),
         ("(name CHECK(length(twice(name))))", "twice"),
         ("(name); CREATE INDEX i ON person(lower(name))", "another collation or function"),
     ] {
@@ -216,13 +232,14 @@ fn a_table_that_needs_its_application_is_not_written() {
             .unwrap();
         let write = |sql: &str| application.execute_batch(sql).unwrap();
         write(&format!(
-            "CREATE TABLE person{definition}; INSERT INTO person VALUES('\u{c9}mile'), ('Zoe')"
+            "CREATE TABLE person{definition}; INSERT INTO person(name) VALUES('\u{c9}mile'), ('Zoe')"
         ));
         let entry =
             machine.archive(|| write("DELETE FROM person WHERE rowid = 1; DELETE FROM plain"));
         machine.revert(&entry, &[]).ends_with(1, reason);
         let restore = ["restore", "--before", &entry, "--table", "person", "--into", "app.db"];
         machine.read(&restore).ends_with(1, reason);
+        machine.read(&[&restore[..], &["--only-missing"]].concat()).ends_with(1, reason);
         machine.read(&[&restore[..], &["--as", "old"]].concat()).expect();
         machine.revert(&entry, &["--conflicts"]).ends_with(14, "1 conflicting");
         let found = "SELECT (SELECT v FROM plain) || (SELECT count(*) FROM old) || (SELECT count(*) FROM person)

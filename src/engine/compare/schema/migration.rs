@@ -89,7 +89,7 @@ impl<'s> TableMigration<'s> {
             kept |= is_same && !is_null;
             changed += u64::from(!is_same);
         })?;
-        let sql = format!("SELECT 1 FROM {} WHERE {name} NOTNULL", self.then.name);
+        let sql = format!("SELECT 1 FROM {} NOT INDEXED WHERE {name} NOTNULL", self.then.name);
         let has_values = self.then.connection.prepare(&sql)?.exists([])?;
         Ok((has_values && !kept && changed >= CHANGED_MIN).then(|| name.clone()))
     }
@@ -110,7 +110,12 @@ impl<'s> TableMigration<'s> {
         let list: Vec<_> = key.iter().map(|part| part.column.as_str()).collect();
         let tests: Vec<_> =
             key.iter().map(|key| format!("{}=?{}", key.column, key.collate)).collect();
-        let sql = format!("SELECT {column},{candidate},{} FROM {}", list.join(","), self.then.name);
+        // An index may need a collation that only the table's application has.
+        let sql = format!(
+            "SELECT {column},{candidate},{} FROM {} NOT INDEXED",
+            list.join(","),
+            self.then.name
+        );
         let mut scan = self.then.connection.prepare(&sql)?;
         let sql = format!("SELECT {column} FROM {} WHERE {}", self.now.name, tests.join(" AND "));
         let (mut lookup, mut rows) = (self.now.connection.prepare(&sql)?, scan.query([])?);

@@ -61,8 +61,9 @@ impl RowPairs {
         for (side, table) in (0_u8..).zip(tables) {
             let mut insert = temp_db.prepare("INSERT INTO seen VALUES(?, ?, ?)")?;
             let (id, list) = (table.rowid.unwrap_or("NULL"), columns.join(","));
-            let mut scan =
-                table.connection.prepare(&format!("SELECT {id},{list} FROM {}", table.name))?;
+            let mut scan = table
+                .connection
+                .prepare(&format!("SELECT {id},{list} FROM {} NOT INDEXED", table.name))?;
             let mut rows = scan.query([])?;
             while let Some(row) = rows.next()? {
                 let mut digest = Sha256::new();

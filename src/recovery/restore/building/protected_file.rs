@@ -18,8 +18,6 @@ use crate::engine::files::header::{
     HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES, SQLITE_VERSION_AT, WAL_BYTES,
 };
 use crate::recovery::restore::format::source_settings::SourceSettings;
-use crate::recovery::restore::reading::reader::Archive;
-use crate::recovery::restore::reading::store::ArchiveError;
 use crate::replication::command::Command;
 use crate::replication::command::sender::find_file_record;
 use crate::replication::storage::checked_file::CheckedFile;
@@ -42,6 +40,11 @@ impl RestoredFile {
         let mut file = Self { is_wal: start.is_wal, ..Self::default() };
         file.update(start.file.as_ref(), keys);
         file
+    }
+
+    /// A database of which only the journal mode is known.
+    pub(crate) fn in_mode(is_wal: bool) -> Self {
+        Self { is_wal, ..Self::default() }
     }
 
     /// Updates `file` for the encoded log entry `body`.
@@ -95,20 +98,6 @@ impl RestoredFile {
 fn is_only_comment(request: &[u8]) -> bool {
     request.get(2..).is_some_and(|text| text.starts_with(CHANGE_COMMENT.as_bytes()))
         && serde_json::from_slice(request).is_ok_and(|[text]: [String; 1]| !text.contains('\n'))
-}
-
-/// The record of the newest state, if that is a protected file's.
-pub(crate) fn newest_record(archive: &Archive) -> Result<Option<StoredRecord>, ArchiveError> {
-    let mut newest = archive.index.bases.last().and_then(|base| base.start.file.clone());
-    let Some(position) = archive.index.file_count().checked_sub(1) else { return Ok(newest) };
-    for entry in archive.store.entries(&archive.index, position)?.unwrap_or_default() {
-        let request = entry.command().and_then(Command::first_request);
-        let record = request.and_then(find_file_record).and_then(StoredRecord::parse);
-        if record.is_some() && entry.id.index > archive.last_backup_entry() {
-            newest = record;
-        }
-    }
-    Ok(newest)
 }
 
 impl SourceSettings {

@@ -78,12 +78,25 @@ pub(crate) struct BackupFacts {
     /// since 1970. A write changes that time, whereas a bad disk does not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) placed_at: Option<i64>,
+    /// The database of `backup --in`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) source_file: Option<SourceFile>,
     /// What a restore into another cluster must know about the backup's own.
     #[serde(skip_serializing_if = "SourceSettings::is_default")]
     pub(crate) settings: SourceSettings,
     /// All format options, of which the file format is one.
     #[serde(flatten)]
     pub(crate) form: BackupForm,
+}
+
+/// What tells whether a plain SQLite file still has the database of which a backup was taken.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SourceFile {
+    /// In hexadecimal, because many readers of JSON would round the number.
+    pub(crate) identity: String,
+    pub(crate) change_counter: u32,
+    /// Without free pages.
+    pub(crate) used_bytes: u64,
 }
 
 /// The format options with which a backup was requested.

@@ -16,6 +16,7 @@ use super::rows::TableRows;
 use super::script::{RevertScript, refuse_if};
 use super::table::ChangedTable;
 use super::target::{UNMERGED_COMMENT, tables_comment};
+use super::unwritable::folded_columns;
 use crate::engine::compare::schema::{FileSchema, SchemaObject};
 use crate::engine::compare::{Counts, DiffError, Number};
 use crate::engine::export::dump::literal::{literal_of, quote_name};
@@ -77,10 +78,17 @@ impl RevertScript<'_> {
         for (number, table) in tables.iter().enumerate() {
             let rows =
                 staged.push_mut(TableRows::new(number, table, findings.needs_same_rows(), out)?);
+            let folded =
+                if findings.is_for_file { folded_columns(self, table)? } else { Vec::new() };
             findings
-                .judge((number, table), &mut |slot, verdict| Ok(rows.push(slot, verdict, out)?))
+                .judge((number, table), &folded, &mut |slot, verdict| {
+                    Ok(rows.push(slot, verdict, out)?)
+                })
                 .map_err(|error| error.in_table(&table.name))?;
             rows.flush(out)?;
+            if findings.is_for_file && !assumes {
+                self.blame_returned(rows, out)?;
+            }
         }
         let checks = self.check_references((references, &findings.orphans), &staged, out)?;
         for difference in self.preview.tables().filter(|difference| difference.rows.is_none()) {

@@ -29,6 +29,8 @@ pub(crate) enum RevertError {
     Nothing,
     #[error("it changed none of those tables; without --table, --dry-run shows what it changed")]
     OtherTables,
+    #[error("its rows are already as they were before it")]
+    AsBefore,
     #[error("entry {0} has already reverted it, or a part of it")]
     AlreadyReverted(u64),
     /// The entry changed this table, whose rows SQL cannot compare or write.

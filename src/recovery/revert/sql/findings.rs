@@ -47,6 +47,8 @@ pub(super) struct Findings<'p> {
     pub(super) restore: &'p RestoreFacts,
     pub(super) options: &'p RevertOptions,
     pub(super) new_ids: &'p NewIds,
+    /// Whether the script runs in an application's file.
+    pub(super) is_for_file: bool,
     pub(super) reasons: Reasons,
     pub(super) ties: Ties,
     /// See `RevertScript::check_references`.
@@ -97,10 +99,11 @@ impl Findings<'_> {
         self.later.is_unknown && !self.options.merges_rows()
     }
 
-    /// Passes the final verdict for each slot of a table to `stage`.
+    /// Passes the final verdict for each slot of a table to `stage`. See `unwritable` for `folded`.
     pub(super) fn judge(
         &mut self,
         (number, table): (usize, &ChangedTable<'_>),
+        folded: &[usize],
         stage: &mut dyn FnMut(&Slot<'_>, &Verdict<'_>) -> Result<(), DiffError>,
     ) -> Result<(), DiffError> {
         let Self { later, restore, options, new_ids, .. } = *self;
@@ -146,6 +149,7 @@ impl Findings<'_> {
                 Verdict::Keep | Verdict::Gone => self.reasons.get(number, position),
                 _ if is_unwritable => Some(Reason::Unwritable),
                 Verdict::Conflict(reason) => Some(reason),
+                _ if !assumes && verdict.writes_beyond_ascii(slot, folded) => Some(Reason::Folded),
                 _ => self.reasons.get(number, position).or_else(|| self.ties.blocks(table, slot)),
             };
             if let Some(reason) = reason {
@@ -167,6 +171,10 @@ impl Findings<'_> {
     ) {
         let summary = &mut self.summary;
         self.reasons.set(number, position, reason);
+        for parent in self.ties.suspect_parents(table).filter(|_| reason == Reason::ParentReplaced)
+        {
+            self.reasons.partners.entry((number, reason)).or_default().insert(parent);
+        }
         summary.rows += 1;
         summary.has_new_ties |= self.ties.add(table, slot, reason);
         summary

@@ -119,6 +119,7 @@ impl RevertPlan {
         self.check_schema(&writer)?;
         definitions::check(&writer)?;
         let tables = &ChangedTable::all(preview, live)?;
+        self.check_needed(tables)?;
         let has_new_ids = options.has(Resolution::NewIds);
         let find_new_ids = || NewIds::find(tables, [old, live], &self.later);
         let new_ids = &if has_new_ids { find_new_ids()? } else { NewIds::default() };
@@ -136,6 +137,7 @@ impl RevertPlan {
             restore,
             options,
             new_ids,
+            is_for_file: self.obstacles.is_some(),
             reasons: Reasons::new(unwritable.transpose()?.unwrap_or_default()),
             ties: if assumes { Default::default() } else { restore.ties.clone() },
             orphans: BTreeSet::new(),

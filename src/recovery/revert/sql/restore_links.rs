@@ -128,6 +128,7 @@ impl RestorePlanner<'_> {
                         None => Some(i64::MAX),
                     };
                     guards.extend(parent_guard(live, &link.parent, &to, highest)?);
+                    differing.parent = Some(link.parent);
                     ties.push(differing);
                     continue;
                 }

@@ -153,6 +153,20 @@ pub(super) fn narrow(
     planner.comparison.differences =
         planner.comparison.compare_elements(&Vec::from_iter(planner.tables.clone()))?;
     planner.check_triggers()?;
+    let Comparison { old: wrong, new: old, .. } = &planner.comparison;
+    let is_lost = |object: &&SchemaObject| {
+        object.kind == "table"
+            && wrong.find("table", &object.name).is_none()
+            && !planner.tables.contains(&object.owner)
+    };
+    if let Some(lost) = old.objects.iter().find(is_lost) {
+        let dropped = planner.comparison.tables().filter(|diff| diff.change() == Change::Removed);
+        let why = format!("it would be dropped, but may be the renamed table {}", lost.name);
+        planner
+            .facts
+            .doubts
+            .extend(dropped.map(|diff| RevertConflict::for_object(&diff.name, why.clone())));
+    }
     Ok((planner.comparison, planner.facts))
 }
 

@@ -13,7 +13,7 @@ use super::verdict::{Reason, Verdict};
 use crate::engine::check::inventory::count_sql;
 use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::compare::schema::FileSchema;
-use crate::engine::compare::{Counts, DiffError};
+use crate::engine::compare::{Counts, DiffError, Purpose};
 use crate::engine::export::dump::literal::{literal_of, quote_name};
 use crate::engine::sql::lexer::non_blank;
 use crate::engine::sql::tokens::name_of;
@@ -239,6 +239,35 @@ impl RevertScript<'_> {
                 "{save} DELETE {stored};
                  INSERT INTO main.sqlite_sequence SELECT {name},max(seq) FROM {counters} HAVING max(seq)>0;"
             )?;
+        }
+        Ok(())
+    }
+
+    /// Records a conflict if someone has put back a row of a table without a key since the plan was
+    /// made. Such a row has a new row id, or its old one if another revert has inserted it.
+    pub(super) fn blame_returned(
+        &self,
+        rows: &TableRows<'_>,
+        out: &mut dyn Write,
+    ) -> Result<(), DiffError> {
+        let (table, stage) = (rows.table, &rows.inserted);
+        let Some(id) =
+            table.rowid.filter(|_| table.is_keyless && !table.is_rebuilt && stage.rows > 0)
+        else {
+            return Ok(());
+        };
+        let (name, own) = (table.quoted(), table.columns.len());
+        let last = self.live.number(&format!("SELECT coalesce(max({id}),0) FROM main.{name}"))?;
+        let has_values = stage.has_values_before(own, true);
+        // A restore pairs equal rows in their order, so the row under the old id may be a known one.
+        let old_id = (self.preview.purpose == Purpose::Exact).then(|| format!("l.{id}=s.c{own}"));
+        for place in [format!("l.{id}>{last}")].into_iter().chain(old_id) {
+            // A row that the script moves is deleted under its own id first.
+            let returned = format!(
+                "{} s CROSS JOIN main.{name} l WHERE {place} AND {has_values} AND s.slot NOT IN (SELECT slot FROM {})",
+                stage.name, rows.deleted.name
+            );
+            blame(rows.number, Reason::Changed, &returned, out)?;
         }
         Ok(())
     }

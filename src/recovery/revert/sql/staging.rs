@@ -85,6 +85,12 @@ impl Stage {
     /// Returns the SQL condition that `l` has the values of `s`. Unless `is_exact`, the affinity of
     /// a column may have converted them: REAL stores 5 as 5.0.
     pub(super) fn has_values(&self, is_exact: bool) -> String {
+        self.has_values_before(usize::MAX, is_exact)
+    }
+
+    /// Like [`Self::has_values`], for the positions below `end`.
+    pub(super) fn has_values_before(&self, end: usize, is_exact: bool) -> String {
+        let columns = Vec::from_iter(self.columns.iter().filter(|(at, _)| *at < end).cloned());
         let term = |value: String, sign: &str| {
             // `atan2` distinguishes 0.0 from -0.0.
             let kind = format!(",iif(typeof({value})='real',atan2({value},-1)>0,typeof({value}))");
@@ -97,7 +103,7 @@ impl Stage {
                 columns.iter().map(|(at, _)| term(format!("s.c{at}"), "+")).collect();
             format!("({}) IS ({})", live.join(","), staged.join(","))
         };
-        self.columns.chunks(COMPARED_MAX).map(test).collect::<Vec<_>>().join(" AND ")
+        columns.chunks(COMPARED_MAX).map(test).collect::<Vec<_>>().join(" AND ")
     }
 }
 

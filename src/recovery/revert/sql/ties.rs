@@ -33,6 +33,8 @@ pub(super) struct Tie {
     is_between_keys: bool,
     reason: Reason,
     pub(super) values: HashSet<u64>,
+    /// The table whose ids are the `values`, if they are known in advance.
+    pub(super) parent: Option<String>,
 }
 
 #[derive(Clone, Default)]
@@ -48,6 +50,7 @@ impl Tie {
             is_between_keys: false,
             reason,
             values: HashSet::new(),
+            parent: None,
         }
     }
 
@@ -156,6 +159,12 @@ impl Ties {
             }
         };
         ties.find(blocks).map(|tie| tie.reason)
+    }
+
+    /// Returns the tables in which the parent of a row of `table` may have been replaced.
+    pub(super) fn suspect_parents(&self, table: &ChangedTable<'_>) -> impl Iterator<Item = String> {
+        let ties = self.0.iter().filter(|tie| !tie.values.is_empty() && tie.to.0 == table.lower);
+        ties.filter_map(|tie| tie.parent.clone())
     }
 
     /// Records a row that stays unchanged. Returns whether that ties further values.

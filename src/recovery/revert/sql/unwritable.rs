@@ -6,12 +6,15 @@ use std::collections::BTreeMap;
 
 use super::error::{RevertConflict, RevertError};
 use super::script::RevertScript;
+use super::table::ChangedTable;
 use crate::engine::check::load;
-use crate::engine::compare::schema::{FileSchema, SchemaObject};
+use crate::engine::compare::schema::{FileSchema, SchemaObject, quoted_names};
 use crate::engine::compare::{Change, DiffError};
 use crate::engine::export::dump::RowStorage;
 use crate::engine::export::dump::literal::quote_name;
 use crate::engine::run::fault;
+use crate::engine::sql::lexer::non_blank;
+use crate::engine::sql::tokens::name_of;
 
 /// For each lower-case table name that was examined, why it must not be written. The search for
 /// remedies rehearses a plan several times, and an examination may read the whole table.
@@ -86,4 +89,29 @@ fn missing_module(schema: &FileSchema, index: &SchemaObject) -> Option<String> {
         format!("SELECT EXISTS(SELECT 1 FROM {0} WHERE {0} MATCH 'a')", quote_name(&index.name));
     let searched = index.uses_module("fts").then(|| schema.number(&search))?;
     searched.err().map(|error| why(&fault::message(&error)))
+}
+
+/// Returns the positions of the columns whose case an index ignores. Many applications extend that
+/// beyond ASCII, which the file shows only if it happens to have the right letters.
+pub(super) fn folded_columns(
+    script: &RevertScript<'_>,
+    table: &ChangedTable<'_>,
+) -> rusqlite::Result<Vec<usize>> {
+    let sql =
+        "SELECT x.name FROM pragma_index_list(?1, 'main') i, pragma_index_xinfo(i.name, 'main') x
+               WHERE x.name NOTNULL AND upper(x.coll) = 'NOCASE'";
+    let mut names = Vec::new();
+    for schema in [script.old, script.live] {
+        names.extend(quoted_names(&schema.connection, sql, &table.name)?);
+        let folds = |object: &&SchemaObject| {
+            object.kind == "index"
+                && object.owner == table.lower
+                && ["lower", "upper", "like"].iter().any(|word| object.has_word(word))
+        };
+        let tokens = schema.objects.iter().filter(folds).flat_map(|index| non_blank(&index.sql));
+        names.extend(tokens.filter_map(|token| name_of(&token)).map(|name| quote_name(&name)));
+    }
+    let is_named =
+        |at: &usize| names.iter().any(|name| name.eq_ignore_ascii_case(&table.columns[*at].name));
+    Ok((0..table.columns.len()).filter(is_named).collect())
 }

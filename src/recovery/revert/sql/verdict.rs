@@ -44,6 +44,7 @@ pub(super) enum Reason {
     Renumbered,
     LosesValues,
     Unwritable,
+    Folded,
     Tied,
     // A script finds the remaining ones.
     Changed,
@@ -66,6 +67,25 @@ pub(super) struct Judge<'j> {
     pub(super) is_blind: bool,
     /// Whether a row is reverted only if it has not changed at all since.
     pub(super) needs_same_rows: bool,
+}
+
+impl Verdict<'_> {
+    /// Whether this adds or removes text that is not ASCII in one of the `columns`.
+    pub(super) fn writes_beyond_ascii(&self, slot: &Slot<'_>, columns: &[usize]) -> bool {
+        let (old, new): (_, Option<Values<'_>>) = match self {
+            Self::Insert(row) => (None, Some(row)),
+            Self::Update(row) => (slot.present, Some(row)),
+            Self::Delete => (slot.present, None),
+            Self::Keep | Self::Gone | Self::Conflict(_) => return false,
+        };
+        columns.iter().any(|at| {
+            let values = [old.map(|row| row[*at]), new.map(|row| row[*at])];
+            values[0] != values[1]
+                && values
+                    .iter()
+                    .any(|value| matches!(value, Some(ValueRef::Text(text)) if !text.is_ascii()))
+        })
+    }
 }
 
 impl Reason {
@@ -93,6 +113,10 @@ impl Reason {
             Self::Edited => "it has been edited since it was inserted",
             Self::EditedElsewhere => "a later write has changed its other columns",
             Self::Deleted => "it has been deleted since",
+            Self::Folded => {
+                "an index ignores the case of its text, which is not ASCII; that is safe only if the \
+                 application has SQLite's own NOCASE, LIKE, lower() and upper()"
+            }
             Self::Unwritable => "its table cannot be written",
             Self::Needed => "a later statement has saved a row under its key or its unique value",
             Self::Back => "an equal row has been inserted since",
@@ -123,7 +147,7 @@ impl Reason {
             | Self::Needed
             | Self::Back
             | Self::KeyTaken => Some(Resolution::KeepLater),
-            Self::Read(_) | Self::Replaced | Self::ParentReplaced => {
+            Self::Read(_) | Self::Replaced | Self::ParentReplaced | Self::Folded => {
                 Some(Resolution::AssumeUnaffected)
             }
             _ => None,
