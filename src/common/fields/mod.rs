@@ -67,12 +67,13 @@ pub(crate) fn forbid(is_broken: bool, rule: &str) -> Result<(), ConfigError> {
 pub struct Fields {
     /// The object's location for error messages, such as "in sub".
     place: &'static str,
-    unread: Map<String, Value>,
+    /// Sorted by name. A map would need 600 bytes, and each protected file has several copies.
+    unread: Vec<(String, Value)>,
 }
 
 impl From<Fields> for Value {
     fn from(fields: Fields) -> Self {
-        fields.unread.into()
+        Self::from_iter(fields.unread)
     }
 }
 
@@ -80,20 +81,22 @@ impl Fields {
     /// Fails unless `value` is an object. `place` locates it in messages, for example "in sub".
     pub fn new(place: &'static str, value: Value) -> Result<Self, ConfigError> {
         match value {
-            Value::Object(left) => Ok(Self { place, unread: left }),
+            Value::Object(left) => Ok(Self { place, unread: Vec::from_iter(left) }),
             _ => Err(ConfigError::NotAnObject(place)),
         }
     }
 
     /// Removes a field and returns its raw value. `null` counts as absent.
     pub(crate) fn take(&mut self, name: &str) -> Option<Value> {
-        let key = self.unread.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
-        self.unread.remove(&key).filter(|value| !value.is_null())
+        let at = self.unread.iter().position(|(key, _)| key.eq_ignore_ascii_case(name))?;
+        Some(self.unread.remove(at).1).filter(|value| !value.is_null())
     }
 
     pub(crate) fn set(&mut self, name: &str, value: Value) {
         self.take(name);
-        self.unread.insert(name.to_owned(), value);
+        self.unread.retain(|(key, _)| key != name);
+        let at = self.unread.partition_point(|(key, _)| **key < *name);
+        self.unread.insert(at, (name.to_owned(), value));
     }
 
     /// Returns a field without removing it.

@@ -61,14 +61,15 @@ pub(crate) struct TargetFacts {
     pub(super) file: PathBuf,
     /// The key of this target's facts in the file.
     target: String,
-    known: Map<String, Value>,
+    /// A map would need 600 bytes, and each protected file has several of these.
+    known: Box<[(String, Value)]>,
 }
 
 impl TargetFacts {
     /// Loads the facts about `target` from the data directory.
     pub(crate) fn new(data_dir: &Path, target: String) -> Self {
-        let mut stored = Self { file: data_dir.join(FILE_NAME), target, known: Map::new() };
-        stored.known = stored.read().remove(&stored.target).map_or_default(facts);
+        let mut stored = Self { file: data_dir.join(FILE_NAME), target, known: Box::default() };
+        stored.known = stored.read().remove(&stored.target).into_iter().flat_map(facts).collect();
         stored
     }
 
@@ -85,14 +86,14 @@ impl TargetFacts {
         if stored.known.is_empty()
             && let Some(earlier) = all.remove(&name)
         {
-            stored.known = facts(earlier);
+            stored.known = facts(earlier).into_iter().collect();
             stored.save(all);
         }
         stored
     }
 
     pub(crate) fn get(&self, fact: TargetFact) -> Option<&str> {
-        self.known.get(fact.name())?.as_str()
+        self.known.iter().find(|(name, _)| name == fact.name())?.1.as_str()
     }
 
     /// Stores a fact durably. A failure is only logged.
@@ -100,14 +101,15 @@ impl TargetFacts {
         if self.get(fact) == Some(value) {
             return;
         }
-        self.known.insert(fact.name().to_owned(), json!(value));
+        let others = self.known.iter().filter(|(name, _)| name != fact.name()).cloned();
+        self.known = others.chain([(fact.name().to_owned(), json!(value))]).collect();
         let _writing = os::lock(&WRITING);
         self.save(self.read());
     }
 
     /// Stores this target's facts together with those of `all` other targets.
     fn save(&self, mut all: Map<String, Value>) {
-        all.insert(self.target.clone(), Value::Object(self.known.clone()));
+        all.insert(self.target.clone(), self.known.iter().cloned().collect());
         let text = format!("{:#}\n", Value::Object(all));
         if let Err(error) = durable::replace(&self.file, text.as_bytes()) {
             log::warn!("cannot save the state of the backup target: {error}");
