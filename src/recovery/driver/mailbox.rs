@@ -1,13 +1,13 @@
 //! Carries requests to a task, and its replies back.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-
-use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use super::Driver;
 use super::pool::{Task, TaskHandle, TaskId};
+use crate::common::os;
 
 /// How often a thread that waits for a reply checks whether it should keep waiting.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -16,8 +16,8 @@ pub(crate) type Envelope<R, A> = (R, oneshot::Sender<A>);
 
 /// The requests for one task. They wait here until it runs, and clones share them.
 pub(crate) struct Mailbox<R, A> {
-    sender: Sender<Envelope<R, A>>,
-    receiver: Receiver<Envelope<R, A>>,
+    /// Nobody blocks on this. A channel would need a kilobyte, and each protected file has three.
+    requests: Arc<Mutex<VecDeque<Envelope<R, A>>>>,
     nudge: Nudge,
 }
 
@@ -34,8 +34,7 @@ pub(crate) struct PendingReply<A>(oneshot::Receiver<A>);
 
 impl<R, A> Clone for Mailbox<R, A> {
     fn clone(&self) -> Self {
-        let Self { sender, receiver, nudge } = self;
-        Self { sender: sender.clone(), receiver: receiver.clone(), nudge: nudge.clone() }
+        Self { requests: Arc::clone(&self.requests), nudge: self.nudge.clone() }
     }
 }
 
@@ -54,9 +53,8 @@ impl Nudge {
 
 impl<R, A> Mailbox<R, A> {
     pub(crate) fn new(driver: &Driver) -> Self {
-        let (sender, receiver) = unbounded();
         let (driver, task, is_pending) = (driver.clone(), TaskId::unused(), Arc::default());
-        Self { sender, receiver, nudge: Nudge { driver, task, is_pending } }
+        Self { requests: Arc::default(), nudge: Nudge { driver, task, is_pending } }
     }
 
     pub(crate) fn nudge(&self) -> &Nudge {
@@ -76,20 +74,19 @@ impl<R, A> Mailbox<R, A> {
 
     pub(crate) fn send(&self, request: R) -> PendingReply<A> {
         let (reply, pending) = oneshot::channel();
-        // This cannot fail, because the mailbox holds the other end too.
-        self.sender.send((request, reply)).ok();
+        os::lock(&self.requests).push_back((request, reply));
         self.nudge.driver.wake(self.nudge.task);
         PendingReply(pending)
     }
 
     /// Takes the oldest request.
     pub(crate) fn next(&self) -> Option<Envelope<R, A>> {
-        self.receiver.try_recv().ok()
+        os::lock(&self.requests).pop_front()
     }
 
     /// Whether requests are waiting for a job to end, which may hang.
     pub(crate) fn is_backed_up(&self) -> bool {
-        !self.sender.is_empty()
+        !os::lock(&self.requests).is_empty()
     }
 }
 

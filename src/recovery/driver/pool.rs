@@ -9,10 +9,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::{Driver, Message};
 use crate::common::os;
+use crate::common::util::stop::Stop;
 use crate::recovery::restore::TARGETS_MAX;
 
 /// The number of workers while no turn is slow.
@@ -44,8 +45,7 @@ pub(crate) struct TaskHandle {
     id: TaskId,
     driver: Driver,
     wait_max: Duration,
-    /// Closing this tells the task to stop. Nothing is ever sent.
-    running: Option<Sender<()>>,
+    stop: Stop,
     /// Disconnects when the task has been dropped.
     ended: Receiver<()>,
 }
@@ -58,12 +58,12 @@ enum TaskStage {
     Prepared(BoxedTask),
 }
 
-/// A task, and the other ends of its handle's channels.
+/// A task, and what connects it with its handle.
 pub(super) struct StartedTask {
     id: TaskId,
     stage: TaskStage,
     driver: Driver,
-    stopped: Receiver<()>,
+    stop: Stop,
     _alive: Sender<()>,
 }
 
@@ -109,16 +109,17 @@ impl TaskHandle {
         wait_max: Duration,
         prepare: Preparation,
     ) -> Self {
-        let ((running, stopped), (alive, ended)) = (bounded(0), bounded(0));
+        let (stop, (alive, ended)) = (Stop::default(), bounded(0));
         let stage = TaskStage::New(prepare);
-        let task = StartedTask { id, stage, driver: driver.clone(), stopped, _alive: alive };
+        let task =
+            StartedTask { id, stage, driver: driver.clone(), stop: stop.clone(), _alive: alive };
         driver.send(Message::Pool(PoolMessage::Start(task)));
-        Self { id, driver: driver.clone(), wait_max, running: Some(running), ended }
+        Self { id, driver: driver.clone(), wait_max, stop, ended }
     }
 
     /// Asks the task to stop, without waiting for it.
     pub(crate) fn begin_stop(&mut self) {
-        self.running = None;
+        self.stop.set();
         self.driver.wake(self.id);
     }
 
@@ -224,7 +225,7 @@ fn work(task: StartedTask) {
 impl StartedTask {
     /// Returns `None` if the task has ended.
     fn turn(self) -> Option<(Self, Duration)> {
-        let is_stopped = || self.stopped.try_recv() == Err(TryRecvError::Disconnected);
+        let is_stopped = || self.stop.is_set();
         let mut task = match self.stage {
             TaskStage::New(prepare) => prepare(),
             TaskStage::Prepared(task) => task,
