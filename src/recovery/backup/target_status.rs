@@ -17,7 +17,7 @@ use crate::recovery::archive::{ArchiveSettings, TargetArchive};
 use crate::recovery::core::backup_jobs::{BackupAnswer, BackupRequest};
 use crate::recovery::core::safeguards::RetentionInForce;
 use crate::recovery::core::state::archive::ArchiveState;
-use crate::recovery::core::state::stored::{StoredBackups, StoredEvent, key};
+use crate::recovery::core::state::stored::{BackupBrief, StoredBackups, StoredEvent, key};
 use crate::recovery::core::state::{TargetEvent, TargetState};
 use crate::recovery::driver::{Driver, Mailbox, Nudge, PendingReply, StateHandle};
 use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue, rfc3339};
@@ -182,6 +182,10 @@ impl TargetStatus {
         self.read(|state| state.stored.has_missed(backup))
     }
 
+    fn is_known_broken(&self, backup: &BackupBrief) -> bool {
+        backup.is_broken || self.read(|state| state.stored.has_missed_key(&backup.key))
+    }
+
     pub(super) fn report_lookup(&self, backup: &BackupRecord, is_stored: bool) {
         if self.has_missed(backup) == is_stored {
             self.report(StoredEvent::LookedUp { backup: key(backup), is_stored });
@@ -194,19 +198,19 @@ impl TargetStatus {
         let summary = self.read(|state| Arc::clone(&state.stored.summary));
         let backups = listing.timelines.iter().flat_map(|timeline| &timeline.backups);
         for damaged in backups.filter(|backup| backup.is_damaged()) {
-            let known = summary.listed.iter().find(|backup| {
-                backup.name == damaged.name && damaged.taken_at == Some(rfc3339(backup.taken_at))
-            });
-            if let Some(backup) = known.filter(|known| !known.is_broken && !self.has_missed(known))
-            {
-                self.report_lookup(backup, false);
+            let known =
+                summary.listed.iter().find(|BackupBrief { key: (name, taken_at), .. }| {
+                    *name == damaged.name && damaged.taken_at == Some(rfc3339(*taken_at))
+                });
+            if let Some(known) = known.filter(|known| !self.is_known_broken(known)) {
+                self.report(StoredEvent::LookedUp { backup: known.key.clone(), is_stored: false });
                 drop(self.requests.send(BackupRequest::Check));
             }
         }
     }
 
     /// Reports a freshly read catalogue. `replaced` are the clusters that this one has taken over.
-    pub(super) fn report_catalogue(&self, catalogue: &Catalogue, replaced: Vec<String>) {
+    pub(super) fn report_catalogue(&self, catalogue: &Catalogue, replaced: &[String]) {
         self.report(StoredEvent::catalogue_read(catalogue));
         let is_kept_by_nodes = self.plan.address.kind == "exec";
         self.report(
@@ -242,19 +246,19 @@ impl TargetStatus {
     pub(super) fn overview(&self) -> Value {
         let mut overview = self.status();
         let summary = self.read(|state| Arc::clone(&state.stored.summary));
-        let describe = |backup: &BackupRecord| {
-            let has_failed_verification =
-                self.archive(|log| log.has_failed_verification(&backup.name));
-            let is_broken = backup.is_broken || self.has_missed(backup) || has_failed_verification;
+        let describe = |backup: &BackupBrief| {
+            let (name, taken_at) = &backup.key;
+            let has_failed_verification = self.archive(|log| log.has_failed_verification(name));
+            let is_broken = self.is_known_broken(backup) || has_failed_verification;
             json!({
-                "name": backup.name,
-                "taken_at": rfc3339(backup.taken_at),
+                "name": name,
+                "taken_at": rfc3339(*taken_at),
                 "index": backup.index,
-                "stored_bytes": backup.file.stored_bytes,
+                "stored_bytes": backup.stored_bytes,
                 "verified": backup.is_verified && !is_broken,
-                "encrypted": !backup.encrypted_to.is_empty(),
+                "encrypted": backup.is_encrypted,
                 "broken": is_broken,
-                "before_takeover": backup.is_before(&summary.replaced),
+                "before_takeover": backup.is_before_takeover,
             })
         };
         overview["copies"] = summary.listed.iter().map(describe).collect();
@@ -340,7 +344,7 @@ mod tests {
             ..BackupRecord::default()
         };
         catalogue.finish(entry.clone());
-        status.report_catalogue(&catalogue, Vec::new());
+        status.report_catalogue(&catalogue, &[]);
         assert!(status.verified_age().unwrap() >= hour);
         let unverified = Box::new(BackupRecord { is_verified: false, ..entry.clone() });
         status.report(StoredEvent::Added(unverified, Duration::ZERO));
@@ -348,7 +352,7 @@ mod tests {
         status.report_unchanged(&catalogue);
         assert!(status.verified_age().unwrap() < hour);
         catalogue.finish(BackupRecord { taken_at: now + 9_000_000, tag: "x".to_owned(), ..entry });
-        status.report_catalogue(&catalogue, Vec::new());
+        status.report_catalogue(&catalogue, &[]);
         assert_eq!(status.verified_age(), None, "a clock was wrong, and nobody knows by how much");
     }
 }

@@ -61,7 +61,7 @@ impl Job<'_> {
     }
 
     pub(in crate::recovery::backup) fn report_catalogue(self, catalogue: &Catalogue) {
-        self.status.report_catalogue(catalogue, self.host.replaced());
+        self.status.report_catalogue(catalogue, &self.host.replaced());
     }
 
     /// Fails if this node would store an unencrypted backup where the last one was encrypted.

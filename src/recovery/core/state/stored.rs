@@ -54,11 +54,8 @@ pub(crate) struct CatalogueSummary {
     pub(crate) kept: usize,
     /// Number of backups that are not encrypted.
     pub(crate) unencrypted: usize,
-    /// The backups for the overview, newest first. Row counts and lineage are omitted to save
-    /// memory.
-    pub(crate) listed: Vec<BackupRecord>,
-    /// The cluster names that this cluster's takeovers (manual failovers) have replaced.
-    pub(crate) replaced: Vec<String>,
+    /// The backups for the overview, newest first.
+    pub(crate) listed: Box<[BackupBrief]>,
     /// Number of this cluster's backups from before a takeover.
     pub(crate) earlier: usize,
     /// Number of other clusters' backups at the same target.
@@ -72,6 +69,17 @@ pub(crate) struct CatalogueSummary {
     pub(crate) is_newest_without_log: bool,
     /// The size of the database in the newest backup.
     pub(crate) newest_bytes: u64,
+}
+
+/// What the overview shows of a [`BackupRecord`], which is ten times as large.
+pub(crate) struct BackupBrief {
+    pub(crate) key: BackupKey,
+    pub(crate) index: u64,
+    pub(crate) stored_bytes: u64,
+    pub(crate) is_verified: bool,
+    pub(crate) is_encrypted: bool,
+    pub(crate) is_broken: bool,
+    pub(crate) is_before_takeover: bool,
 }
 
 pub(crate) enum StoredEvent {
@@ -207,13 +215,13 @@ impl StoredBackups {
     pub(crate) fn summarise(
         &self,
         catalogue: &Catalogue,
-        replaced: Vec<String>,
+        replaced: &[String],
         is_kept_by_nodes: bool,
     ) -> StoredEvent {
         let (all, newest) = (catalogue.outlines(), catalogue.newest());
         let cluster_now = newest.map_or_default(BackupRecord::data_version).cluster;
         let (earlier, others): (Vec<_>, Vec<_>) =
-            catalogue.taken_by_others().partition(|backup| backup.is_before(&replaced));
+            catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
         let left = others.iter().filter(|backup| backup.is_left && backup.cluster() == cluster_now);
         let listed = earlier.iter().copied().chain(catalogue.taken()).rev().take(LISTED_MAX);
         let mut summary = CatalogueSummary {
@@ -222,17 +230,16 @@ impl StoredBackups {
             kept: all.len(),
             unencrypted: all.iter().filter(|backup| backup.keys.is_none()).count()
                 + catalogue.others.iter().filter(|backup| backup.encrypted_to.is_empty()).count(),
-            listed: listed.map(brief).collect(),
+            listed: listed.map(|backup| brief(backup, replaced)).collect(),
             earlier: earlier.len(),
             others: others.len(),
             diverged: left.count(),
             bases: Some(all.iter().filter_map(|backup| backup.base.clone()).collect()),
             is_newest_without_log: newest.is_some_and(|newest| newest.log.is_none()),
             newest_bytes: newest.map_or(0, |newest| newest.file.bytes),
-            replaced,
         };
         for (backup, cluster, is_left) in catalogue.folded_others() {
-            let is_earlier = summary.replaced.iter().any(|replaced| replaced == cluster);
+            let is_earlier = replaced.iter().any(|replaced| replaced == cluster);
             summary.earlier += usize::from(is_earlier);
             summary.others += usize::from(!is_earlier);
             summary.diverged += usize::from(!is_earlier && is_left && cluster == cluster_now);
@@ -250,7 +257,11 @@ impl StoredBackups {
     }
 
     pub(crate) fn has_missed(&self, backup: &BackupRecord) -> bool {
-        self.missed.contains(&key(backup))
+        self.has_missed_key(&key(backup))
+    }
+
+    pub(crate) fn has_missed_key(&self, backup: &BackupKey) -> bool {
+        self.missed.contains(backup)
     }
 
     pub(crate) fn has_missed_any(&self) -> bool {
@@ -275,8 +286,14 @@ impl StoredBackups {
     }
 }
 
-fn brief(backup: &BackupRecord) -> BackupRecord {
-    let mut brief = BackupRecord { log: None, ..backup.clone() };
-    (brief.tables, brief.lineage, brief.standing.claims) = Default::default();
-    brief
+fn brief(backup: &BackupRecord, replaced: &[String]) -> BackupBrief {
+    BackupBrief {
+        key: key(backup),
+        index: backup.index,
+        stored_bytes: backup.file.stored_bytes,
+        is_verified: backup.is_verified,
+        is_encrypted: !backup.encrypted_to.is_empty(),
+        is_broken: backup.is_broken,
+        is_before_takeover: backup.is_before(replaced),
+    }
 }
