@@ -28,7 +28,7 @@ use crate::recovery::core::policy::RetentionPolicy;
 use crate::recovery::core::safeguards::{RetentionInForce, Safeguards};
 use crate::recovery::core::state::TargetEvent;
 use crate::recovery::restore::TargetLocation;
-use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::format::catalogue::{BackupRecord, Catalogue, share_retention};
 use crate::recovery::restore::reading::retention;
 
 /// What a target records about the retention of a cluster.
@@ -221,12 +221,16 @@ pub(in crate::recovery::backup) fn unsaved_retention(
 ) -> Option<(String, Value)> {
     let record = json!(job.status.retention()?.known()?);
     let cluster = job.host.position().cluster;
-    (catalogue.retention.get(&cluster) != Some(&record)).then_some((cluster, record))
+    catalogue
+        .retention
+        .get(&cluster)
+        .is_none_or(|saved| **saved != record)
+        .then_some((cluster, record))
 }
 
 /// Updates this cluster's record, and drops those of the clusters that have no backup left.
 pub(in crate::recovery::backup) fn record_retention(job: Job<'_>, catalogue: &mut Catalogue) {
-    catalogue.retention.extend(unsaved_retention(job, catalogue));
+    catalogue.retention.extend(unsaved_retention(job, catalogue).map(share_retention));
     let listed = catalogue.records.iter().chain(&catalogue.others).map(BackupRecord::cluster);
     let mut clusters: BTreeSet<String> = listed.map(str::to_owned).collect();
     clusters.extend(catalogue.folded_others().map(|(_, cluster, _)| cluster.to_owned()));

@@ -241,7 +241,9 @@ impl StoredTarget {
             archives = opened.unwrap_or_default();
         }
         let newest = catalogue.newest().map(BackupRecord::cluster);
-        let retention = newest.and_then(|cluster| catalogue.retention.get(cluster)).cloned();
+        let retention = newest
+            .and_then(|cluster| catalogue.retention.get(cluster))
+            .map(|record| (**record).clone());
         let (folded, details) = Default::default();
         let target = Self {
             source,

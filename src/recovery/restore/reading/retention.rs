@@ -17,7 +17,7 @@ pub(crate) fn recorded(
     stop: &Stop,
 ) -> Result<Option<Value>, ArchiveError> {
     if let Some(record) = catalogue.retention.get(cluster) {
-        return Ok(Some(record.clone()));
+        return Ok(Some(Value::clone(record)));
     }
     let settings = StoredSettings::read(&[location.without_identity_files()], cluster, stop)?;
     Ok(settings.and_then(|settings| settings.safeguards))

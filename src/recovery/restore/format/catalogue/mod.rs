@@ -33,6 +33,7 @@ mod age;
 mod folding;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -46,6 +47,7 @@ use super::index::{BaseBackup, stored_start};
 use super::pin_name::PinName;
 use crate::common::fields::lenient;
 use crate::common::util::compact_bytes::CompactBytes;
+use crate::common::util::interner::Interner;
 use crate::engine::export::start::Start;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
@@ -284,7 +286,7 @@ pub(crate) struct Catalogue {
     /// The pinned backups that the target should have.
     pub(crate) pins: BTreeSet<PinName>,
     /// The retention of each cluster; see `backup::removal::recorded_retention`.
-    pub(crate) retention: BTreeMap<String, Value>,
+    pub(crate) retention: BTreeMap<String, Arc<Value>>,
     /// The backups that are missing from both lists, to save memory; see `folding`.
     pub(in crate::recovery) folded: Vec<Folded>,
 }
@@ -297,6 +299,13 @@ pub enum CatalogueError {
     /// The catalogue is damaged, for the given reason.
     #[error("{0}")]
     Damaged(String),
+}
+
+/// Prepares a cluster's entry for [`Catalogue::retention`]. A record needs over a kilobyte, and the
+/// files of a protected directory all have the same one.
+pub(crate) fn share_retention((cluster, record): (String, Value)) -> (String, Arc<Value>) {
+    static RECORDS: Interner<Value> = Interner::new();
+    (cluster, RECORDS.share(record.to_string(), record))
 }
 
 impl Catalogue {
@@ -339,6 +348,7 @@ impl Catalogue {
         }
         let Self { records: unfolded, folded, .. } = builder.finish();
         records.extend(unfolded);
+        let retention = retention.into_iter().map(share_retention).collect();
         Ok(Self { place, pins, retention, folded, ..Self::from_records(sequence, records) })
     }
 
@@ -394,7 +404,8 @@ impl Catalogue {
 
     pub(super) fn to_compact(&self) -> CompactBytes {
         let (sequence, place, pins) = (self.sequence, self.place.clone(), self.pins.clone());
-        let (version, copies, retention) = (VERSION, Vec::new(), self.retention.clone());
+        let retention = self.retention.iter().map(|(name, record)| (name.clone(), json!(**record)));
+        let (version, copies, retention) = (VERSION, Vec::new(), retention.collect());
         let rest = json!(CatalogueFile { version, sequence, copies, place, pins, retention });
         let mut bytes = CompactBytes::default();
         backup_list::write(&mut bytes, &format!("{rest:#}\n"), INDENT, self.texts());
