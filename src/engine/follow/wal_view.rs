@@ -21,6 +21,9 @@ use crate::engine::files::header::word;
 use crate::engine::files::wal::{FRAME_HEADER_BYTES, Header, frame_offset};
 use crate::engine::files::wal_index::SharedHeader;
 
+/// New frames are read this many at a time.
+const FRAMES_PER_READ: u32 = 16;
+
 /// One generation of the WAL, up to a commit.
 #[derive(Clone)]
 pub(super) struct WalView {
@@ -108,8 +111,13 @@ impl WalView {
         // rolled back with the one that has overwritten it.
         let (mut buffer, mut sum) = (Vec::new(), self.sum_before(first)?);
         for number in first..limit {
-            sum = self.frame(number, sum, &mut buffer)?;
-            let Some(frame) = sum.map(|_| &buffer) else { break };
+            let position = (number - first) % FRAMES_PER_READ;
+            if position == 0 {
+                self.read_frames(number, FRAMES_PER_READ.min(limit - number), &mut buffer)?;
+            }
+            let frame = buffer.chunks_exact(self.frame_bytes()).nth(position as usize);
+            sum = frame.zip(sum).and_then(|(frame, before)| self.check(frame, before));
+            let Some(frame) = sum.and(frame) else { break };
             written.push((word(frame, 0), number));
             if let pages @ 1.. = word(frame, 4) {
                 (self.frames, self.pages) = (number + 1, pages);
@@ -132,20 +140,25 @@ impl WalView {
         self.file.as_ref().map_or(Ok(None), |file| self.header.sum_before(file, frame))
     }
 
-    /// Reads the frame that follows the checksum `before` into `buffer`. Returns its own checksum,
-    /// unless it is missing or has been overwritten.
-    fn frame(
-        &self,
-        number: u32,
-        before: Option<[u32; 2]>,
-        buffer: &mut Vec<u8>,
-    ) -> io::Result<Option<[u32; 2]>> {
-        let (Some(before), Some(file)) = (before, &self.file) else { return Ok(None) };
-        let page_bytes = self.header.page_bytes;
-        buffer.resize(FRAME_HEADER_BYTES + page_bytes as usize, 0);
-        let count = read_up_to(file, frame_offset(page_bytes, number), buffer)?;
-        let (sum, is_valid) = self.header.check_frame(buffer, before);
-        Ok((is_valid && count == buffer.len() && word(buffer, 0) != 0).then_some(sum))
+    fn frame_bytes(&self) -> usize {
+        FRAME_HEADER_BYTES + self.header.page_bytes as usize
+    }
+
+    /// Replaces `buffer` with `count` frames from `first` on, or with as much as the file has.
+    fn read_frames(&self, first: u32, count: u32, buffer: &mut Vec<u8>) -> io::Result<()> {
+        buffer.resize(count as usize * self.frame_bytes(), 0);
+        let at = frame_offset(self.header.page_bytes, first);
+        let read = self.file.as_ref().map_or(Ok(0), |file| read_up_to(file, at, buffer))?;
+        buffer.truncate(read);
+        Ok(())
+    }
+
+    /// Returns the checksum of the frame that follows the checksum `before`, unless that frame is
+    /// incomplete or has been overwritten.
+    fn check(&self, frame: &[u8], before: [u32; 2]) -> Option<[u32; 2]> {
+        let is_whole = frame.len() == self.frame_bytes();
+        let (sum, is_valid) = is_whole.then(|| self.header.check_frame(frame, before))?;
+        (is_valid && word(frame, 0) != 0).then_some(sum)
     }
 
     /// Reads the last version of a page. Returns false if the database file must be read instead.
@@ -153,7 +166,9 @@ impl WalView {
         let (Some(number), mut frame) = (self.last_frame(page), Vec::new()) else {
             return Ok(false);
         };
-        let sum = self.frame(number, self.sum_before(number)?, &mut frame)?;
+        let before = self.sum_before(number)?;
+        self.read_frames(number, 1, &mut frame)?;
+        let sum = before.and_then(|before| self.check(&frame, before));
         Ok(sum.map(|_| into.copy_from_slice(&frame[FRAME_HEADER_BYTES..])).is_some())
     }
 
