@@ -5,7 +5,7 @@
 //! structure, so that damage is noticed without checking the whole database after each write.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,9 @@ const CHANGED_PAGES_MAX: usize = 100_000;
 
 /// The changed lines go to a temporary file when they exceed this size.
 const MEMORY_BYTES_MAX: usize = 2 << 20;
+
+/// That file checksums a whole block for each write, so the short runs of lines are collected first.
+const SPOOL_BUFFER_BYTES: usize = 64 << 10;
 
 /// A difference of up to this size is recorded even if it is most of the database.
 const LARGE_BYTES: u64 = 8 << 20;
@@ -61,7 +64,7 @@ pub(crate) struct Delta<'s> {
     usable_bytes: usize,
     has_pointer_maps: bool,
     changed: BTreeMap<u32, ChangedPage>,
-    spool: SpooledFile,
+    spool: BufWriter<SpooledFile>,
     spool_bytes: u64,
     dir: PathBuf,
     min_free: u64,
@@ -74,13 +77,14 @@ impl<'s> Delta<'s> {
     /// Temporary files go to `dir`, where they must leave `min_free` bytes. A large difference may
     /// be at most one part in `share` of the database.
     pub(crate) fn new(before: &'s mut PageSums, dir: &Path, min_free: u64, share: u64) -> Self {
+        let spool = SpooledFile::with_memory(dir, MEMORY_BYTES_MAX);
         Self {
             pages: before.pages,
             usable_bytes: before.page_bytes as usize,
             before,
             has_pointer_maps: false,
             changed: BTreeMap::new(),
-            spool: SpooledFile::with_memory(dir, MEMORY_BYTES_MAX),
+            spool: BufWriter::with_capacity(SPOOL_BUFFER_BYTES, spool),
             spool_bytes: 0,
             dir: dir.to_owned(),
             min_free,
@@ -134,10 +138,11 @@ impl<'s> Delta<'s> {
         let size = (page_bytes, self.pages);
         let mut encoder = ChangeEncoder::new(into, ChainChecksum(chain), size, nonce)?;
         let mut bytes = vec![0; page_bytes];
+        self.spool.flush()?;
         for (number, page) in &self.changed {
             let mut at = page.at;
             for run in runs(page.lines, page_bytes / LINES) {
-                at += self.spool.read_at(&mut bytes[run], at)? as u64;
+                at += self.spool.get_ref().read_at(&mut bytes[run], at)? as u64;
             }
             let sums = self.before.get(*number)?.crc32c() << 32 | page.sum.crc32c();
             encoder.page_runs(*number, sums, runs(page.lines, page_bytes / LINES), &bytes)?;
@@ -181,9 +186,8 @@ impl<'s> Delta<'s> {
     fn examine(&mut self, number: u32, bytes: &[u8], is_thorough: bool) -> PageShape {
         let shape = match BtreePage::new(number, bytes[..self.usable_bytes].to_vec()) {
             Ok(page) if page.is_index() && !is_thorough => Some(PageShape::Index),
-            Ok(page) if page.is_index() => page.cells().ok().map(|_| PageShape::Index),
-            Ok(page) => page.cells().ok().zip(page.dividers().ok()).map(|(cells, dividers)| {
-                let first = cells.first().and_then(|cell| cell.rowid);
+            Ok(page) if page.is_index() => check_cells(&page).map(|_| PageShape::Index),
+            Ok(page) => check_cells(&page).zip(page.dividers().ok()).map(|(first, dividers)| {
                 self.row_ids.extend(first.or(dividers.first().copied()));
                 PageShape::Table
             }),
@@ -222,6 +226,11 @@ impl PageSink for Delta<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns `None` if a cell is malformed, and otherwise the first row id that the cells have.
+fn check_cells(page: &BtreePage) -> Option<Option<i64>> {
+    page.cell_offsets().ok()?.try_fold(None, |first, at| Some(first.or(page.cell(at)?.rowid)))
 }
 
 /// Returns the byte ranges of the consecutive lines in a set.
