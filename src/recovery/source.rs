@@ -63,7 +63,7 @@ pub(crate) trait Source: Send + Sync {
     fn applied_entries(&self, from: u64, bytes_max: usize) -> Result<Vec<Entry>, String>;
 
     /// Opens the detached body (the content of a large entry) with this SHA-256.
-    fn body(&self, sha256: &str) -> Option<BoxedReader>;
+    fn body(&self, sha256: &str) -> Option<DetachedBody>;
 
     /// Whether the entries after `archived` must be uploaded without waiting for the interval.
     fn is_urgent_after(&self, archived: u64) -> bool;
@@ -72,6 +72,13 @@ pub(crate) trait Source: Send + Sync {
     fn keep_log_after(&self, archived: u64);
 
     fn kind(&self) -> SourceKind<'_>;
+}
+
+/// The content of a large entry, in the form in which its source stores it.
+pub(crate) enum DetachedBody {
+    Plain(BoxedReader),
+    /// A zstd stream, which the archive stores without compressing it again.
+    Packed(BoxedReader),
 }
 
 pub(crate) enum SourceKind<'s> {

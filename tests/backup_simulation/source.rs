@@ -7,9 +7,10 @@ use std::time::Duration;
 use crate::engine::files::fork::Fork;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::running::ListedWork;
-use crate::recovery::backends::BoxedReader;
 use crate::recovery::backup::error::BackupError;
-use crate::recovery::source::{BackupSource, ClusterMember, NotLeading, Source, SourceKind};
+use crate::recovery::source::{
+    BackupSource, ClusterMember, DetachedBody, NotLeading, Source, SourceKind,
+};
 use crate::replication::storage::Entry;
 
 /// What differs between the simulated nodes.
@@ -76,7 +77,7 @@ impl<M: NodeModel> Source for WithoutLog<M> {
         Ok(Vec::new())
     }
 
-    fn body(&self, _: &str) -> Option<BoxedReader> {
+    fn body(&self, _: &str) -> Option<DetachedBody> {
         None
     }
 

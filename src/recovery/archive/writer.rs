@@ -32,7 +32,7 @@ use crate::engine::entries::body_of;
 use crate::engine::files::fork::Fork;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::CopyVerdict;
-use crate::recovery::backends::hashing::MeteredReader;
+use crate::recovery::backends::hashing::{MeteredReader, PackedReader};
 use crate::recovery::restore::Point;
 use crate::recovery::restore::format::index::{
     ArchiveIndex, BaseBackup, LogBreak, LogRun, ReplayCheck, SMALL_FILES_MAX, TakeoverRecord,
@@ -42,7 +42,7 @@ use crate::recovery::restore::format::log_file::{
 };
 use crate::recovery::restore::format::sightings::Approach;
 use crate::recovery::restore::reading::store::{ArchiveDamage, ArchiveError, ArchiveStore};
-use crate::recovery::source::{ClusterMember, Source, WatchedFile};
+use crate::recovery::source::{ClusterMember, DetachedBody, Source, WatchedFile};
 use crate::replication::storage::Entry;
 
 /// Small files are merged once they hold this many uncompressed bytes.
@@ -373,19 +373,33 @@ impl ArchiveWriter {
     /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
     fn send_body(&mut self, entry: &Entry) -> Result<bool, ArchiveWriteError> {
         let Some(sha256) = body_of(entry) else { return Ok(true) };
-        let Some(file) = self.node.body(&sha256) else { return Ok(false) };
-        let mut body = MeteredReader::new(file, self.stop.clone());
-        let path = self.store.body_path(&self.index.timeline, entry.id.index);
-        if self.store.is_append_only && self.store.has(&path)? {
-            io::copy(&mut body, &mut io::sink())?;
-        } else {
-            let packed = zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL)?;
-            self.receipts.record_body(entry.id.index, self.store.edit().put_body(&path, packed)?);
-        }
-        let (bytes, actual) = body.finish()?;
+        let (bytes, actual) = match self.node.body(&sha256) {
+            None => return Ok(false),
+            Some(DetachedBody::Plain(file)) => {
+                let mut body = MeteredReader::new(file, self.stop.clone());
+                self.put_body(entry, zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL)?)?;
+                body.finish()?
+            }
+            Some(DetachedBody::Packed(file)) => {
+                let mut body = PackedReader::new(file, self.stop.clone())?;
+                self.put_body(entry, &mut body)?;
+                body.finish()?
+            }
+        };
         self.index.add_cost(1, bytes);
         self.save()?;
         Ok(actual == sha256)
+    }
+
+    /// Reads `packed` to its end even if the target has that body, so that the caller can verify it.
+    fn put_body(&self, entry: &Entry, mut packed: impl io::Read) -> Result<(), ArchiveWriteError> {
+        let path = self.store.body_path(&self.index.timeline, entry.id.index);
+        if self.store.is_append_only && self.store.has(&path)? {
+            io::copy(&mut packed, &mut io::sink())?;
+        } else {
+            self.receipts.record_body(entry.id.index, self.store.edit().put_body(&path, packed)?);
+        }
+        Ok(())
     }
 
     /// Adds a break to the index, and saves the index.

@@ -1,7 +1,7 @@
 //! Computes the length and SHA-256 of a backup or an archive file while it is transferred, and
 //! aborts the transfer on shutdown. The upload rate limit is not here, but in `link`.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Write};
 use std::sync::{Arc, OnceLock};
 
 use sha2::{Digest as _, Sha256};
@@ -12,6 +12,8 @@ use crate::common::util::stop::Stop;
 
 /// Buffer size for hashing.
 const READ_BYTES: usize = 256 << 10;
+
+const UNFINISHED: &str = "the target did not read the whole backup";
 
 /// A reader that counts and hashes the bytes of its source, and fails once `stop` is set.
 pub(crate) struct MeteredReader<R> {
@@ -46,7 +48,7 @@ impl<R: Read> MeteredReader<R> {
     /// Returns the byte count and SHA-256. Fails if the stream was not read to its end.
     pub(crate) fn finish(self) -> io::Result<(u64, String)> {
         let Some(sha256) = self.sha256.get() else {
-            return Err(io::Error::other("the target did not read the whole backup"));
+            return Err(io::Error::other(UNFINISHED));
         };
         Ok((self.bytes, sha256.clone()))
     }
@@ -66,6 +68,72 @@ impl<R: Read> Read for MeteredReader<R> {
     }
 }
 
+/// A writer that counts and hashes the bytes that it passes on.
+pub(crate) struct MeteredWriter<W> {
+    into: W,
+    bytes: u64,
+    digest: Sha256,
+}
+
+impl<W> MeteredWriter<W> {
+    pub(crate) fn new(into: W) -> Self {
+        Self { into, bytes: 0, digest: Sha256::new() }
+    }
+
+    /// Returns the inner writer, the byte count and the SHA-256 in hex.
+    pub(crate) fn finish(self) -> (W, u64, String) {
+        (self.into, self.bytes, hex::encode(&self.digest.finalize()))
+    }
+}
+
+impl<W: Write> Write for MeteredWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.into.write(bytes)?;
+        self.digest.update(&bytes[..count]);
+        self.bytes += count as u64;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.into.flush()
+    }
+}
+
+/// Like [`MeteredReader`] for a zstd stream, which it passes on unchanged. It counts and hashes the
+/// decompressed bytes, and fails if the stream is not valid.
+pub(crate) struct PackedReader<R> {
+    source: R,
+    stop: Stop,
+    content: zstd::stream::write::Decoder<'static, MeteredWriter<io::Sink>>,
+    has_ended: bool,
+}
+
+impl<R> PackedReader<R> {
+    pub(crate) fn new(source: R, stop: Stop) -> io::Result<Self> {
+        let content = zstd::stream::write::Decoder::new(MeteredWriter::new(io::sink()))?;
+        Ok(Self { source, stop, content, has_ended: false })
+    }
+
+    /// Returns the byte count and SHA-256 of the content. Fails if the stream was not read to its end.
+    pub(crate) fn finish(mut self) -> io::Result<(u64, String)> {
+        if !self.has_ended {
+            return Err(io::Error::other(UNFINISHED));
+        }
+        self.content.flush()?;
+        let (_, bytes, sha256) = self.content.into_inner().finish();
+        Ok((bytes, sha256))
+    }
+}
+
+impl<R: Read> Read for PackedReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stop.check()?;
+        let count = self.source.read(buffer)?;
+        self.has_ended |= count == 0 && !buffer.is_empty();
+        self.content.write_all(&buffer[..count]).map(|()| count)
+    }
+}
+
 /// Computes the SHA-256 of a stream.
 pub(crate) fn digest(source: &mut dyn Read, stop: &Stop) -> io::Result<String> {
     MeteredReader::new(source, stop.clone()).drain()
@@ -74,6 +142,22 @@ pub(crate) fn digest(source: &mut dyn Read, stop: &Stop) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_packed_stream_is_passed_on_and_measured_by_its_content() {
+        let content = Vec::from_iter((0..300_000_u32).flat_map(u32::to_le_bytes));
+        let packed = zstd::encode_all(&*content, 1).unwrap();
+        let read = |packed: &[u8]| {
+            let (mut reader, mut copied) = (PackedReader::new(packed, Stop::default())?, vec![]);
+            reader.read_to_end(&mut copied)?;
+            assert_eq!(copied, packed);
+            reader.finish()
+        };
+        let expected = (content.len() as u64, hex::encode(&Sha256::digest(&content)));
+        assert_eq!(read(&packed).unwrap(), expected);
+        assert_ne!(read(&packed[..packed.len() - 1]).ok(), Some(expected));
+        assert!(read(&content).is_err());
+    }
 
     #[test]
     fn streams_are_measured() {

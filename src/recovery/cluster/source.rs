@@ -8,8 +8,9 @@ use crate::engine::files::fork::Fork;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::running::{ListedWork, WorkClient, WorkKind};
 use crate::node::{Handle, ReadError};
-use crate::recovery::backends::BoxedReader;
-use crate::recovery::source::{BackupSource, ClusterMember, NotLeading, Source, SourceKind};
+use crate::recovery::source::{
+    BackupSource, ClusterMember, DetachedBody, NotLeading, Source, SourceKind,
+};
 use crate::replication::storage::Entry;
 
 /// Timeout for a majority to confirm this node's leadership.
@@ -76,8 +77,8 @@ impl Source for Handle {
         Self::applied_entries(self, from, bytes_max)
     }
 
-    fn body(&self, sha256: &str) -> Option<BoxedReader> {
-        Some(Box::new(self.body_file(sha256)?))
+    fn body(&self, sha256: &str) -> Option<DetachedBody> {
+        Some(DetachedBody::Plain(Box::new(self.body_file(sha256)?)))
     }
 
     fn is_urgent_after(&self, archived: u64) -> bool {

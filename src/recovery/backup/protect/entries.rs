@@ -5,7 +5,7 @@
 //! state that cannot be expressed as a difference becomes a *load*, which tells the archive that
 //! only a full backup can restore it.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -25,6 +25,7 @@ use crate::engine::follow::delta::Delta;
 use crate::engine::follow::record::FileRecord;
 use crate::engine::follow::sums::{PageSum, PageSums};
 use crate::engine::follow::tables::TableRoots;
+use crate::recovery::backends::hashing::MeteredWriter;
 use crate::recovery::restore::CHANGE_COMMENT;
 use crate::recovery::restore::format::log_file::ZSTD_LEVEL;
 use crate::replication::command::sender::{FILE_RECORD_PREFIX, insert_record};
@@ -39,19 +40,6 @@ pub(super) struct EntryWriter {
     pub(super) dir: PathBuf,
     pub(super) term: u64,
     pub(super) tables: TableRoots,
-}
-
-/// Computes the SHA-256 of what it passes on.
-struct DigestingWriter<W>(W, Sha256);
-
-impl<W: Write> Write for DigestingWriter<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).inspect(|count| self.1.update(&bytes[..*count]))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
 }
 
 impl EntryWriter {
@@ -129,11 +117,10 @@ impl EntryWriter {
         let path = TemporaryPath::new(durable::temporary_path(&self.dir.join("changes")));
         let file = File::create(&*path).map_err(|error| durable::at(&path, &error))?;
         let packed = zstd::Encoder::new(file, ZSTD_LEVEL)?;
-        let mut into = BufWriter::new(DigestingWriter(packed, Sha256::new()));
+        let mut into = BufWriter::new(MeteredWriter::new(packed));
         let to = delta.encode(&mut into, from, nonce)?;
-        let DigestingWriter(packed, digest) = into.into_inner().map_err(io::Error::from)?;
+        let (packed, _, sha256) = into.into_inner().map_err(io::Error::from)?.finish();
         durable::sync(&packed.finish()?, &path)?;
-        let sha256 = hex::encode(&digest.finalize());
         durable::rename(&path, &os::lock(&self.journal).body_path(&sha256))?;
         path.keep();
         Ok((to, sha256))

@@ -33,7 +33,7 @@ pub(super) struct Recorder {
     pub(super) entries: EntryWriter,
     pub(super) judge: ChangeJudge,
     /// The copy of the last load, until the full backup takes it.
-    pub(super) loaded: Option<RecordedCopy>,
+    pub(super) loaded: Option<Box<RecordedCopy>>,
     /// The disk space that temporary files must leave to the application.
     min_free: os::FreeMargin,
     has_blocked: bool,
@@ -72,7 +72,7 @@ impl Recorder {
         // Two copies may not fit on the disk.
         self.loaded = None;
         let (recorded, is_load) = self.record_copy(true)?;
-        self.loaded = (is_load && !self.judge.options.is_one_of_many()).then_some(recorded);
+        self.loaded = (is_load && !self.judge.options.is_one_of_many()).then(|| Box::new(recorded));
         Ok(Duration::ZERO)
     }
 

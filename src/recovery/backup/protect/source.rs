@@ -20,10 +20,9 @@ use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
 use crate::engine::follow::tables::TableRoots;
 use crate::engine::follow::watcher::Waker;
-use crate::recovery::backends::BoxedReader;
 use crate::recovery::restore::format::sightings::{Approach, Sighting};
 use crate::recovery::source::{
-    BackupSource, CheckedCopy, CopyError, NotLeading, Source, SourceKind, WatchedFile,
+    BackupSource, CheckedCopy, CopyError, DetachedBody, NotLeading, Source, SourceKind, WatchedFile,
 };
 use crate::replication::storage::Entry;
 
@@ -38,7 +37,7 @@ pub(super) struct ProtectedFile {
     pub(super) options: Arc<FileOptions>,
     /// The last copy for a full backup, while other targets may need it too. It is always locked
     /// before `recorder`.
-    pub(super) shared_copy: Mutex<Option<CheckedCopy>>,
+    pub(super) shared_copy: Mutex<Option<Box<CheckedCopy>>>,
     /// Gives the file's keeper a turn.
     wake: Waker,
     /// Why the last attempt to record the file has failed, if it has.
@@ -144,7 +143,7 @@ impl ProtectedFile {
         let mut recorder = os::lock(&self.recorder);
         recorder.judge.check_accepted()?;
         let mut recorded = match recorder.loaded.take() {
-            Some(loaded) => loaded,
+            Some(loaded) => *loaded,
             None => self.look(&mut recorder, |recorder| recorder.record_copy(false))?.0,
         };
         // Later changes are recorded during the check.
@@ -164,9 +163,9 @@ impl ProtectedFile {
     fn copy_for_backup(&self, entry: u64) -> Result<CheckedCopy, CopyError> {
         let mut shared = os::lock(&self.shared_copy);
         shared.take_if(|copy| copy.applied_state.applied.index < entry);
-        let copy = shared.take().map_or_else(|| self.new_copy(), Ok)?;
-        *shared =
-            (self.options.root.targets.len() > 1 && self.may_keep_copy()).then(|| copy.clone());
+        let copy = shared.take().map_or_else(|| self.new_copy(), |copy| Ok(*copy))?;
+        *shared = (self.options.root.targets.len() > 1 && self.may_keep_copy())
+            .then(|| Box::new(copy.clone()));
         Ok(copy)
     }
 
@@ -239,9 +238,9 @@ impl Source for ProtectedFile {
         entry.map(Vec::from_iter).map_err(|error| error.to_string())
     }
 
-    fn body(&self, sha256: &str) -> Option<BoxedReader> {
+    fn body(&self, sha256: &str) -> Option<DetachedBody> {
         let file = File::open(os::lock(&self.journal).body_path(sha256)).ok()?;
-        Some(Box::new(zstd::Decoder::new(file).ok()?))
+        Some(DetachedBody::Packed(Box::new(file)))
     }
 
     /// The changes have already waited for the interval before they became an entry.
