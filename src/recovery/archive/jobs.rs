@@ -53,7 +53,7 @@ const VERIFY_BYTES: u64 = 256 << 20;
 type RunningVerification = (JoinHandle<Result<(), ArchiveError>>, [BaseBackup; 2]);
 
 struct Archiver {
-    settings: ArchiveSettings,
+    parts: Arc<ArchiveParts>,
     store: ArchiveStore,
     /// The backend for the backups. Unlike `store`, it notices a disk that is full or not mounted.
     target: Box<dyn StorageBackend>,
@@ -112,7 +112,7 @@ impl Archiver {
             store,
             target,
             lookup: TimelineLookup::new(parts, data_dir),
-            settings: settings.clone(),
+            parts: Arc::clone(parts),
             node: node.clone(),
             peers,
             status: TargetArchive(Some(Arc::clone(parts))),
@@ -129,7 +129,7 @@ impl Archiver {
     fn into_runner(self, requests: Mailbox<UploadRequest, UploadAnswer>) -> CoreRunner<Self> {
         // A crash may have left this directory behind.
         fs::remove_dir_all(self.verification_dir()).ok();
-        let ArchiveSettings { every, alive_every, .. } = self.settings;
+        let ArchiveSettings { every, alive_every, .. } = self.parts.settings;
         CoreRunner::new(self, requests, |_, now| UploadCore::new(every, alive_every, now))
     }
 
@@ -140,7 +140,7 @@ impl Archiver {
     }
 
     fn verification_dir(&self) -> PathBuf {
-        match self.settings.number {
+        match self.parts.settings.number {
             0 => self.data_dir.join(VERIFY_DIR),
             number => self.data_dir.join(format!("{VERIFY_DIR}-{number}")),
         }
@@ -201,7 +201,7 @@ impl Archiver {
         } else if !self.status.read(|log| log.has_progress(progress)) {
             self.status.report(ArchiveEvent::Progressed(known, progress));
         }
-        self.progress.record(self.settings.number, progress.archived, &*self.node);
+        self.progress.record(self.parts.settings.number, progress.archived, &*self.node);
     }
 
     /// On a follower, asks the leader how far the archive has got.
@@ -239,7 +239,7 @@ impl Archiver {
         {
             return Err(ArchiveWriteError::Garbled(timeline.clone()));
         }
-        let disk = BackupDisk::for_target(&self.settings.address, &self.data_dir);
+        let disk = BackupDisk::for_target(&self.parts.settings.address, &self.data_dir);
         self.lookup.prepare(disk.as_ref());
         let (disk, remembered) = (disk.and_then(|disk| disk.id), self.lookup.remembered());
         let Self { store, node, lookup, receipts, stop, .. } = self;
@@ -267,12 +267,12 @@ impl Archiver {
         while let Some(writer) = self.writer.as_mut().filter(|writer| writer.archived < applied) {
             self.target.check()?;
             let free = self.target.free_bytes();
-            if let Some(free) = free.filter(|free| *free < self.settings.min_free.bytes()) {
+            if let Some(free) = free.filter(|free| *free < self.parts.settings.min_free.bytes()) {
                 return Err(ArchiveWriteError::Full { target: self.target.describe(), free });
             }
             // A disk may have been unmounted, even behind a command backend. A bucket cannot be
             // unmounted, and there the check would cost a request.
-            if free.is_some() || self.settings.address.kind == "exec" {
+            if free.is_some() || self.parts.settings.address.kind == "exec" {
                 writer.check_index()?;
             }
             writer.send(applied)?;
@@ -343,7 +343,8 @@ impl Archiver {
 
     /// The older and the newer backup of the next verification, if one is possible.
     fn unverified(&self) -> Option<[&BaseBackup; 2]> {
-        let is_possible = self.settings.verifies && !self.settings.keys.is_missing_identity();
+        let is_possible =
+            self.parts.settings.verifies && !self.parts.settings.keys.is_missing_identity();
         let writer = self.writer.as_ref().filter(|_| is_possible)?;
         let pair = writer.index.unverified(writer.archived)?;
         self.status.read(|status| status.lists(&pair[0])).then_some(pair.each_ref())
@@ -355,13 +356,13 @@ impl Archiver {
         let (temp_dir, backups) = (self.verification_dir(), pair.clone());
         let (bytes, reserve) = (
             self.status.read(|status| status.backups.summary.newest_bytes),
-            self.settings.min_free.bytes(),
+            self.parts.settings.min_free.bytes(),
         );
         let needed = (bytes + os::margin(&self.data_dir, VERIFY_BYTES)).saturating_add(reserve);
         // A verification waits for an outage of the target to end, unlike an upload, which must
         // report the outage immediately.
-        let address = self.settings.address.waiting_out_outages();
-        let store = ArchiveStore::new(&address, self.settings.keys.clone(), &self.stop)
+        let address = self.parts.settings.address.waiting_out_outages();
+        let store = ArchiveStore::new(&address, self.parts.settings.keys.clone(), &self.stop)
             .map_err(io::Error::other)?;
         let archive = Archive::new(&store, writer.index.clone(), &self.stop).leaving(reserve);
         let data = self.data_dir.clone();
@@ -396,7 +397,7 @@ impl Performer for Archiver {
             is_open,
             needs_index_check: status.needs_index_check,
             has_catalogue: status.backups.summary.bases.is_some(),
-            expires: self.settings.expires,
+            expires: self.parts.settings.expires,
             is_behind,
             is_urgent,
             verification,

@@ -48,7 +48,7 @@ pub(in crate::recovery::backup) struct BackupTaker {
     /// The content tag of this leader's last upload. Equal tags mean equal content.
     sent_tag: Option<String>,
     /// A backup that could not be sent yet.
-    staged: Option<StagedBackup>,
+    staged: Option<Box<StagedBackup>>,
     /// Whether the timetable has caused the present run.
     is_scheduled: bool,
     /// The diverged timelines that the present run's backup supersedes.
@@ -160,7 +160,7 @@ impl BackupTaker {
             && staged.can_resend()
             && job.host.file().is_none_or(WatchedFile::may_keep_copy)
         {
-            self.staged = Some(staged);
+            self.staged = Some(Box::new(staged));
         }
         let entry = sent?;
         self.sent_tag = Some(entry.tag.clone());
@@ -221,7 +221,7 @@ impl BackupTaker {
         let reusable =
             self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag());
         if let Some(staged) = reusable {
-            return Ok(staged);
+            return Ok(*staged);
         }
         let is_exact = job.plan.compression == BackupCompression::None && !job.plan.vacuum;
         let bytes = content.bytes();

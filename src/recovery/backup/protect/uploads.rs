@@ -86,7 +86,7 @@ impl Uploads {
         targets: Admissions,
     ) -> Self {
         let (joined, absent, tasks) =
-            (BTreeMap::new(), BTreeMap::new(), RunningTargets(Vec::new()));
+            (BTreeMap::new(), BTreeMap::new(), RunningTargets(Vec::with_capacity(targets.len())));
         let mut uploads = Self { root, source, nudge, joined, tasks, absent };
         targets.into_iter().enumerate().for_each(|(number, target)| uploads.admit(number, target));
         uploads
