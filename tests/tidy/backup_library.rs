@@ -9,7 +9,7 @@ const METHODS_MAX: usize = 40;
 const FIELDS_MAX: usize = 20;
 
 /// The only files outside `protect` that may have a mutex. None guards the state of a target.
-const LOCKING_FILES: [&str; 6] = [
+const LOCKING_FILES: [&str; 5] = [
     // How far all archives have got, and the cache of the log files' checksums.
     "archive/cluster.rs",
     "archive/receipts.rs",
@@ -18,8 +18,6 @@ const LOCKING_FILES: [&str; 6] = [
     // The list of the targets, and the byte count of a transfer.
     "backup/status.rs",
     "backup/transfer.rs",
-    // The requests that wait for a task.
-    "driver/mailbox.rs",
 ];
 
 /// The files of the library, without their tests.

@@ -1,13 +1,13 @@
 //! Carries requests to a task, and its replies back.
 
-use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use super::Driver;
 use super::pool::{Task, TaskHandle, TaskId};
-use crate::common::os;
 
 /// How often a thread that waits for a reply checks whether it should keep waiting.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -16,8 +16,8 @@ pub(crate) type Envelope<R, A> = (R, oneshot::Sender<A>);
 
 /// The requests for one task. They wait here until it runs, and clones share them.
 pub(crate) struct Mailbox<R, A> {
-    /// Nobody blocks on this. A channel would need a kilobyte, and each protected file has three.
-    requests: Arc<Mutex<VecDeque<Envelope<R, A>>>>,
+    sender: Sender<Envelope<R, A>>,
+    receiver: Receiver<Envelope<R, A>>,
     nudge: Nudge,
 }
 
@@ -34,7 +34,8 @@ pub(crate) struct PendingReply<A>(oneshot::Receiver<A>);
 
 impl<R, A> Clone for Mailbox<R, A> {
     fn clone(&self) -> Self {
-        Self { requests: Arc::clone(&self.requests), nudge: self.nudge.clone() }
+        let Self { sender, receiver, nudge } = self;
+        Self { sender: sender.clone(), receiver: receiver.clone(), nudge: nudge.clone() }
     }
 }
 
@@ -53,8 +54,9 @@ impl Nudge {
 
 impl<R, A> Mailbox<R, A> {
     pub(crate) fn new(driver: &Driver) -> Self {
+        let (sender, receiver) = unbounded();
         let (driver, task, is_pending) = (driver.clone(), TaskId::unused(), Arc::default());
-        Self { requests: Arc::default(), nudge: Nudge { driver, task, is_pending } }
+        Self { sender, receiver, nudge: Nudge { driver, task, is_pending } }
     }
 
     pub(crate) fn nudge(&self) -> &Nudge {
@@ -74,19 +76,20 @@ impl<R, A> Mailbox<R, A> {
 
     pub(crate) fn send(&self, request: R) -> PendingReply<A> {
         let (reply, pending) = oneshot::channel();
-        os::lock(&self.requests).push_back((request, reply));
+        // This cannot fail, because the mailbox holds the other end too.
+        self.sender.send((request, reply)).ok();
         self.nudge.driver.wake(self.nudge.task);
         PendingReply(pending)
     }
 
     /// Takes the oldest request.
     pub(crate) fn next(&self) -> Option<Envelope<R, A>> {
-        os::lock(&self.requests).pop_front()
+        self.receiver.try_recv().ok()
     }
 
     /// Whether requests are waiting for a job to end, which may hang.
     pub(crate) fn is_backed_up(&self) -> bool {
-        !os::lock(&self.requests).is_empty()
+        !self.sender.is_empty()
     }
 }
 

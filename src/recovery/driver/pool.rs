@@ -9,11 +9,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 
 use super::{Driver, Message};
 use crate::common::os;
-use crate::common::util::stop::Stop;
 use crate::recovery::restore::TARGETS_MAX;
 
 /// The number of workers while no turn is slow.
@@ -45,7 +44,8 @@ pub(crate) struct TaskHandle {
     id: TaskId,
     driver: Driver,
     wait_max: Duration,
-    stop: Stop,
+    /// Closing this tells the task to stop. Nothing is ever sent.
+    running: Option<Sender<()>>,
     /// Disconnects when the task has been dropped.
     ended: Receiver<()>,
 }
@@ -58,12 +58,12 @@ enum TaskStage {
     Prepared(BoxedTask),
 }
 
-/// A task, and what connects it with its handle.
+/// A task, and the other ends of its handle's channels.
 pub(super) struct StartedTask {
     id: TaskId,
     stage: TaskStage,
     driver: Driver,
-    stop: Stop,
+    stopped: Receiver<()>,
     _alive: Sender<()>,
 }
 
@@ -109,17 +109,16 @@ impl TaskHandle {
         wait_max: Duration,
         prepare: Preparation,
     ) -> Self {
-        let (stop, (alive, ended)) = (Stop::default(), bounded(0));
+        let ((running, stopped), (alive, ended)) = (bounded(0), bounded(0));
         let stage = TaskStage::New(prepare);
-        let task =
-            StartedTask { id, stage, driver: driver.clone(), stop: stop.clone(), _alive: alive };
+        let task = StartedTask { id, stage, driver: driver.clone(), stopped, _alive: alive };
         driver.send(Message::Pool(PoolMessage::Start(task)));
-        Self { id, driver: driver.clone(), wait_max, stop, ended }
+        Self { id, driver: driver.clone(), wait_max, running: Some(running), ended }
     }
 
     /// Asks the task to stop, without waiting for it.
     pub(crate) fn begin_stop(&mut self) {
-        self.stop.set();
+        self.running = None;
         self.driver.wake(self.id);
     }
 
@@ -225,7 +224,7 @@ fn work(task: StartedTask) {
 impl StartedTask {
     /// Returns `None` if the task has ended.
     fn turn(self) -> Option<(Self, Duration)> {
-        let is_stopped = || self.stop.is_set();
+        let is_stopped = || self.stopped.try_recv() == Err(TryRecvError::Disconnected);
         let mut task = match self.stage {
             TaskStage::New(prepare) => prepare(),
             TaskStage::Prepared(task) => task,
