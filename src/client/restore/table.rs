@@ -142,21 +142,10 @@ impl RestoreCommand {
         let [_, companions @ ..] = rehearse::files(&live.path);
         let _companions = into.is_none().then(|| companions.map(|path| TempPath::new(&path)));
         let waiting = session.terminal.spinner("comparing");
-        let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
         let since = moment.filter(|_| !self.assume_unaffected && into.is_none());
         let same_rows = SameRows::fetch(since, &self.tables, session);
-        let plan_for = |tables: &[String]| {
-            let mut plan = RevertPlan::for_tables(
-                [&live.path, &file.path],
-                tables,
-                purpose,
-                &same_rows.tables,
-            )?;
-            if into.is_some() {
-                plan.aim_at_file();
-            }
-            Ok(plan)
-        };
+        let databases = [live.path.as_path(), &file.path];
+        let plan_for = |tables: &[String]| self.compare(databases, tables, &same_rows);
         let plan = plan_for(&self.tables).map_err(|error| diff::failure(error, &file.name))?;
         let temp_file = || inspect::make_temp_file(&inspect::temp_file_dir()).map(|(_, path)| path);
         let (script, options) = (temp_file()?, &self.options());
@@ -210,6 +199,21 @@ impl RestoreCommand {
             session.terminal.remark(format_args!("{reason}; nothing was changed"));
         }
         live.check_reads().map(|()| RehearsedRestore { script, same_rows, result, newest_entry })
+    }
+
+    /// `databases` are the copy of the live one, and the source.
+    fn compare(
+        &self,
+        databases: [&Path; 2],
+        tables: &[String],
+        same_rows: &SameRows<'_>,
+    ) -> Result<RevertPlan, DiffError> {
+        let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
+        let mut plan = RevertPlan::for_tables(databases, tables, purpose, &same_rows.tables)?;
+        if self.into.is_some() {
+            plan.aim_at_file();
+        }
+        Ok(plan)
     }
 
     /// `ways` are the lines with the commands that the user can run instead.

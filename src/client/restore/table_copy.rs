@@ -113,5 +113,5 @@ fn run_in_cluster(sql: &mut dyn Read, session: &mut Session) -> Result<Option<St
     let source = CheckedInput::from_argument(script.path(), session)?;
     let sent = upload::send(session, "db/load?keep_past", &source)?;
     let received = ResponseBody::from_success(sent.response, SideEffect::Some)?;
-    Ok(received.results()?.failure().map(|(_, error)| error.to_string()))
+    Ok(received.results()?.failure().map(|(_, error)| error.to_owned()))
 }

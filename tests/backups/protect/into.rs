@@ -183,7 +183,7 @@ fn only_a_descendant_of_the_backups_is_changed() {
         Connection::open(machine.path(file))
             .unwrap()
             .execute_batch("DELETE FROM repo WHERE id = 3")
-            .unwrap()
+            .unwrap();
     };
     fs::copy(machine.path("app.db"), machine.path("copy.db")).unwrap();
     revert("copy.db").expect();

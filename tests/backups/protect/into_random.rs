@@ -55,7 +55,7 @@ impl Application {
     /// Each value and each new tag is used only once, so that every write leaves a trace.
     fn write(&mut self, spread: u64) {
         let (new, random) = (100 + self.done.len(), &mut self.random);
-        let table = TABLES[random.below(4) as usize];
+        let table = TABLES[usize::try_from(random.below(4)).expect("it is small")];
         let first = if random.below(6) == 0 {
             100 + random.below(new as u64 - 99)
         } else {
@@ -125,7 +125,7 @@ fn run_seed(seed: u64, usual: &mut Duration) -> Option<i32> {
     let mistake = 0..application.done.len();
     (0..application.random.below(6)).for_each(|_| application.write(1));
     let lifetime = (application.random.below(3) == 0)
-        .then(|| *usual * application.random.below(120) as u32 / 100);
+        .then(|| *usual * u32::try_from(application.random.below(120)).expect("it is small") / 100);
     let mut revert = command(&machine.path(""));
     revert
         .args(["revert", &entry, "--from", &machine.url, "--into", "app.db"])

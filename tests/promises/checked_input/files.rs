@@ -31,14 +31,19 @@ fn refuses_changed(backup: &str, line: &str) {
     try_both(&after_loss(backup), line);
 }
 
-/// `line` must refuse a database that an application still has open. Its last transaction is only
-/// in the WAL, so the file alone is a valid but older database.
-fn refuses_unclosed(line: &str) {
-    let (server, sql) = (account::open(), "PRAGMA journal_mode=WAL; CREATE TABLE t(v)");
+/// The file alone is then a valid but older database.
+fn open_with_last_row_in_wal(server: &Server) -> rusqlite::Connection {
     let path = server.temp_dir().join("app.db");
-    database::create(&path, sql);
+    database::create(&path, "PRAGMA journal_mode=WAL; CREATE TABLE t(v)");
     let application = database::open(&path);
     application.execute_batch("INSERT INTO t VALUES('last')").expect("the SQL runs");
+    application
+}
+
+/// `line` must refuse a database that an application still has open.
+fn refuses_unclosed(line: &str) {
+    let server = account::open();
+    let application = open_with_last_row_in_wal(&server);
     assert_ne!(run(&server, line).status, Some(0), "a row is missing");
     assert_eq!(server.value(READ), SAVED, "nothing was loaded");
     drop(application);
@@ -175,7 +180,9 @@ fn client_diff() {
 
 #[test]
 fn client_diff_with_wal() {
-    refuses_unclosed("diff app.db live");
+    let server = account::open();
+    let _application = open_with_last_row_in_wal(&server);
+    assert!(run(&server, "diff --sql live app.db").expect().contains("'last'"), "a row is missing");
 }
 
 #[test]

@@ -11,7 +11,6 @@ use rusqlite::{Connection, params_from_iter};
 use super::layout::RowFields;
 use crate::engine::check::definitions::TableDefinition;
 use crate::engine::check::integrity;
-use crate::engine::compare::schema::quoted_names;
 use crate::engine::export::dump::literal::{literal_of, quote_name};
 use crate::engine::run::{extensions, fault};
 
@@ -64,9 +63,10 @@ fn mismatch_in_column(
     scratch: &Connection,
     table: &str,
 ) -> rusqlite::Result<Option<String>> {
-    let names = |hidden: u8| {
-        let sql = format!("SELECT name FROM pragma_table_xinfo(?1) WHERE hidden = {hidden}");
-        quoted_names(scratch, &sql, table)
+    let names = |hidden: u8| -> rusqlite::Result<Vec<String>> {
+        let sql = "SELECT name FROM pragma_table_xinfo(?1) WHERE hidden = ?2";
+        let quoted = |row: &rusqlite::Row<'_>| Ok(quote_name(&row.get::<_, String>(0)?));
+        scratch.prepare(sql)?.query_map((table, hidden), quoted)?.collect()
     };
     let (stored, inputs, table) = (names(STORED_COLUMN)?, names(0)?, quote_name(table));
     if stored.is_empty() {
