@@ -102,7 +102,7 @@ the archived log at that target. See: quorlite help restore
 
 Examples:
   quorlite restore --at '1 hour ago' -o earlier.db
-  quorlite restore --from s3://bucket/app --at 10:42 --table issue --only-missing --into app.db";
+  quorlite restore --from s3://bucket/app --before 412 --table issue --only-missing --into app.db";
 
 /// Loads a database or SQL text from a file.
 #[derive(Debug, Default, clap::Args)]
