@@ -34,8 +34,17 @@ const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':');
 
 /// The parameters that become fields of `sub`, the JSON object with the backend's settings.
-const BACKEND_PARAMS: [&str; 6] =
-    ["endpoint", "region", "force_path_style", "ca_cert", "credentials_path", "storage_class"];
+const BACKEND_PARAMS: [&str; 9] = [
+    "endpoint",
+    "region",
+    "force_path_style",
+    "ca_cert",
+    "credentials_path",
+    "storage_class",
+    "server_side_encryption",
+    "sse_kms_key_id",
+    "kms_key_name",
+];
 
 /// The backend parameters that specify where a bucket is.
 const SERVICE_PARAMS: [&str; 3] = ["endpoint", "region", "force_path_style"];

@@ -67,8 +67,7 @@ impl ObjectStore for GcsClient {
 
     fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError> {
         let context = self.keys().context("keep a copy of", from);
-        let first = self.settings.rewrite_url(from, to);
-        let mut url = first.clone();
+        let mut url = self.settings.rewrite_url(from, to, None);
         for _ in 0..REWRITES_MAX {
             let request = BucketRequest::new(&context, "POST", &url);
             let state =
@@ -77,7 +76,7 @@ impl ObjectStore for GcsClient {
                 return Ok(());
             }
             let Some(token) = state["rewriteToken"].as_str() else { break };
-            url = format!("{first}?rewriteToken={}", encode(token));
+            url = self.settings.rewrite_url(from, to, Some(token));
         }
         Err(BucketError::permanent(&context, "the service does not finish the copy"))
     }

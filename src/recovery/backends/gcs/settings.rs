@@ -28,6 +28,8 @@ pub(super) struct GcsSettings {
     /// CA certificates to verify the service with; `None` uses the system's.
     pub(super) authorities: Option<String>,
     pub(super) storage_class: Option<String>,
+    /// The Cloud KMS key that encrypts new objects; `None` uses the bucket's default.
+    kms_key: Option<String>,
 }
 
 /// The JSON key of the service account.
@@ -50,7 +52,11 @@ impl GcsSettings {
         };
         forbid(sub.take("credentials_path").is_some(), "give credentials or its path, not both")?;
         let storage_class = storage_class(&mut sub)?;
+        let kms_key = sub.non_empty_text("kms_key_name")?;
         sub.finish()?;
+        let rule = "kms_key_name must be like projects/P/locations/L/keyRings/R/cryptoKeys/K, \
+                    without a version";
+        forbid(!kms_key.as_deref().is_none_or(is_kms_key), rule)?;
         let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
         let rule = "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]";
         forbid(!is_url(&endpoint), rule)?;
@@ -58,7 +64,16 @@ impl GcsSettings {
         forbid(bucket.contains('/'), rule)?;
         forbid(path.ends_with('/'), "name must end with the name of the backup, not with a slash")?;
         let keys = ObjectKeys::new(format!("gs://{bucket}"), &endpoint, path);
-        Ok(Self { endpoint, project, bucket, keys, credentials, authorities, storage_class })
+        Ok(Self {
+            endpoint,
+            project,
+            bucket,
+            keys,
+            credentials,
+            authorities,
+            storage_class,
+            kms_key,
+        })
     }
 
     pub(super) fn buckets_url(&self) -> String {
@@ -85,13 +100,40 @@ impl GcsSettings {
         format!("{}/o?delimiter=%2F&prefix={prefix}&fields={fields}{page}", self.bucket_url())
     }
 
-    pub(super) fn rewrite_url(&self, from: &str, to: &str) -> String {
-        format!("{}/rewriteTo/b/{}/o/{}", self.object_url(from), encode(&self.bucket), encode(to))
+    /// The URL of one step of a copy. `token` is from the previous step. A copy does not inherit
+    /// the encryption of its source.
+    pub(super) fn rewrite_url(&self, from: &str, to: &str, token: Option<&str>) -> String {
+        let (from, bucket) = (self.object_url(from), encode(&self.bucket));
+        let key = self.kms_key.as_deref();
+        let query = query(&[("destinationKmsKeyName", key), ("rewriteToken", token)]);
+        let separator = if query.is_empty() { "" } else { "?" };
+        format!("{from}/rewriteTo/b/{bucket}/o/{}{separator}{query}", encode(to))
+    }
+
+    /// The URL that starts an upload of this `kind`, which may replace only `generation`.
+    pub(super) fn new_upload_url(&self, kind: &str, generation: Option<&str>) -> String {
+        self.upload_url(&query(&[
+            ("uploadType", Some(kind)),
+            ("kmsKeyName", self.kms_key.as_deref()),
+            ("ifGenerationMatch", generation),
+        ]))
     }
 
     pub(super) fn upload_url(&self, query: &str) -> String {
         format!("{}/upload/storage/v1/b/{}/o?{query}", self.endpoint, encode(&self.bucket))
     }
+}
+
+/// Joins the parameters that have a value.
+fn query(parameters: &[(&str, Option<&str>)]) -> String {
+    let pair = |&(name, value): &(&str, Option<&str>)| Some(format!("{name}={}", encode(value?)));
+    parameters.iter().filter_map(pair).collect::<Vec<_>>().join("&")
+}
+
+fn is_kms_key(name: &str) -> bool {
+    let parts: Vec<_> = name.split('/').collect();
+    !parts.contains(&"")
+        && matches!(parts[..], ["projects", _, "locations", _, "keyRings", _, "cryptoKeys", _])
 }
 
 /// Encodes one segment of a path, or one value of a query.

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::GcsClient;
+use super::settings::GcsSettings;
 use crate::common::fields::Fields;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::bucket::tests::ScriptedStore;
@@ -65,5 +66,27 @@ fn append_fails_if_another_writer_stored_identical_content() {
         });
         assert!(matches!(stored, Err(BackendError::Changed(_))), "{stored:?}");
         assert!(heads[0].contains("ifGenerationMatch=0 "));
+    }
+}
+
+#[test]
+fn uploads_and_every_step_of_a_copy_name_the_kms_key() {
+    let settings = |key: &str| {
+        let sub = json!({"bucket": "c", "name": "db", "credentials": {}, "kms_key_name": key});
+        GcsSettings::new(Fields::new("in sub", sub).unwrap())
+    };
+    let key = "projects/p/locations/l/keyRings/r/cryptoKeys/k";
+    let (with_key, encoded) = (settings(key).unwrap(), key.replace('/', "%2F"));
+    for (url, end) in [
+        (with_key.new_upload_url("resumable", None), "?uploadType=resumable&kmsKeyName=KEY"),
+        (with_key.new_upload_url("multipart", Some("0")), "&kmsKeyName=KEY&ifGenerationMatch=0"),
+        (with_key.rewrite_url("a", "b", None), "/b?destinationKmsKeyName=KEY"),
+        (with_key.rewrite_url("a", "b", Some("t")), "/b?destinationKmsKeyName=KEY&rewriteToken=t"),
+        (settings("").unwrap().rewrite_url("a", "b", Some("t")), "/b?rewriteToken=t"),
+    ] {
+        assert!(url.ends_with(&end.replace("KEY", &encoded)), "{url}");
+    }
+    for wrong in ["k", &format!("{key}/cryptoKeyVersions/1"), &key.replace("/p/", "//")] {
+        assert!(settings(wrong).is_err(), "{wrong}");
     }
 }

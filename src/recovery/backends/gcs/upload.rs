@@ -11,7 +11,6 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::client::{self, GcsClient, INCOMPLETE, JSON};
-use super::settings::encode;
 use crate::common::fields::whole;
 use crate::common::os;
 use crate::recovery::backends::bucket::{
@@ -226,11 +225,7 @@ impl<'a> GcsUpload<'a> {
     }
 
     fn url(&self, kind: &str) -> String {
-        let url = self.client.settings.upload_url(&format!("uploadType={kind}"));
-        match self.generation {
-            Some(generation) => format!("{url}&ifGenerationMatch={}", encode(generation)),
-            None => url,
-        }
+        self.client.settings.new_upload_url(kind, self.generation)
     }
 
     fn failure(&self, reason: &str) -> BucketError {

@@ -44,7 +44,7 @@ pub(super) struct S3Request<'a> {
     pub(super) key: Option<&'a str>,
     /// Sorted by name.
     pub(super) query: &'a [(&'a str, &'a str)],
-    /// Lower case and sorted by name. All are signed.
+    /// In lower case. All are signed.
     pub(super) headers: &'a [(&'a str, &'a str)],
     pub(super) body: &'a [u8],
     /// Idle timeout of this request, if longer than the client's.
@@ -65,6 +65,12 @@ impl<'a> S3Request<'a> {
     pub(super) fn new(context: &'a str, method: Method, key: Option<&'a str>) -> Self {
         let idle_timeout = Duration::ZERO;
         Self { context, method, key, query: &[], headers: &[], body: &[], idle_timeout }
+    }
+
+    /// Whether the request stores or copies a whole object, or starts a multipart upload. Only such
+    /// a request chooses the encryption: Amazon rejects those headers on a part or a download.
+    fn creates_object(&self) -> bool {
+        matches!((self.method, self.query), (Method::Put, []) | (Method::Post, [("uploads", _)]))
     }
 }
 
@@ -140,9 +146,13 @@ impl S3Client {
         // A bucket with object lock requires the digest even for an empty object.
         let is_copy = headers.iter().any(|(name, _)| *name == SOURCE_HEADER);
         if !call.body.is_empty() || call.method == Method::Put && !is_copy {
-            let at = headers.partition_point(|(name, _)| *name < "content-md5");
-            headers.insert(at, ("content-md5", &digest));
+            headers.push(("content-md5", &digest));
         }
+        if call.creates_object() {
+            let encryption = self.settings.encryption_headers.iter();
+            headers.extend(encryption.map(|(name, value)| (*name, value.as_str())));
+        }
+        headers.sort_unstable();
         let S3Request { context, body, idle_timeout, .. } = *call;
         let (method, headers, service) = (call.method.to_str(), &*headers, &self.http.link.service);
         let send = |now| {

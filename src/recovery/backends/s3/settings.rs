@@ -28,6 +28,8 @@ pub(super) struct S3Settings {
     /// CA certificates to verify the service with; `None` uses the system's.
     pub(super) authorities: Option<String>,
     pub(super) storage_class: Option<String>,
+    /// The headers that make the service encrypt a new object. Empty for the bucket's default.
+    pub(super) encryption_headers: Vec<(&'static str, String)>,
 }
 
 impl S3Settings {
@@ -41,6 +43,7 @@ impl S3Settings {
         let wants_path_style = sub.flag("force_path_style")?.unwrap_or_default();
         let authorities = sub.non_empty_text("ca_cert")?;
         let storage_class = storage_class(&mut sub)?;
+        let encryption_headers = encryption_headers(&mut sub)?;
         sub.finish()?;
         let rule = "access_key_id and secret_access_key must both be given, or neither";
         forbid(id.is_some() != secret.is_some(), rule)?;
@@ -55,7 +58,7 @@ impl S3Settings {
         let bucket = bucket(&endpoint, region, name, wants_path_style)?;
         let keys =
             ObjectKeys::new(format!("s3://{}", bucket.name()), bucket.base_url().as_str(), path);
-        Ok(Self { bucket, keys, credentials, authorities, storage_class })
+        Ok(Self { bucket, keys, credentials, authorities, storage_class, encryption_headers })
     }
 
     /// The configured credentials, or else the current ones from the environment.
@@ -70,6 +73,21 @@ impl S3Settings {
     pub(super) fn copy_source(&self, key: &str) -> String {
         format!("{}/{}", self.bucket.name(), utf8_percent_encode(key, KEY_ENCODED))
     }
+}
+
+fn encryption_headers(sub: &mut Fields) -> Result<Vec<(&'static str, String)>, ConfigError> {
+    let method = sub.non_empty_text("server_side_encryption")?;
+    let key = sub.non_empty_text("sse_kms_key_id")?;
+    let uses_kms = matches!(method.as_deref(), Some("aws:kms" | "aws:kms:dsse"));
+    let rule = "server_side_encryption must be AES256, aws:kms or aws:kms:dsse";
+    forbid(!uses_kms && method.as_ref().is_some_and(|method| method != "AES256"), rule)?;
+    let rule = "sse_kms_key_id needs a server_side_encryption of aws:kms or aws:kms:dsse";
+    forbid(!uses_kms && key.is_some(), rule)?;
+    let is_plain = key.iter().flat_map(|key| key.bytes()).all(|byte| byte.is_ascii_graphic());
+    forbid(!is_plain, "sse_kms_key_id must be the id, alias or ARN of a key, without spaces")?;
+    let method = method.map(|method| ("x-amz-server-side-encryption", method));
+    let key = key.map(|key| ("x-amz-server-side-encryption-aws-kms-key-id", key));
+    Ok(method.into_iter().chain(key).collect())
 }
 
 pub(crate) fn s3_region_in_environment() -> Option<String> {
@@ -115,6 +133,24 @@ mod tests {
     fn url(endpoint: &str, region: &str, name: &str, forced: bool) -> String {
         let bucket = bucket(endpoint, region.to_owned(), name.to_owned(), forced).unwrap();
         bucket.object_url("a/b c").to_string()
+    }
+
+    #[test]
+    fn encryption_needs_a_known_method_and_a_key_needs_kms() {
+        for (method, key, count) in [
+            ("", "", Some(0)),
+            ("AES256", "", Some(1)),
+            ("aws:kms", "", Some(1)),
+            ("aws:kms:dsse", "alias/a", Some(2)),
+            ("aes", "", None),
+            ("AES256", "alias/a", None),
+            ("", "alias/a", None),
+            ("aws:kms", "a\r\nb", None),
+        ] {
+            let sub = serde_json::json!({"server_side_encryption": method, "sse_kms_key_id": key});
+            let headers = encryption_headers(&mut Fields::new("in sub", sub).unwrap());
+            assert_eq!(headers.ok().map(|headers| headers.len()), count, "{method} {key}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::common::fields::Fields;
 use crate::common::os;
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::bucket::tests::{ScriptedStore, TOKEN};
-use crate::recovery::backends::bucket::{BucketError, BucketErrorKind};
+use crate::recovery::backends::bucket::{self, BucketError, BucketErrorKind};
 use crate::recovery::backends::{
     BackendError, BackendPurpose, FileRole, FileVersion, ListedFile, PutRequest,
     StorageBackend as _,
@@ -279,4 +279,26 @@ fn files_are_removed_one_by_one_unless_the_service_confirms_the_batch() {
         assert_eq!(remove(&[response, ABSENT, DONE]), (true, "POST DELETE DELETE".into()));
     }
     assert!(!remove(&[partly, DONE, DENIED]).0);
+}
+
+#[test]
+fn exactly_the_requests_that_create_an_object_ask_for_encryption() {
+    let in_parts = begun(&[DONE, DONE, OLD, DONE]);
+    let script = ScriptedStore::new(&[&[DONE, DONE, OLD, DONE, OLD], &in_parts[..]].concat());
+    let sub = json!({
+        "access_key_id": "a", "secret_access_key": "b", "bucket": "c", "path": "x/db",
+        "endpoint": script.url, "server_side_encryption": "aws:kms", "sse_kms_key_id": "alias/k",
+    });
+    let sub = Fields::new("in sub", sub).unwrap();
+    let client = S3Client::new(sub, &BackendPurpose::Archive, &Stop::default()).unwrap();
+    S3Upload::new(&client, "db", "").run(&mut &b"copy"[..]).unwrap();
+    bucket::ObjectStore::put_document(&client, "db.json", "", b"{}").unwrap();
+    client.copy("db", "whole", 4).unwrap();
+    client.copy("db", "parts", 3).unwrap();
+    assert_eq!(script.methods(), "PUT PUT HEAD PUT HEAD GET POST PUT PUT HEAD POST");
+    for (position, head) in script.heads().iter().enumerate() {
+        for text in ["encryption: aws:kms", "-aws-kms-key-id: alias/k", "x-amz-server-side"] {
+            assert_eq!(head.contains(text), [0, 1, 3, 6].contains(&position), "{head}");
+        }
+    }
 }

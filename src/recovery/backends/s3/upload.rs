@@ -199,7 +199,6 @@ impl<'a> S3Upload<'a> {
         let mut headers = self.headers.to_vec();
         headers.push((TOKEN_HEADER, &self.token));
         headers.extend(condition);
-        headers.sort();
         headers
     }
 
