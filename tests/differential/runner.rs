@@ -217,12 +217,16 @@ fn normalise(
 ) -> StatementResult {
     let begins = |words: &[&str]| words.iter().any(|word| statement.sql.starts_with(word));
     match result {
-        // As in rqlite, a counter that this request has not set keeps the value from an earlier
-        // request.
+        // Plain SQLite repeats the counts of an earlier statement, and the server repeats the id of
+        // an earlier request.
         StatementResult::Written { last_insert_id, rows_affected } => {
             let counts = begins(&["INSERT", "REPLACE", "UPDATE", "DELETE"]);
             StatementResult::Written {
-                last_insert_id: if counts && has_inserted { last_insert_id } else { 0 },
+                last_insert_id: if counts && has_inserted && rows_affected > 0 {
+                    last_insert_id
+                } else {
+                    0
+                },
                 rows_affected: if counts { rows_affected } else { 0 },
             }
         }

@@ -226,13 +226,9 @@ impl Frontend for ShellState {
 
     fn print_counts(
         shell: &mut Shell<'_>,
-        statement: PendingStatement,
-        mut counts: WriteCounts,
+        _: PendingStatement,
+        counts: WriteCounts,
     ) -> Result<(), Failure> {
-        // For other statements, the server repeats the count of the previous write.
-        if !statement.class.changes_rows() {
-            counts.rows_affected = None;
-        }
         print_done(shell, counts)
     }
 

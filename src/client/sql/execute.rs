@@ -219,8 +219,7 @@ fn print_summary(
     Ok(())
 }
 
-/// Returns the affected rows and the last insert id. `None` unless the statement changes rows,
-/// because the server then repeats the counts of the previous write.
+/// Returns the affected rows and the last insert id. `None` unless the statement changes rows.
 fn changes(class: StatementClass, counts: WriteCounts) -> Option<(i64, Option<i64>)> {
     let rows = counts.rows_affected.unwrap_or(0);
     let id = if class == StatementClass::Insert && rows > 0 { counts.last_insert_id } else { None };

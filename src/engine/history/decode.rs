@@ -146,7 +146,7 @@ fn decode_request(
             sender: caller_id.filter(|id| !id.is_empty()).map(|id| (*id).to_owned()),
             lacks_values: parameters.last().is_some_and(|last| last[0] == LEFT_OUT),
             rest: if has_rest { summarized(summary, position) } else { None },
-            // For statements that change no rows, SQLite repeats the count of an earlier statement.
+            // For other statements, releases up to 0.8.0 recorded the count of an earlier one.
             rows: count.flatten().filter(|_| class.changes_rows()),
             has_failed: count == Some(None),
             is_rolled_back: undone.get(position) == Some(&true),

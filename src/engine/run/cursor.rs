@@ -147,7 +147,7 @@ impl Executor<'_> {
         StatementResult::Written { last_insert_id, rows_affected }
     }
 
-    /// Records a statement's counts. Later statements that change nothing report them too.
+    /// Records a statement's counts. Later statements of the same text report them too.
     fn count(&self, class: StatementClass) {
         let rows_affected = self.connection.changes();
         let mut last_insert_id = self.connection.last_insert_rowid();

@@ -82,8 +82,7 @@ impl ExecError {
     }
 }
 
-/// The counts reported for a statement. As in rqlite, a statement that changes nothing reports the
-/// connection's previous counts. These values are not visible to SQL.
+/// The counts of the latest INSERT, UPDATE or DELETE. These values are not visible to SQL.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::engine) struct RowCounts {
     pub(super) last_insert_id: i64,
@@ -144,6 +143,31 @@ impl Executor<'_> {
         let mut buffer = RowBuffer::default();
         let result = self.execute_into(statement, &mut buffer)?;
         Ok(result.map_rows(|()| buffer.into_rows()))
+    }
+
+    /// Like `execute_into`, but a text that changes no rows reports zeros. SQLite would repeat the
+    /// counts of an earlier text, which another client may have sent.
+    pub(in crate::engine) fn execute_with_own_counts(
+        &self,
+        statement: &Statement,
+        sink: &mut dyn RowSink,
+    ) -> Result<StatementResult<()>, ExecError> {
+        let total = self.connection.total_changes();
+        let last_insert_id = self.counts.get().last_insert_id;
+        let counts = Cell::new(RowCounts { last_insert_id, ..RowCounts::NONE });
+        let result = Executor { counts: &counts, ..*self }.execute_into(statement, sink);
+        // The total alone is not enough, because CREATE VIRTUAL TABLE raises it too.
+        let has_counted = counts.get().rows_affected().is_some();
+        if has_counted {
+            self.counts.set(counts.get());
+        }
+        let has_changed = has_counted && self.connection.total_changes() != total;
+        Ok(match result? {
+            StatementResult::Written { .. } if !has_changed => {
+                StatementResult::Written { last_insert_id: 0, rows_affected: 0 }
+            }
+            result => result,
+        })
     }
 
     /// Like `execute`, but sends rows to `sink`. The sink may receive rows before a failure.

@@ -46,9 +46,9 @@ impl Outcome {
 pub enum StatementResult<R = Rows> {
     /// A statement that returns no rows.
     Written {
-        /// Row id of the connection's last insert, or 0 if there was none.
+        /// Row id of the connection's last insert, or 0 if the SQL text has changed no rows.
         last_insert_id: i64,
-        /// Rows changed by the connection's last INSERT, UPDATE or DELETE.
+        /// Rows changed by the text's last INSERT, UPDATE or DELETE.
         rows_affected: u64,
     },
     /// A statement that returns rows.

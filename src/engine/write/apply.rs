@@ -305,7 +305,7 @@ impl Applier {
         };
         self.writer.authorizer.take_code();
         let mut buffer = RowBuffer::after(self.buffered_bytes.get());
-        let result = match run.execute_into(statement, &mut buffer) {
+        let result = match run.execute_with_own_counts(statement, &mut buffer) {
             Ok(result) => {
                 self.buffered_bytes.set(buffer.bytes);
                 result.map_rows(|()| buffer.into_rows())

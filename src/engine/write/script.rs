@@ -27,6 +27,7 @@ use crate::engine::run::fault::{self, Fault, FaultKind};
 use crate::engine::run::literals::InsertedRows;
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::engine::run::query_log::StatementTimer;
+use crate::engine::run::rows::RowBuffer;
 use crate::engine::run::{authorizer, schema};
 use crate::engine::running;
 use crate::engine::sql::class::StatementClass;
@@ -116,7 +117,9 @@ impl Applier {
         let foreign_keys = self.foreign_keys;
         self.use_foreign_keys(None)?;
         self.set_defensive(false)?;
+        self.writer.authorizer.take_code();
         let result = self.script(stamp, statements);
+        let code = result.is_err().then(|| self.writer.authorizer.take_code());
         // Drop the compiled statements, because the authorizer would refuse some of them in a
         // request.
         self.writer.connection.forget_compiled();
@@ -135,7 +138,7 @@ impl Applier {
             }
             Err(stop) => return Err(stop.into_fault()),
         };
-        Ok(Outcome::new(result, Some(started.elapsed().as_secs_f64())))
+        Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()), code })
     }
 
     fn script(
@@ -300,7 +303,9 @@ impl Applier {
         };
         let _timer = StatementTimer::start(statement);
         running::with_current(|work| work.show_text(&statement.sql));
-        let ran = run.execute(statement).and_then(|first| {
+        let mut buffer = RowBuffer::default();
+        let ran = run.execute_with_own_counts(statement, &mut buffer).and_then(|first| {
+            let first = first.map_rows(|()| buffer.into_rows());
             let mut inserted = InsertedRows::default();
             if let Err(stop) = run.rows_like(statement, statements.ahead(), &mut inserted) {
                 if matches!(stop, ExecError::Failed(_)) {
