@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use super::{Shell, ShellResult, files, node, options, statement};
+use super::{Shell, ShellResult, files, node, options, statement, web};
 
 /// A dot-command.
 pub(super) struct DotCommand {
@@ -20,12 +20,13 @@ const DESCRIPTION_COLUMN: usize = 46;
 
 /// All dot-commands, in alphabetical order.
 #[rustfmt::skip]
-pub(super) const COMMANDS: [DotCommand; 30] = [
+pub(super) const COMMANDS: [DotCommand; 33] = [
     DotCommand { name: ".backup", pattern: "FILE", description: "Copy the database into FILE, as a SQLite file", run: files::backup },
     DotCommand { name: ".blobarray", pattern: "[on|off]", description: "Show BLOBs as arrays of numbers", run: options::blobarray },
     DotCommand { name: ".boot", pattern: "FILE", description: "Replace the database of a single node with the SQLite file FILE", run: files::boot },
     DotCommand { name: ".changes", pattern: "[on|off]", description: "Show the last insert ID after every write", run: options::changes },
     DotCommand { name: ".consistency", pattern: "[none|weak|linearizable|strong]", description: "Show or set how fresh reads must be", run: options::consistency },
+    DotCommand { name: ".demote", pattern: "NODEID", description: "Make a voter a read replica", run: |shell, id| node::change_member(shell, "POST", "demote", id) },
     DotCommand { name: ".dump", pattern: "FILE [TABLE,...]", description: "Write the database, or some tables of it, into FILE as SQL text", run: files::dump },
     DotCommand { name: ".exit", pattern: "", description: "Leave", run: leave },
     DotCommand { name: ".expvar", pattern: "", description: "Show the node's counters", run: node::expvar },
@@ -37,11 +38,12 @@ pub(super) const COMMANDS: [DotCommand; 30] = [
     DotCommand { name: ".mode", pattern: "[column|csv|json|line]", description: "Show or set the format of rows (also: insert, jsonl, list, tsv)", run: options::mode },
     DotCommand { name: ".nodes", pattern: "[all]", description: "Show the voting nodes of the cluster, or all of them", run: node::nodes },
     DotCommand { name: ".output", pattern: "[FILE|stdout]", description: "Write rows into FILE, or to standard output again", run: options::output },
+    DotCommand { name: ".promote", pattern: "NODEID", description: "Make a read replica a voter", run: |shell, id| node::change_member(shell, "POST", "promote", id) },
     DotCommand { name: ".quit", pattern: "", description: "Leave", run: leave },
     DotCommand { name: ".read", pattern: "FILE", description: "Run the statements and dot-commands of FILE", run: files::read },
     DotCommand { name: ".ready", pattern: "", description: "Tell whether the node is ready", run: node::ready },
     DotCommand { name: ".reap", pattern: "", description: "Have the node merge its stored snapshots now", run: node::reap },
-    DotCommand { name: ".remove", pattern: "NODEID", description: "Remove a node from the cluster", run: node::remove },
+    DotCommand { name: ".remove", pattern: "NODEID", description: "Remove a node from the cluster", run: |shell, id| node::change_member(shell, "DELETE", "remove", id) },
     DotCommand { name: ".restore", pattern: "FILE", description: "Load the SQLite file or the SQL text FILE", run: files::restore },
     DotCommand { name: ".schema", pattern: "", description: "Show the CREATE statements of everything", run: statement::schema },
     DotCommand { name: ".show", pattern: "", description: "Show the current settings", run: options::show },
@@ -51,6 +53,7 @@ pub(super) const COMMANDS: [DotCommand; 30] = [
     DotCommand { name: ".sysdump", pattern: "FILE", description: "Write the status of all nodes into FILE", run: node::sysdump },
     DotCommand { name: ".tables", pattern: "", description: "List the tables", run: statement::tables },
     DotCommand { name: ".timer", pattern: "[on|off]", description: "Show how long statements take", run: options::timer },
+    DotCommand { name: ".web", pattern: "", description: "Open the node's console in a browser", run: web::open_console },
 ];
 
 /// Splits a trimmed line into command and argument. `None` means SQL, even with a leading dot.

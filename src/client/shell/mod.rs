@@ -20,6 +20,7 @@
 //! | `statement`    | passes the input to the runner, and prints results and errors|
 //! | `node`         | dot-commands about nodes and the cluster                     |
 //! | `files`        | `.backup`, `.dump`, `.restore`, `.boot` and `.read`          |
+//! | `web`          | `.web`                                                       |
 //! | `editor`       | line editing on a terminal                                   |
 //! | `completion`   | tab completion                                               |
 //! | `line_history` | the history file of typed lines                              |
@@ -34,6 +35,7 @@ mod node;
 mod options;
 mod schema_cache;
 mod statement;
+mod web;
 
 use std::io::{self, IsTerminal as _, Write as _};
 

@@ -77,13 +77,19 @@ pub(super) fn extensions(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     names.iter().flatten().try_for_each(|name| shell.print_line(name))
 }
 
-pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
-    if argument.is_empty() {
-        return Err(usage("please specify the ID of the node to remove"));
+/// `route` is `remove`, `promote` or `demote`.
+pub(super) fn change_member(
+    shell: &mut Shell<'_>,
+    method: &'static str,
+    route: &str,
+    id: &str,
+) -> ShellResult {
+    if id.is_empty() {
+        return Err(usage(format!("please specify the ID of the node to {route}")));
     }
-    let json = json!({ "id": argument }).to_string();
+    let json = json!({ "id": id }).to_string();
     shell
-        .send_change("DELETE", "remove", json.as_bytes())?
+        .send_change(method, route, json.as_bytes())?
         .successful_with(format_http_error)?
         .bytes()?;
     Ok(())
