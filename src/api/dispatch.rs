@@ -14,6 +14,7 @@ use super::audit::AuditRecord;
 use super::call::RouteCall;
 use super::encode::reply;
 use super::guards::browsers;
+use super::guards::limits::TOO_LARGE_FOR_NODES;
 use super::guards::memory::{FILE_BYTES, refusal};
 use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, Audit, Route, RouteMatch, RouteMemory, RouteWork};
@@ -212,6 +213,11 @@ impl Api {
         let mut params = parsed.map_err(|bad| reply::text(400, &bad.to_string()))?;
         params.origin = origin;
         audit.inspect(|audit| audit.record_params(&params));
+        if origin == RequestOrigin::Node
+            && !request.body.limit(self.settings.limits.forwarded_bytes_max, TOO_LARGE_FOR_NODES)
+        {
+            return Err(reply::text(413, TOO_LARGE_FOR_NODES));
+        }
         if params.has_moment() && route.uses_database() && !route.accepts_moment {
             return Err(reply::text(400, MOMENT_UNSUPPORTED));
         }
@@ -262,7 +268,7 @@ impl Api {
     fn push_common_headers(&self, reply: &mut Reply) {
         reply.headers.push(("X-RQLITE-VERSION", RQLITE_VERSION.into()));
         reply.headers.push(("X-QUORLITE-VERSION", VERSION.into()));
-        reply.headers.push(("Access-Control-Allow-Methods", "OPTIONS, GET, POST".into()));
+        reply.headers.push(("Access-Control-Allow-Methods", "OPTIONS, GET, POST, DELETE".into()));
         let has_users = self.users().is_some();
         // Browsers use this list only if an origin is allowed, so otherwise it stays the same as
         // rqlite's.
@@ -288,7 +294,7 @@ impl Api {
 }
 
 /// Calls a database route, and warns the client if its write could not be recorded in the undo log.
-/// The warning is a header, because some rqlite clients reject an unknown JSON field.
+/// The warning is a header, because some rqlite clients reject a JSON field that rqlite lacks.
 fn run_with_undo_warnings(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let context = call.node.request();
     if call.has(QueryFlag::KeepUndoLog) || route.keeps_undo_log {

@@ -71,7 +71,7 @@ pub(crate) use self::guards::connections::RequestLimits;
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
 use self::monitoring::differences::cache::SettingsCache;
-use self::monitoring::{activity, health};
+use self::monitoring::{activity, health, recent};
 use self::queue::WriteQueue;
 use crate::common::auth::Users;
 use crate::common::findings::Finding;
@@ -201,6 +201,7 @@ pub struct Api {
     last_backup: AtomicU64,
     backup_age_cache: health::BackupAgeCache,
     activity: activity::ActivityLog,
+    recent_metrics: recent::RecentMetrics,
     settings_cache: SettingsCache,
     /// The sections of `/status` that optional components have added, by key.
     sections: Mutex<Vec<(&'static str, StatusSection)>>,
@@ -251,6 +252,7 @@ pub fn start(
         last_backup: AtomicU64::new(0),
         backup_age_cache: health::BackupAgeCache::default(),
         activity: activity::ActivityLog::default(),
+        recent_metrics: recent::RecentMetrics::default(),
         settings_cache: SettingsCache::default(),
         sections: Mutex::default(),
         server_findings: OnceLock::new(),

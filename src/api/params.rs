@@ -19,7 +19,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// The capacity of the list of names already seen. It must be at least the number of names that
 /// [`Params::set`] knows.
-const VALUES_MAX: usize = 32;
+const VALUES_MAX: usize = 36;
 
 const FILE_NAME_CHARS_MAX: usize = 255;
 
@@ -110,6 +110,17 @@ pub(super) enum RequestedFormat {
     Sql,
 }
 
+/// The fields in which a statement's failure is reported.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ErrorFields {
+    #[default]
+    Both,
+    /// Only `error`, the message.
+    Text,
+    /// Only `error_v2`, an object with the message and SQLite's result codes.
+    Object,
+}
+
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RequestOrigin {
@@ -154,6 +165,11 @@ pub(super) struct Params {
     /// The parameter `q`: the SQL statement of a GET request.
     pub(super) sql: Option<String>,
     pub(super) format: RequestedFormat,
+    pub(super) error_fields: ErrorFields,
+    /// The parameter `limit` of `/db/optimize`.
+    pub(super) analysis_limit: Option<i64>,
+    /// The time after which `/metrics/samples` begins.
+    pub(super) since: Option<String>,
     /// The tables to include in an SQL dump. Empty means all tables.
     pub(super) tables: Vec<String>,
     /// Whether `ver=2` requests the newer format of `/nodes`.
@@ -278,6 +294,9 @@ impl Params {
             "q" => self.sql = Some(value.into_owned()),
             "fmt" => self.format = read_format(&value),
             "tables" => self.tables = read_names(&value),
+            "errors" => self.error_fields = read_error_fields(&value),
+            "limit" => self.analysis_limit = Some(integer()?),
+            "since" => self.since = Some(value.into_owned()),
             "entries" => self.entries = Some(value.into_owned()),
             "shown" => self.shown = Some(value.into_owned()),
             "hold" => self.hold = Some(value.into_owned()),
@@ -407,6 +426,15 @@ fn read_names(value: &str) -> Vec<String> {
 /// Limits a name to what a log entry can hold, and a terminal can print.
 fn read_file_name(value: &str) -> String {
     value.chars().filter(|letter| !letter.is_control()).take(FILE_NAME_CHARS_MAX).collect()
+}
+
+/// As in rqlite, an unknown name means both fields.
+fn read_error_fields(value: &str) -> ErrorFields {
+    match value {
+        "v1" | "V1" => ErrorFields::Text,
+        "v2" | "V2" => ErrorFields::Object,
+        _ => ErrorFields::Both,
+    }
 }
 
 /// Unknown formats mean the default one.

@@ -282,6 +282,7 @@ fn unauthorised(request: &Request<'_>, kind: ForwardKind) -> Reply {
         ForwardKind::Small if request.method == Method::Delete => "remove",
         ForwardKind::Small if request.path == "/promote" => "promote",
         ForwardKind::Small if request.path == "/demote" => "demote",
+        ForwardKind::Small if request.path == "/db/optimize" => "optimize",
         ForwardKind::Small => "stepdown",
     };
     reply::text(401, &format!("remote {what} not authorized"))

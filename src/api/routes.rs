@@ -18,14 +18,14 @@ use super::console;
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::parse::HranaEndpoint;
 use super::hrana::routes as hrana;
-use super::monitoring::{health, metrics, overview, status};
+use super::monitoring::{health, metrics, overview, recent, status};
 use super::running::routes as running;
 use super::settings::users::{self, UserRoute};
 use super::settings::{accepted, forget, import, restore, targets, values};
-use super::sql::{analyze, statements, watch};
+use super::sql::{analyze, optimize, statements, watch};
 use crate::common::auth::Needed::{self, All};
 use crate::common::auth::Permission::{
-    Backup, Execute, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
+    Backup, Execute, LeaderOps, Load, Optimize, Query, Ready, Remove, Snapshot, Status, Ui,
 };
 use crate::common::auth::{DEMOTE, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_OR_BACKUP};
 use crate::common::http::{Content, Method, Reply};
@@ -215,6 +215,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/load"), All(&[Load]), Listed(Kind::Restore, Upload), Logged, load::load, Some(Stat::Loads), Some(PLAIN)).forwarded().refusing_keys(),
     route(Get, Exact("/db/undo"), All(&[Load]), Listed(Kind::Restore, Upload), Quiet, undo::undo, None, Some(JSON)).forwarded().refusing_keys(),
     route(Post, Exact("/db/undo"), All(&[Load]), Listed(Kind::Restore, Upload), Logged, undo::undo, None, Some(JSON)).forwarded().refusing_keys(),
+    route(Post, Exact("/db/optimize"), All(&[Optimize]), Sql(Class::Other), Logged, optimize::optimize, Some(Stat::Optimizes), Some(JSON)).forwarded().keeping_undo_log().refusing_keys(),
     route(Post, Exact("/boot"), All(&[Load]), Listed(Kind::Restore, Upload), Logged, load::boot, Some(Stat::Boots), None).refusing_keys(),
     route(Post, Exact("/snapshot"), All(&[Snapshot]), Management, Logged, members::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), All(&[Snapshot]), Management, Logged, scrub::scrub, None, Some(JSON)),
@@ -278,6 +279,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Exact("/licenses"), All(&[Status]), Monitoring, Quiet, metrics::licenses, None, Some(PLAIN)),
     route(Get, Exact("/debug/vars"), All(&[Status]), Monitoring, Quiet, metrics::vars, None, Some(JSON)),
     route(Get, Exact("/metrics"), All(&[Status]), Monitoring, Quiet, metrics::metrics, None, Some(super::prometheus::CONTENT_TYPE)),
+    route(Get, Exact("/metrics/samples"), All(&[Status]), Monitoring, Quiet, recent::samples, None, Some(JSON)),
+    route(Get, Exact("/metrics/metadata"), All(&[Status]), Monitoring, Quiet, recent::metadata, None, Some(JSON)),
     route(Get, Prefix("/debug/pprof"), All(&[Status]), Monitoring, Quiet, no_profiles, None, None),
     route(Get, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),
     route(Head, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),

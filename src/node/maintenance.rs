@@ -14,6 +14,10 @@ use crate::common::os::Worker;
 use crate::common::settings::Setting;
 use crate::common::stats::{self, Stat};
 use crate::engine::run::outcome::StatementResult;
+use crate::replication::command::{Batch, Statement};
+
+/// About how many rows of each index ANALYZE examines by default, as in rqlite.
+pub(crate) const ANALYSIS_LIMIT_DEFAULT: u64 = 1000;
 
 /// How long a maintenance write waits while a fault, such as a full disk, stalls the writer.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -24,7 +28,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// A periodic statement.
 struct MaintenanceJob {
-    sql: &'static str,
+    name: &'static str,
+    request: fn() -> (Batch, Vec<u8>),
     interval: Setting,
     /// The counter of successful runs.
     done: Stat,
@@ -35,7 +40,8 @@ struct MaintenanceJob {
 }
 
 const VACUUM: MaintenanceJob = MaintenanceJob {
-    sql: "VACUUM",
+    name: "VACUUM",
+    request: || internal_statement("VACUUM"),
     interval: Setting::VACUUM_INTERVAL,
     done: Stat::AutoVacuums,
     failed: Stat::AutoVacuumsFailed,
@@ -43,12 +49,25 @@ const VACUUM: MaintenanceJob = MaintenanceJob {
 };
 
 const OPTIMIZE: MaintenanceJob = MaintenanceJob {
-    sql: "PRAGMA optimize",
+    name: "PRAGMA optimize",
+    request: || optimize_request(ANALYSIS_LIMIT_DEFAULT),
     interval: Setting::OPTIMIZE_INTERVAL,
     done: Stat::AutoOptimizes,
     failed: Stat::AutoOptimizesFailed,
     spent: Stat::AutoOptimizeDuration,
 };
+
+/// Returns the write that analyzes the tables with missing or outdated statistics, and its JSON.
+/// The result of its second statement has one row for each of those tables.
+pub(crate) fn optimize_request(analysis_limit: u64) -> (Batch, Vec<u8>) {
+    // 0x10000 includes the tables that the write connection has not queried, because queries run on
+    // other connections. 0x2 analyzes them, and 0x1 only lists them.
+    let limit = format!("PRAGMA analysis_limit={analysis_limit}");
+    let texts = [limit.as_str(), "PRAGMA optimize(0x10003)", "PRAGMA optimize(0x10002)"];
+    let statements = texts.map(Statement::plain).into();
+    let batch = Batch { statements, returns_rows: true, ..Batch::default() };
+    (batch, serde_json::json!(texts).to_string().into_bytes())
+}
 
 pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> {
     let jobs = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
@@ -78,7 +97,7 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
 }
 
 fn perform(handle: &Handle, job: &MaintenanceJob) {
-    let (batch, payload) = internal_statement(job.sql);
+    let (batch, payload) = (job.request)();
     let began = Instant::now();
     let handle = handle.for_request();
     handle.request().keep_undo_log();
@@ -102,7 +121,7 @@ fn perform(handle: &Handle, job: &MaintenanceJob) {
         }
         Some(text) => {
             stats::add(job.failed, 1);
-            log::warn!("{} failed: {text}", job.sql);
+            log::warn!("{} failed: {text}", job.name);
         }
     }
 }

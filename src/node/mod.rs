@@ -142,6 +142,7 @@ pub(crate) use identity::{RecoveryCommand, RecoveryProgress, monitor::ProcessHoo
 pub use joining::discovery::{Discovery, List, Register};
 pub use joining::neighbours::Neighbours;
 pub use joining::permissions::Reach;
+pub(crate) use maintenance::{ANALYSIS_LIMIT_DEFAULT, optimize_request};
 pub(crate) use obstacles::Obstacle;
 pub(crate) use proposals::WriteOptions;
 pub(crate) use refill::fetch::Refill;

@@ -174,6 +174,7 @@ pub(super) fn api(config: &Config, components: &Components) -> api::Settings {
         limits: api::Limits {
             body_bytes_max: config.limits.body_bytes_max,
             held_bytes_max: config.limits.held_bytes_max.unwrap_or(u64::MAX),
+            forwarded_bytes_max: config.limits.forwarded_bytes_max.unwrap_or(u64::MAX),
             statements_max: config.limits.statements_max,
             query_time_max: config.limits.query_time_max,
             write_time_max: config.limits.write_time_max,

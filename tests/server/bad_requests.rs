@@ -169,7 +169,7 @@ fn endless_queries_end_by_their_timeout() {
         assert!(error.contains("timeout") || reply.json()["error"].is_string(), "{level}: {whole}");
     }
     assert_eq!(
-        server.post("/db/query?db_timeout=200ms", &json!([ENDLESS])).text(),
+        server.post("/db/query?db_timeout=200ms&errors=v1", &json!([ENDLESS])).text(),
         "{\"results\":[{\"error\":\"query timeout\"}]}"
     );
     assert!(begin.elapsed() < Duration::from_secs(30), "took {:?}", begin.elapsed());

@@ -112,6 +112,32 @@ fn the_status_tree_has_the_known_keys() {
 }
 
 #[test]
+fn recent_samples_are_selected_by_time_and_described() {
+    let server = Server::fresh();
+    let samples = |query: &str| server.get(&format!("/metrics/samples?{query}"));
+    let first = crate::support::eventually("a sample", std::time::Duration::from_secs(30), || {
+        samples("").json()["values"].get(0).cloned()
+    });
+    let time = first["timestamp"].as_str().unwrap();
+    assert_eq!(samples(&format!("at={time}")).json()["values"], serde_json::json!([first]));
+    assert_ne!(samples(&format!("since={time}")).json()["values"][0], first);
+    assert_eq!(samples("since=2001-01-01T00:00:00%2B01:00").json()["values"][0], first);
+    assert_eq!(samples("at=2001-01-01T00:00:00Z").status(), 404);
+    for query in ["at=", "since=yesterday", &format!("at={time}&since={time}")] {
+        assert_eq!(samples(query).status(), 400, "{query}");
+    }
+    let metadata = server.get("/metrics/metadata").json();
+    for (group, values) in first["values"].as_object().unwrap() {
+        let described = metadata[group].as_object().unwrap();
+        assert!(described.keys().eq(values.as_object().unwrap().keys()), "{group}");
+    }
+    assert_eq!(metadata["http"]["queries"]["type"], "counter");
+    assert_eq!(metadata["raft"]["role"]["type"], "info");
+    assert_eq!(metadata["runtime"]["resident_bytes"]["unit"], "By");
+    assert!(first["values"]["runtime"]["resident_bytes"].as_u64() > Some(0), "{first}");
+}
+
+#[test]
 fn each_request_increments_its_counter() {
     let server = Server::fresh();
     let read = |map: &str, key: &str| server.get("/debug/vars").json()[map][key].as_u64();

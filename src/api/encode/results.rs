@@ -15,7 +15,7 @@ use super::json::{indent, push_array, push_double, push_integer, push_string, pu
 use super::reply::SQL_FAILED;
 use super::table::ResultSetEncoder;
 use super::text::TextFormat;
-use crate::api::params::{Params, QueryFlag};
+use crate::api::params::{ErrorFields, Params, QueryFlag};
 use crate::common::http::{Outlet, Reply};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::run::codes;
@@ -59,6 +59,7 @@ pub(in crate::api) struct ResultOptions {
     /// In a format other than JSON, puts `'` before text that a spreadsheet would evaluate as a
     /// formula.
     pub(in crate::api) no_formulas: bool,
+    pub(in crate::api) error_fields: ErrorFields,
     /// Whether an error comes with its `code` and `cause`.
     pub(in crate::api) codes: bool,
     pub(in crate::api) timings: bool,
@@ -87,6 +88,7 @@ impl ResultOptions {
             exact: params.has(QueryFlag::Exact),
             lossless: params.has(QueryFlag::Lossless),
             no_formulas: params.has(QueryFlag::NoFormulas),
+            error_fields: params.error_fields,
             codes: params.has(QueryFlag::Codes),
             timings: params.has(QueryFlag::Timings),
             pretty: params.has(QueryFlag::Pretty),
@@ -217,9 +219,10 @@ pub(in crate::api) fn push_outcome<R>(
             push_written(out, *last_insert_id, *rows_affected);
         }
         StatementResult::Failed(error) => {
-            out.extend(if shows_no_rows { &br#""rows":[],"error":"#[..] } else { br#""error":"# });
-            push_string(out, error);
-            out.push(b',');
+            if shows_no_rows {
+                out.extend(br#""rows":[],"#);
+            }
+            push_error(out, error, *code, options.error_fields);
             if options.codes
                 && let Some(code) = *code
             {
@@ -240,6 +243,24 @@ pub(in crate::api) fn push_outcome<R>(
     // Every field ends with a comma, so drop the last one.
     out.pop_if(|last| *last == b',');
     out.push(b'}');
+}
+
+fn push_error(out: &mut Vec<u8>, message: &str, code: Option<i32>, fields: ErrorFields) {
+    if fields != ErrorFields::Object {
+        out.extend(br#""error":"#);
+        push_string(out, message);
+        out.push(b',');
+    }
+    if fields != ErrorFields::Text {
+        out.extend(br#""error_v2":{"message":"#);
+        push_string(out, message);
+        // The code is 0 if the server has refused the statement without asking SQLite.
+        if let Some(code @ 1..) = code {
+            let primary = code & 0xff;
+            out.extend(format!(r#","sqlite":{{"code":{primary},"extended_code":{code}}}"#).bytes());
+        }
+        out.extend(b"},");
+    }
 }
 
 fn push_code(out: &mut Vec<u8>, code: &str, error: &str) {
@@ -327,6 +348,7 @@ mod tests {
         exact: false,
         lossless: false,
         no_formulas: false,
+        error_fields: ErrorFields::Text,
         codes: false,
         timings: false,
         pretty: false,

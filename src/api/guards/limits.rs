@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+pub(in crate::api) const TOO_LARGE_FOR_NODES: &str = "the request exceeds -node-max-request-size: \
+    send it to the leader without the parameter queue, or raise that limit";
+
 /// Size and time limits for SQL requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -13,6 +16,9 @@ pub struct Limits {
     pub body_bytes_max: u64,
     /// Limit on the total body size of all requests in progress.
     pub held_bytes_max: u64,
+    /// Size limit for the body of a forwarded request. It also applies to a queued write, which is
+    /// acknowledged before it is known whether it has to be forwarded.
+    pub forwarded_bytes_max: u64,
     /// Limit on statements per request. Short ones take many times their size once parsed.
     pub statements_max: usize,
     /// Time limit for one read statement.
@@ -28,6 +34,7 @@ impl Default for Limits {
         Self {
             body_bytes_max: 256 << 20,
             held_bytes_max: 1 << 30,
+            forwarded_bytes_max: u64::MAX,
             statements_max: 1_000_000,
             query_time_max: None,
             write_time_max: None,

@@ -3,6 +3,7 @@
 //!
 //! The thread `activity` takes one sample per `STEP`, and keeps the samples only in memory. Writes
 //! are counted on the leader, so the figures for the cluster are the sums of those of its members.
+//! The same thread takes the samples of `recent`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +19,7 @@ use crate::common::stats;
 
 /// The sampling interval. It gives about one pixel per sample in a small chart, and rarely wakes an
 /// idle node.
-const STEP: Duration = Duration::from_secs(15);
+pub(super) const STEP: Duration = Duration::from_secs(15);
 
 /// The number of samples in one hour.
 const STEPS_MAX: usize = 240;
@@ -76,6 +77,7 @@ pub(crate) fn record_activity(api: &Arc<Api>) -> io::Result<Worker> {
 fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2]) {
     let (mut due, mut before) = (Instant::now() + STEP, baseline);
     let (mut measured_at, mut bytes) = (None, None);
+    api.recent_metrics.record(api);
     while sleeper.sleep(due.saturating_duration_since(Instant::now())) {
         // Measure the size only after a change, so that an idle node runs no SQL.
         let applied = Some(api.node.progress().1);
@@ -89,6 +91,7 @@ fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2]) {
         let (writes, micros) = (now[0] - before[0], now[1] - before[1]);
         let writes = (writes > 0 || api.node.is_leader()).then_some(writes);
         api.activity.push(ActivitySample { writes, micros, bytes }, count);
+        api.recent_metrics.record(api);
         before = now;
     }
 }

@@ -52,7 +52,7 @@ fn samples_with(api: &Api, findings: &[ListedFinding]) -> Vec<Sample> {
 }
 
 /// Returns the samples that belong to a group, and so appear in a map of `/debug/vars`.
-fn grouped_samples(api: &Api) -> Vec<Sample> {
+pub(super) fn grouped_samples(api: &Api) -> Vec<Sample> {
     let nodes = api.nodes_listener.get().cloned().unwrap_or_default();
     let mut all = counters(&api.listener.snapshot(), &nodes.snapshot());
     all.push(Sample {

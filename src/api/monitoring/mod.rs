@@ -9,4 +9,5 @@ pub(super) mod metrics;
 pub(super) mod overview;
 pub(super) mod own_report;
 pub(crate) mod prometheus;
+pub(super) mod recent;
 pub(super) mod status;

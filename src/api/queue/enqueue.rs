@@ -16,6 +16,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::forward::Lookup;
+use crate::api::guards::limits::TOO_LARGE_FOR_NODES;
 use crate::api::params::QueryFlag;
 use crate::api::sql::sender::remembered_caller_ids;
 use crate::api::sql::untyped;
@@ -117,6 +118,9 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Ok(call.refer_to(&leader));
     }
     untyped::choose_types_for_queue(call, &mut submission, result_options)?;
+    if submission.payload.len() as u64 > call.api.settings.limits.forwarded_bytes_max {
+        return Ok(reply::text(413, TOO_LARGE_FOR_NODES));
+    }
     stats::add(Stat::QueuedStatementsIn, submission.statements.len() as u64);
     let undo_losses = || call.api.queue.shared.undo_losses.load(Ordering::Relaxed);
     let (before, reply) = (undo_losses(), put(call, submission, result_options, started));

@@ -160,6 +160,7 @@ impl QueuedBatch {
             && item.credentials == self.credentials
             && count <= limits.statements_max
             && bytes <= limits.body_bytes_max.min(limits.held_bytes_max)
+            && bytes <= limits.forwarded_bytes_max
     }
 
     pub(super) fn add(&mut self, mut item: WriteQueueItem) {

@@ -3,7 +3,7 @@
 
 use Permission::{
     All, Backup, CdcHwmUpdate, Demote, Execute, Join, JoinReadOnly, JoinReadReplica, Kill,
-    LeaderOps, Load, Promote, Query, Ready, Remove, Settings, Snapshot, Status, Ui,
+    LeaderOps, Load, Optimize, Promote, Query, Ready, Remove, Settings, Snapshot, Status, Ui,
 };
 
 /// Something that a user may do.
@@ -47,11 +47,13 @@ pub enum Permission {
     CdcHwmUpdate,
     /// List and end the work of other users.
     Kill,
+    /// Update the query planner's statistics.
+    Optimize,
 }
 
 impl Permission {
     /// Every permission.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         All,
         Execute,
         Query,
@@ -71,6 +73,7 @@ impl Permission {
         Demote,
         CdcHwmUpdate,
         Kill,
+        Optimize,
     ];
 
     /// Returns the name used in the users file.
@@ -95,6 +98,7 @@ impl Permission {
             Demote => "demote",
             CdcHwmUpdate => "cdc-hwm-update",
             Kill => "kill",
+            Optimize => "optimize",
         }
     }
 
@@ -133,8 +137,8 @@ pub(crate) const OWN_WORK: Needed<'static> = Needed::OneOf(&[Query, Execute, Bac
 /// come first. `settings` is nearly `all`, because its holder can grant any permission.
 #[rustfmt::skip]
 const NARROWEST_FIRST: [Permission; Permission::ALL.len()] = [
-    Ready, Ui, Status, CdcHwmUpdate, Kill, Snapshot, LeaderOps, Promote, Demote, Remove, Query,
-    Execute, Backup, Load, JoinReadOnly, JoinReadReplica, Join, Settings, All,
+    Ready, Ui, Status, CdcHwmUpdate, Optimize, Kill, Snapshot, LeaderOps, Promote, Demote, Remove,
+    Query, Execute, Backup, Load, JoinReadOnly, JoinReadReplica, Join, Settings, All,
 ];
 
 /// A set of permissions.

@@ -1,8 +1,8 @@
 //! The table of `quorlited` flags, with their types, defaults and help texts.
 //!
-//! The parser, the help text and the manual's page of flags are all driven by this table. 72 of the
+//! The parser, the help text and the manual's page of flags are all driven by this table. 73 of the
 //! flags are rqlite's, so that its command lines work unchanged. Of those, only
-//! `-write-queue-retry` has a different default.
+//! `-write-queue-retry`, `-raft-snap-int` and `-node-max-request-size` have other defaults.
 
 use FlagKind::{Bytes, Count, File, Int, Span, Switch, Text};
 
@@ -378,6 +378,12 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
                 "Maximum number of statements in a request",
             ),
             Flag(
+                "node-max-request-size",
+                Int(0),
+                "Maximum bytes in the body of a request that another node forwards, or that is \
+                 queued; 0 means no limit",
+            ),
+            Flag(
                 "db-max-ro-conns",
                 Int(256),
                 "Maximum number of SQLite read connections; 0 means no limit",
@@ -541,9 +547,9 @@ mod tests {
     #[test]
     fn table_lists_each_flag_once() {
         let mut names: Vec<_> = all().map(|flag| flag.0).collect();
-        assert_eq!(names.len(), 72 + 31, "flags");
+        assert_eq!(names.len(), 73 + 31, "flags");
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 72 + 31, "no name twice");
+        assert_eq!(names.len(), 73 + 31, "no name twice");
     }
 }

@@ -23,6 +23,8 @@ pub struct ClientLimits {
     pub body_bytes_max: u64,
     /// Bytes of statements in all concurrent requests; `None` derives it from the memory size.
     pub held_bytes_max: Option<u64>,
+    /// Bytes in the body of a request that another node forwards; `None` is no limit.
+    pub forwarded_bytes_max: Option<u64>,
     /// Statements in a request.
     pub statements_max: usize,
     /// Time limit for a read statement; `None` is no limit.
@@ -43,6 +45,9 @@ impl ClientLimits {
             connections_per_address_max: number("http-max-conns-per-addr"),
             body_bytes_max: values.count("http-max-body"),
             held_bytes_max: values.limit("http-max-bodies"),
+            forwarded_bytes_max: u64::try_from(values.int("node-max-request-size"))
+                .ok()
+                .filter(|bytes| *bytes > 0),
             statements_max: number("http-max-statements"),
             query_time_max: values.span("db-query-timeout").if_positive(),
             write_time_max: values.span("db-write-timeout").if_positive(),

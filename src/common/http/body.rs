@@ -24,6 +24,13 @@ impl Body<'_> {
     pub fn length(&self) -> Option<u64> {
         self.incoming.length
     }
+
+    /// Limits a body that has not been read yet. Returns false if its announced length exceeds
+    /// `bytes_max`. If it is chunked, the read that reaches the excess fails with `reason`.
+    pub(crate) fn limit(&mut self, bytes_max: u64, reason: &'static str) -> bool {
+        self.incoming.chunk_allowance = Some((bytes_max, reason));
+        self.length().is_none_or(|length| length <= bytes_max)
+    }
 }
 
 impl Read for Body<'_> {
@@ -67,6 +74,8 @@ pub(super) struct RequestReader {
     pub(super) input: InputBuffer,
     framing: Framing,
     length: Option<u64>,
+    /// How many more bytes the chunks may have, and the error if they have more.
+    chunk_allowance: Option<(u64, &'static str)>,
     expects_continue: bool,
     /// The error that ended this body. Every later read fails with it.
     failed: Option<ErrorKind>,
@@ -80,6 +89,7 @@ impl RequestReader {
             input: InputBuffer::new(),
             framing: Framing::Done,
             length: None,
+            chunk_allowance: None,
             expects_continue: false,
             failed: None,
             timeout: BodyTimeout::default(),
@@ -90,6 +100,7 @@ impl RequestReader {
     pub(super) fn begin(&mut self, framing: Framing, expects_continue: bool, limits: &Limits) {
         self.length = if let Framing::Sized { left } = framing { Some(left) } else { None };
         self.framing = framing;
+        self.chunk_allowance = None;
         self.expects_continue = expects_continue && !self.is_finished();
         self.failed = None;
         self.timeout = BodyTimeout::new(limits);
@@ -171,6 +182,10 @@ impl RequestReader {
                     let length = self.buffer_line(CHUNK_LINE_BYTES_MAX)?;
                     let size = chunk_size(&self.input.pending()[..length]);
                     self.input.consume(length + 2);
+                    if let Some((left, reason)) = &mut self.chunk_allowance {
+                        *left =
+                            left.checked_sub(size.unwrap_or(0)).ok_or_else(|| invalid(reason))?;
+                    }
                     self.framing = match size {
                         None => return Err(invalid("a chunk has no valid size")),
                         Some(0) => Framing::Trailers { left: TRAILER_BYTES_MAX },

@@ -95,6 +95,8 @@ counters! {
         Requests = "requests",
         /// Requests to /db/sql.
         Analyses = "sql_analyze",
+        /// Requests to /db/optimize.
+        Optimizes = "user_optimizes",
         /// Requests to /reap.
         UserReaps = "user_reaps",
         /// Requests to /snapshot.

@@ -243,6 +243,11 @@ impl Handle {
         (self.inner.shared.consensus.with_raft(|view| view.commit).max(applied), applied)
     }
 
+    /// The node's role in Raft, as `/status` names it.
+    pub(crate) fn role(&self) -> &'static str {
+        self.inner.shared.consensus.with_raft(|view| view.role)
+    }
+
     /// Whether this node is the leader and may serve reads and writes. Cheap.
     pub fn is_leader(&self) -> bool {
         self.inner.shared.consensus.is_leading()

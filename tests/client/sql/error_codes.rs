@@ -47,7 +47,7 @@ fn a_follower_passes_on_the_codes_that_a_request_asks_for() {
             let reply = server.post(&format!("/db/{path}{query}"), &json!(["SELECT 1", sql]));
             reply.json()["results"][1].take()
         };
-        let (with, without) = (result("?codes"), result(""));
+        let (with, without) = (result("?codes"), result("?errors=v1"));
         assert_eq!((with["code"].as_str(), with["cause"].as_str()), (Some(code), cause), "{with}");
         assert_eq!(without, json!({ "error": with["error"] }));
     }

@@ -6,7 +6,7 @@ use super::user;
 use crate::support::server::basic;
 
 /// Every permission of rqlite's, and our own.
-pub(super) const PERMISSIONS: [&str; 19] = [
+pub(super) const PERMISSIONS: [&str; 20] = [
     "all",
     "execute",
     "query",
@@ -26,6 +26,7 @@ pub(super) const PERMISSIONS: [&str; 19] = [
     "demote",
     "cdc-hwm-update",
     "kill",
+    "optimize",
 ];
 
 /// The requirement of the Hrana (libSQL protocol) routes. Either permission opens a session, and
@@ -34,7 +35,7 @@ const BY_STATEMENT: &str = "query or execute";
 const OWN_WORK: &str = "query or execute or backup or load or kill";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 96] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 99] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -93,6 +94,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 96] = [
     ("POST", "/db/load", &["load"]),
     ("GET", "/db/undo", &["load"]),
     ("POST", "/db/undo", &["load"]),
+    ("POST", "/db/optimize", &["optimize"]),
     ("POST", "/boot", &["load"]),
     ("POST", "/snapshot", &["snapshot"]),
     ("POST", "/scrub", &["snapshot"]),
@@ -117,6 +119,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 96] = [
     ("GET", "/licenses", &["status"]),
     ("GET", "/debug/vars", &["status"]),
     ("GET", "/metrics", &["status"]),
+    ("GET", "/metrics/samples", &["status"]),
+    ("GET", "/metrics/metadata", &["status"]),
     ("GET", "/debug/pprof", &["status"]),
     ("GET", "/console", &["ui"]),
     ("HEAD", "/console", &["ui"]),
@@ -134,7 +138,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 96] = [
 ];
 
 /// Routes that a node serves on its Raft port when another node forwards them.
-pub(super) const FORWARDED: [&str; 45] = [
+pub(super) const FORWARDED: [&str; 46] = [
     "/db/history",
     "/db/execute",
     "/db/query",
@@ -148,6 +152,7 @@ pub(super) const FORWARDED: [&str; 45] = [
     "/db/patch",
     "/db/load",
     "/db/undo",
+    "/db/optimize",
     "/db/archive",
     "/db/archive/state",
     "/db/archive/query",

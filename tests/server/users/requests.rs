@@ -42,6 +42,28 @@ fn leader_and_follower(
 }
 
 #[test]
+fn a_follower_forwards_optimize_and_the_leader_limits_what_is_forwarded() {
+    let users = [root(), user("tuner", "t", &["optimize"])];
+    let limit = ["-node-max-request-size", "1000"];
+    let (mut leader, _) = prepared(&users, &[&["-node-id", "1"][..], &limit].concat());
+    leader.start();
+    let join = leader.raft().to_string();
+    let (mut follower, _) =
+        prepared(&users, &["-node-id", "2", "-join", &join, "-join-as", "root"]);
+    follower.start();
+    follower.execute(&["CREATE TABLE t (a UNIQUE)", "INSERT INTO t VALUES (1)"]);
+    let optimized = as_user(&follower, ("tuner", "t"), "POST", "/db/optimize", "");
+    assert_eq!(optimized.json(), json!({ "tables_optimized": 1 }));
+    let large = json!([format!("INSERT INTO t VALUES ('{}')", "x".repeat(1000))]);
+    for (node, target) in [(&follower, "/db/execute"), (&leader, "/db/execute?queue")] {
+        let reply = node.post(target, &large);
+        assert_eq!(reply.status(), 413, "{target}");
+        assert!(reply.text().contains("-node-max-request-size"), "{}", reply.text());
+    }
+    assert_eq!(leader.post("/db/execute", &large).json()["results"][0]["last_insert_id"], 2);
+}
+
+#[test]
 fn an_unauthorized_request_has_no_effect() {
     let (server, _) = server(&users());
     let insert = r#"["INSERT INTO t VALUES(1)"]"#;

@@ -1,0 +1,190 @@
+//! `/metrics/samples` and `/metrics/metadata`: this node's metrics over the last 30 minutes, in
+//! rqlite's format, and their descriptions.
+//!
+//! A sample has the counters of `/debug/vars` and the state of Raft. It omits the gauges of
+//! `/metrics` that need SQL, the disk or other nodes, so that an idle node stays idle. The samples
+//! are kept only in memory, as bare numbers in the order of `read_metrics`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
+
+use super::activity::STEP;
+use super::metrics::{grouped_samples, resident_bytes};
+use crate::api::Api;
+use crate::api::call::{RouteCall, RouteResult};
+use crate::api::encode::reply;
+use crate::common::http::Reply;
+use crate::common::stats::Sample;
+use crate::common::{duration, os};
+
+const AGE_MAX: SignedDuration = SignedDuration::from_mins(30);
+
+/// The values of all metrics at one time.
+#[derive(Clone)]
+struct Reading {
+    time: Timestamp,
+    role: &'static str,
+    values: Box<[u64]>,
+}
+
+/// This node's samples, oldest first.
+#[derive(Default)]
+pub(in crate::api) struct RecentMetrics(Mutex<VecDeque<Reading>>);
+
+impl RecentMetrics {
+    pub(super) fn record(&self, api: &Api) {
+        let values = read_metrics(api).iter().map(|metric| metric.value).collect();
+        self.push(Reading { time: timestamp(os::wall_clock()), role: api.node.role(), values });
+    }
+
+    fn push(&self, reading: Reading) {
+        let mut all = os::lock(&self.0);
+        all.retain(|other| other.time != reading.time && other.is_recent(reading.time));
+        all.push_back(reading);
+    }
+
+    fn up_to(&self, now: Timestamp) -> Vec<Reading> {
+        os::lock(&self.0).iter().filter(|reading| reading.is_recent(now)).cloned().collect()
+    }
+}
+
+impl Reading {
+    /// A reading can be in the future if the clock was set back. It does not count then, because
+    /// clients rely on the order of the times.
+    fn is_recent(&self, now: Timestamp) -> bool {
+        self.time <= now && now.duration_since(self.time) <= AGE_MAX
+    }
+}
+
+fn timestamp(since_epoch: Duration) -> Timestamp {
+    Timestamp::UNIX_EPOCH.checked_add(since_epoch).unwrap_or(Timestamp::MAX)
+}
+
+fn read_metrics(api: &Api) -> Vec<Sample> {
+    let (commit, applied) = api.node.progress();
+    let gauges = [
+        ("raft", "term", "Current term.", api.node.term()),
+        ("raft", "commit_index", "Last entry committed.", commit),
+        ("raft", "applied_index", "Last entry applied.", applied),
+        ("runtime", "resident_bytes", "Memory in use.", resident_bytes()),
+    ];
+    let gauge =
+        |(group, key, help, value)| Sample { group: Some(group), key, help, is_gauge: true, value };
+    grouped_samples(api).into_iter().chain(gauges.map(gauge)).collect()
+}
+
+/// Arranges a value for each metric and one for the role by group and key.
+fn by_group(
+    metrics: &[Sample],
+    values: impl Iterator<Item = Value>,
+    role: Value,
+) -> BTreeMap<&'static str, BTreeMap<&'static str, Value>> {
+    let mut groups = BTreeMap::from([("raft", BTreeMap::from([("role", role)]))]);
+    for (metric, value) in metrics.iter().zip(values) {
+        groups.entry(metric.group.unwrap_or_default()).or_default().insert(metric.key, value);
+    }
+    groups
+}
+
+#[derive(Serialize)]
+struct SamplesResponse<'a> {
+    id: String,
+    start_time: String,
+    time: String,
+    collection_interval: String,
+    cdc_enabled: bool,
+    #[serde(serialize_with = "serialize_readings")]
+    values: (&'a [Sample], &'a [Reading]),
+}
+
+/// Builds the JSON tree of one reading at a time, because all of them would take megabytes.
+fn serialize_readings<S: Serializer>(
+    (metrics, readings): &(&[Sample], &[Reading]),
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(readings.iter().map(|reading| {
+        let values = reading.values.iter().map(|value| json!(value));
+        let values = by_group(metrics, values, json!(reading.role));
+        json!({ "timestamp": reading.time.to_string(), "values": values })
+    }))
+}
+
+/// Returns all samples, those after `since`, or the one that was current `at` a time.
+pub(in crate::api) fn samples(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let now = timestamp(os::wall_clock());
+    let mut readings = call.api.recent_metrics.up_to(now);
+    match (&call.params.at, &call.params.since) {
+        (None, None) => {}
+        (Some(_), Some(_)) => return Ok(reply::text(400, "give either at or since, not both")),
+        (None, Some(since)) => {
+            let since = parse_time("since", since)?;
+            readings.retain(|reading| reading.time > since);
+        }
+        (Some(at), None) => {
+            let at = parse_time("at", at)?;
+            readings = Vec::from_iter(readings.into_iter().rfind(|reading| reading.time <= at));
+            if readings.is_empty() {
+                return Ok(reply::text(404, "this node has no sample from that time or earlier"));
+            }
+        }
+    }
+    let response = SamplesResponse {
+        id: call.node.cluster().id,
+        start_time: timestamp(call.api.started_wall).to_string(),
+        time: now.to_string(),
+        collection_interval: duration::print(STEP),
+        cdc_enabled: call.node.outbox().is_some(),
+        values: (&read_metrics(call.api), &readings),
+    };
+    Ok(call.json(&response).with("Cache-Control", "no-store"))
+}
+
+fn parse_time(name: &str, text: &str) -> Result<Timestamp, Reply> {
+    let rule = "must be a time such as 2026-01-31T12:00:00Z; write a + as %2B";
+    text.parse().map_err(|_| reply::text(400, &format!("{name} {rule}")))
+}
+
+/// Describes each value of a sample.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
+pub(in crate::api) fn metadata(call: &mut RouteCall<'_, '_>) -> RouteResult {
+    let describe = |kind, unit, help| json!({ "type": kind, "unit": unit, "description": help });
+    let metrics = read_metrics(call.api);
+    let descriptions = metrics.iter().map(|metric| {
+        describe(if metric.is_gauge { "gauge" } else { "counter" }, unit(metric.key), metric.help)
+    });
+    let role = describe("info", "", "The node's role in Raft.");
+    Ok(call.json(&by_group(&metrics, descriptions, role)))
+}
+
+/// The UCUM code of a metric's unit, which is empty for a count.
+fn unit(key: &str) -> &'static str {
+    match key.rsplit('_').next() {
+        Some("ms" | "duration") => "ms",
+        Some("us") => "us",
+        _ if key.contains("bytes") || key.ends_with("_size") => "By",
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_expire_and_stay_in_order_when_the_clock_is_set_back() {
+        let at = |minute| timestamp(Duration::from_mins(minute));
+        let recent = RecentMetrics::default();
+        for minute in [0, 10, 20, 35, 40, 35] {
+            recent.push(Reading { time: at(minute), role: "Leader", values: Box::default() });
+        }
+        let times = |now| Vec::from_iter(recent.up_to(at(now)).iter().map(|sample| sample.time));
+        assert_eq!(times(40), [at(10), at(20), at(35)]);
+        assert_eq!(times(41), [at(20), at(35)]);
+        assert_eq!(times(30), [at(10), at(20)]);
+    }
+}
