@@ -420,7 +420,7 @@ fn read_level(value: &str) -> RequestedLevel {
 }
 
 fn read_names(value: &str) -> Vec<String> {
-    value.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    value.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
 /// Limits a name to what a log entry can hold, and a terminal can print.
@@ -461,7 +461,7 @@ mod tests {
         assert_eq!(params.level, RequestedLevel::Fixed(crate::node::Level::Strong));
         assert_eq!(params.sql.as_deref(), Some("SELECT '1'+1"));
         assert_eq!(params.format, RequestedFormat::Sql);
-        assert_eq!(params.tables, ["a", "b"]);
+        assert_eq!(params.tables, ["a", " b"]);
         assert!(
             params.wants_node_list
                 && params.has(QueryFlag::Pretty)

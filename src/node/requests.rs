@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::common::memory::MemoryShortage;
 use crate::common::os;
 use crate::common::util::error_code::ErrorCode;
+use crate::engine::export::dump::UnknownTable;
 use crate::engine::query::readers;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::outcome::Outcome;
@@ -216,6 +217,9 @@ pub enum BackupError {
     /// The local database is damaged, and a backup of it could be mistaken for a good one.
     #[error("{0}")]
     Damaged(String),
+    /// A dump was asked for a table that does not exist.
+    #[error("{0}")]
+    UnknownTable(String),
     /// The memory budget has refused a dump.
     #[error("{1}")]
     NoMemory(ErrorCode, String),
@@ -226,9 +230,12 @@ pub enum BackupError {
 
 impl From<io::Error> for BackupError {
     fn from(error: io::Error) -> Self {
-        let text = error.to_string();
-        match error.get_ref().and_then(|inner| inner.downcast_ref::<MemoryShortage>()) {
+        let (text, inner) = (error.to_string(), error.get_ref());
+        match inner.and_then(|inner| inner.downcast_ref::<MemoryShortage>()) {
             Some(shortage) => Self::NoMemory(shortage.code(), text),
+            None if inner.is_some_and(|inner| inner.is::<UnknownTable>()) => {
+                Self::UnknownTable(text)
+            }
             None if os::is_no_room(&error) => Self::NoSpace(text),
             None => Self::Failed(text),
         }

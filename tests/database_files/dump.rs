@@ -244,7 +244,7 @@ fn a_dump_of_selected_tables_has_only_their_objects() {
          CREATE TRIGGER tb AFTER INSERT ON b BEGIN SELECT 1; END",
     );
     node.writer.execute_batch("ANALYZE").unwrap();
-    let text = dump_text(&node, Selection::Tables(vec!["b".to_owned(), "none".to_owned()]));
+    let text = dump_text(&node, Selection::Tables(vec!["b".to_owned()]));
     let reloaded = reload(&text);
     let names = query(&reloaded, "SELECT name FROM sqlite_schema WHERE name NOT LIKE 'sqlite%'");
     assert_eq!(names, ["text b", "text ib", "text tb"]);

@@ -240,7 +240,7 @@ fn dumps_of_some_tables_load() {
         "INSERT INTO b VALUES(2)",
         "INSERT INTO \"c d\" VALUES(3)",
     ]);
-    let text = server.get("/db/backup?fmt=sql&tables=a,%20c%20d,,unknown").text();
+    let text = server.get("/db/backup?fmt=sql&tables=a,c%20d,,").text();
     assert!(text.contains("INSERT INTO \"a\" VALUES(1);"), "{text}");
     assert!(text.contains("INSERT INTO \"c d\" VALUES(3);"), "{text}");
     assert!(!text.contains("VALUES(2)"), "{text}");
@@ -248,9 +248,14 @@ fn dumps_of_some_tables_load() {
     let reply = other.request("POST", "/db/load", &[], text.as_bytes());
     assert!(reply.is_success(), "{}: {text}", reply.text());
     assert_eq!(other.value("SELECT x FROM a"), json!(1));
-    // Table names must match exactly, including case.
-    let text = server.get("/db/backup?fmt=sql&tables=A").text();
-    assert!(!text.contains("VALUES(1)"), "{text}");
+    server.execute(&["CREATE TABLE \"a \" AS SELECT 4 x"]);
+    let text = server.get("/db/backup?fmt=sql&tables=a%20").text();
+    assert!(text.contains("VALUES(4)") && !text.contains("VALUES(1)"), "{text}");
+    for names in ["A", "b%20", "a,%20b", "a,unknown&compress", "on_a"] {
+        let reply = server.get(&format!("/db/backup?fmt=sql&tables={names}"));
+        assert_eq!(reply.status(), 400, "{names}");
+        assert!(reply.text().starts_with("no such table"), "{}", reply.text());
+    }
 }
 
 #[test]

@@ -129,6 +129,7 @@ impl From<BackupError> for ApiError {
         match error {
             BackupError::Busy(message) => Self::Busy(message),
             BackupError::NoSpace(message) => Self::Text(507, message),
+            BackupError::UnknownTable(message) => Self::Text(400, message),
             BackupError::NoMemory(code, message) => Self::not_done(code, message),
             BackupError::Damaged(message) | BackupError::Failed(message) => {
                 Self::Text(500, message)

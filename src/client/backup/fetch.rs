@@ -83,7 +83,7 @@ pub(super) struct BackupRequest<'a> {
 }
 
 impl BackupRequest<'_> {
-    /// Checks that the requested tables exist. A dump silently omits missing tables, and a streamed
+    /// Checks that the requested tables exist. rqlite silently omits missing tables, and a streamed
     /// dump is not verified afterwards. Skipped if the server refuses the query.
     pub(super) fn check_tables(&mut self) -> Result<(), Failure> {
         // This read level sees the same data as the backup.

@@ -27,7 +27,12 @@ pub(super) fn dump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let (name, tables) = argument.split_once(char::is_whitespace).unwrap_or((argument, ""));
     let path = file(name, missing)?;
     let tables = tables.split(',').map(str::trim).filter(|table| !table.is_empty());
-    copy(shell, &path, Some(tables.map(str::to_owned).collect()))?;
+    // As in SQL, a name that begins or ends with a space needs quotes.
+    let unquoted = |table: &str| {
+        let inner = table.strip_circumfix('"', '"');
+        inner.map_or_else(|| table.to_owned(), |inner| inner.replace("\"\"", "\""))
+    };
+    copy(shell, &path, Some(tables.map(unquoted).collect()))?;
     shell.print_line("SQL text file written successfully")
 }
 

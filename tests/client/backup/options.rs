@@ -122,6 +122,12 @@ fn a_dump_of_a_missing_table_fails() {
     wrong.fails(1, "no such table: zz");
     assert!(file_names(&dir).is_empty());
     quorlite(&server, &["dump", "zz"]).run().fails(1, "no such table: zz");
+    quorlite(&server, &["dump", "a "]).run().fails(1, "no such table");
+    server.execute(&["CREATE TABLE \"a \" AS SELECT 7 x"]);
+    let dump = quorlite(&server, &["dump", "a "]).run().expect();
+    assert!(dump.contains("INSERT INTO \"a \" VALUES(7);"), "{dump}");
+    quorlite(&server, &[]).input(".dump tables/d.sql \"a \"\n").run().expect();
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), dump);
 }
 
 #[test]

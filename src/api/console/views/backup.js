@@ -29,14 +29,11 @@ const FORMATS = [
  * @param {URLSearchParams} parameters
  */
 async function checkTables(parameters) {
-  const names = parameters
-    .get("tables")
-    ?.split(",")
-    .map((name) => name.trim());
+  const names = parameters.get("tables")?.split(",");
   if (!names || !may("query")) return;
   const known = await readSchema(parameters.has("noleader") ? "none" : "linearizable");
   const missing = names.find((name) => name && !known.some((item) => item.name === name));
-  if (missing) throw new Failure(`There is no table named ${missing}`);
+  if (missing) throw new Failure(`There is no table named "${missing}"`);
 }
 
 /** @param {URLSearchParams} parameters */
@@ -86,7 +83,7 @@ export function backupView() {
   };
   const tables = el("input", {
     className: "grow",
-    placeholder: "All, or names with commas",
+    placeholder: "All, or names like a,b",
     autocapitalize: "off",
   });
   const tablesLabel = el("label", { hidden: true }, "Tables", tables);
@@ -98,7 +95,7 @@ export function backupView() {
   const started = outcomePlace();
   const start = () => {
     const parameters = new URLSearchParams({ fmt: format() });
-    if (!tablesLabel.hidden && tables.value.trim()) parameters.set("tables", tables.value);
+    if (!tablesLabel.hidden && tables.value) parameters.set("tables", tables.value);
     for (const [name, { input, label }] of Object.entries(switches)) {
       if (input.checked && !label.hidden) parameters.set(name, "");
     }

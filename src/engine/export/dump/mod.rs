@@ -59,15 +59,20 @@ pub(crate) const TEXT_VERSION: u64 = 5;
 pub enum Selection {
     /// The whole database.
     All,
-    /// Tables and views with exactly these names, and their indexes and triggers. Ignores unknown
-    /// names.
+    /// Tables and views with exactly these names, and their indexes and triggers.
     Tables(Vec<String>),
 }
+
+/// A selected name is neither a table nor a view.
+#[derive(Debug, thiserror::Error)]
+#[error("no such table: {0:?}. Names must match exactly, including case and spaces")]
+pub(crate) struct UnknownTable(String);
 
 /// Dumps a snapshot. The stream fails if the snapshot is aborted or SQLite fails.
 ///
 /// # Errors
-/// `Unsupported` if the selection names a virtual table of an extension, or if a name is not UTF-8.
+/// `InvalidInput` if the selection has an unknown name. `Unsupported` if it names a virtual table of
+/// an extension, or if a name is not UTF-8.
 pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
     Pipe::start("dump", move |sink| {
         let check_aborted = || snapshot.check();

@@ -75,6 +75,7 @@ impl DumpPlan {
         let mut plan = Self::empty(connection, selection).map_err(io::Error::other)?;
         let mut elements = elements(connection).map_err(io::Error::other)?;
         rename_keys(&mut elements)?;
+        check_selection(&elements, selection)?;
         for element in elements.iter().filter(|element| selection.has(&element.table)) {
             element.check_names(connection)?;
         }
@@ -217,6 +218,15 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
     Ok(elements)
 }
 
+/// Fails if a selected name is unknown, because the dump would look complete without that table.
+fn check_selection(elements: &[DumpObject], selection: &Selection) -> io::Result<()> {
+    let Selection::Tables(names) = selection else { return Ok(()) };
+    let is_known = |name: &String| elements.iter().any(|element| element.table == *name);
+    names.iter().find(|name| !is_known(name)).map_or(Ok(()), |name| {
+        Err(io::Error::new(io::ErrorKind::InvalidInput, super::UnknownTable(name.clone())))
+    })
+}
+
 /// Renames the hidden table of idempotency keys to a name that plain SQL can create.
 fn rename_keys(elements: &mut [DumpObject]) -> io::Result<()> {
     let is_free =
@@ -342,7 +352,6 @@ mod tests {
     #[test]
     fn a_selected_table_may_be_referred_to_in_another_case() {
         let sql = "CREATE TABLE t(a); CREATE TRIGGER g AFTER INSERT ON T BEGIN SELECT 1; END";
-        let plan_for = |name: &str| plan(sql, &Selection::Tables(vec![name.to_owned()]));
-        assert_eq!((plan_for("t").others.len(), plan_for("T").others.len()), (1, 0));
+        assert_eq!(plan(sql, &Selection::Tables(vec!["t".to_owned()])).others.len(), 1);
     }
 }
