@@ -77,9 +77,9 @@ export function toCsv(columns, rows, write = written) {
   /** @param {string} text */
   const quoted = (text) => `"${text.replaceAll('"', '""')}"`;
   /** @param {string} text */
-  const field = (text) => (/^(\\N)?$|[",\r\n]/.test(text) ? quoted(text) : text);
+  const field = (text) => (/^(\\N)?$|^[ \t\f\ufeff]|[",\r\n]/.test(text) ? quoted(text) : text);
   /** @param {string} name */
-  const head = (name) => (/^ | $|[;\t|]/.test(name) ? quoted(name) : field(name));
+  const head = (name) => (/ $|[;\t|]/.test(name) ? quoted(name) : field(name));
   /** @param {string} text */
   const inert = (text) => text.replace(/^[=+\-@\t\r\n]/, "'$&");
   /** @param {Cell} cell */

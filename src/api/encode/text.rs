@@ -73,8 +73,8 @@ pub(super) struct TextEncoder<'s> {
     options: ResultOptions,
     /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
-    /// The number of columns of the current statement.
-    width: usize,
+    /// The columns of the current statement.
+    kinds: Vec<ColumnKind>,
     /// The first error of a statement.
     error: Option<String>,
     /// The client is gone, or sending was abandoned.
@@ -94,7 +94,7 @@ impl<'s> TextEncoder<'s> {
             text,
             options,
             buffer: Vec::new(),
-            width: 0,
+            kinds: Vec::new(),
             error: None,
             is_lost: false,
             counted,
@@ -118,7 +118,7 @@ impl<'s> TextEncoder<'s> {
 
     /// Appends a row. With `is_wanted`, a long row is sent in several chunks.
     fn push_row(&mut self, row: &dyn Row, is_wanted: Option<&dyn Fn() -> bool>) {
-        let (text, options, width) = (self.text, self.options, self.width);
+        let (text, options, kinds) = (self.text, self.options, std::mem::take(&mut self.kinds));
         let mut out = std::mem::take(&mut self.buffer);
         let spill = &mut |out: &mut Vec<u8>| {
             if let Some(is_wanted) = is_wanted
@@ -127,14 +127,14 @@ impl<'s> TextEncoder<'s> {
                 self.send_part(out, is_wanted);
             }
         };
-        for at in 0..width {
+        for (at, kind) in kinds.iter().enumerate() {
             if at > 0 {
                 out.push(text.separator());
             }
-            push_cell(&mut out, &row.cell(at), text, options, spill);
+            push_cell(&mut out, &row.cell(at), *kind, text, options, spill);
         }
         out.push(b'\n');
-        self.buffer = out;
+        (self.buffer, self.kinds) = (out, kinds);
     }
 
     /// Sends and empties `part`. After an error, only empties it.
@@ -154,6 +154,7 @@ impl<'s> TextEncoder<'s> {
 fn push_cell(
     out: &mut Vec<u8>,
     cell: &Cell<'_>,
+    kind: ColumnKind,
     text: TextFormat,
     options: ResultOptions,
     spill: Spill<'_>,
@@ -166,7 +167,7 @@ fn push_cell(
         Cell::Real(f64::NEG_INFINITY) => out.extend(b"-Infinity"),
         Cell::Real(value) if options.exact || options.lossless => push_real(out, *value),
         Cell::Real(value) => push_double(out, *value),
-        Cell::Text(text) => fields.push_text(out, text.as_bytes(), ColumnKind::Text, spill),
+        Cell::Text(text) => fields.push_text(out, text.as_bytes(), kind, spill),
         Cell::Blob(bytes) => {
             // Base64 needs no escaping, so only its start can need quotes or look like a formula.
             let (start, rest) = bytes.split_at(bytes.len().min(chunked::CHUNK_BYTES));
@@ -181,7 +182,11 @@ fn push_cell(
 
 impl Receiver for TextEncoder<'_> {
     fn columns(&mut self, columns: Columns) {
-        self.width = columns.names.len();
+        let kind = |at| {
+            let declared = columns.declared.get(at).map_or("", String::as_str);
+            ColumnKind::of_result(declared, columns.untyped.contains(&at))
+        };
+        self.kinds = (0..columns.names.len()).map(kind).collect();
         if self.text == TextFormat::Lines {
             return;
         }

@@ -217,11 +217,8 @@ impl Rows<'_> {
     /// Returns what `import` would expect in a table column like this one. An expression has no
     /// such column, so the text of `printf('%.2f', price)` is ordinary text.
     pub(in crate::client) fn kind(&self, column: usize) -> ColumnKind {
-        match self.types.get(column) {
-            _ if self.untyped.contains(&column) => ColumnKind::Untyped,
-            Some(declared) if !declared.is_empty() => ColumnKind::from_declared(declared),
-            _ => ColumnKind::Text,
-        }
+        let declared = self.types.get(column).map_or("", |declared| declared);
+        ColumnKind::of_result(declared, self.untyped.contains(&column))
     }
 }
 

@@ -46,6 +46,16 @@ impl ColumnKind {
         known.map_or(ColumnKind::Unknown, |(_, kind)| *kind)
     }
 
+    /// Classifies a column of a result. `is_untyped` distinguishes a table's column without a type
+    /// from an expression.
+    pub(crate) fn of_result(declared: &str, is_untyped: bool) -> ColumnKind {
+        if declared.is_empty() && !is_untyped {
+            ColumnKind::Text
+        } else {
+            ColumnKind::from_declared(if is_untyped { "" } else { declared })
+        }
+    }
+
     /// Whether `import` might store something other than `text` if it read `text` without quotes.
     pub(crate) fn may_reinterpret(self, text: &[u8]) -> bool {
         text.starts_with(b"\\x")

@@ -95,11 +95,13 @@ impl FieldWriter<'_> {
 }
 
 /// Whether a CSV value needs quotes. Quotes also distinguish a text from NULL, which is written as
-/// `null`, and its NUL bytes from those that a power failure leaves in a file.
+/// `null`, its NUL bytes from those that a power failure leaves in a file, and its start from
+/// padding or a byte order mark.
 fn needs_quotes(text: &[u8], null: &str) -> bool {
     // Without an early exit, the compiler can use vector instructions.
     let is_special = |byte| matches!(byte, b',' | b'"' | b'\n' | b'\r' | 0);
     text.iter().fold(text.is_empty(), |found, byte| found | is_special(*byte))
+        || matches!(text, [b' ' | b'\t' | b'\x0c', ..] | [0xef, 0xbb, 0xbf, ..])
         || text == null.as_bytes()
         || text == TSV_NULL.as_bytes()
 }
@@ -107,8 +109,7 @@ fn needs_quotes(text: &[u8], null: &str) -> bool {
 /// Like `needs_quotes`, for a column name. More names need quotes, because readers detect the
 /// separator from the header and trim its spaces.
 pub(crate) fn name_needs_quotes(name: &str, null: &str) -> bool {
-    let has_blank = name.starts_with(' ') || name.ends_with(' ');
-    needs_quotes(name.as_bytes(), null) || has_blank || name.contains([';', '\t', '|'])
+    needs_quotes(name.as_bytes(), null) || name.ends_with(' ') || name.contains([';', '\t', '|'])
 }
 
 fn push_replaced(out: &mut Vec<u8>, text: &[u8], replace: impl Fn(u8) -> Option<[u8; 2]>) {

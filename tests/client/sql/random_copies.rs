@@ -260,7 +260,7 @@ fn a_value_in_the_wrong_column_is_copied_exactly_or_is_a_misfit() {
         for format in FORMATS {
             let value = |declared: &str| {
                 let text = values.plain_text();
-                // In CSV, such text cannot be distinguished from a number that a spreadsheet saved.
+                // In CSV, such text may be a spreadsheet's number, so it stops the import.
                 let may_be_number = text.contains(',')
                     && matches!(declared, "INTEGER" | "REAL" | "NUMERIC" | "ENUM");
                 let others = [Values::integer, Values::real, Values::blob, Values::date];

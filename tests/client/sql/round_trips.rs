@@ -215,6 +215,31 @@ fn an_import_refuses_a_null_of_tsv_without_the_option_and_a_word_for_a_date() {
 }
 
 #[test]
+fn exported_text_is_not_taken_for_a_number_or_for_padding() {
+    let server = Server::fresh();
+    let columns = "(price REAL, \"a;b\" TEXT)";
+    server.execute(&[&format!("CREATE TABLE t{columns}"), &format!("CREATE TABLE u{columns}")]);
+    let import = |csv: &str| {
+        fs::write(server.temp_dir().join("t.csv"), csv).unwrap();
+        quorlite(&server, &["import", "t.csv", "u"]).run()
+    };
+    for (row, refusal) in [
+        ("'2,50', char(13, 10)", Some("may be a number, or text")),
+        ("'1 234', 'a'", Some("marked as text")),
+        ("1.5, ' a'", None),
+    ] {
+        server.execute(&["DELETE FROM t", &format!("INSERT INTO t VALUES({row})")]);
+        let csv = quorlite(&server, &["query", "-f", "csv", "SELECT * FROM t"]).run().expect();
+        assert_eq!(server.get("/db/query?format=csv&q=SELECT+*+FROM+t").text(), csv);
+        let ran = import(&csv);
+        ran.fails(if refusal.is_some() { 7 } else { 0 }, refusal.unwrap_or("1 row"));
+    }
+    import("price\r\n\"2,50\"").expect();
+    let rows = serde_json::json!([[1.5, " a"], [2.5, null]]);
+    assert_eq!(server.query("SELECT * FROM u"), rows);
+}
+
+#[test]
 fn a_single_column_with_a_null_marker_round_trips() {
     let server = Server::fresh();
     quorlite(&server, &["execute", EDGE_CASES]).run().expect();

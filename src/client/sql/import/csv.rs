@@ -28,6 +28,8 @@ pub(super) struct CsvRecord {
     fields: Vec<(Range<usize>, bool)>,
     /// The line on which the record begins.
     pub(super) line: u64,
+    /// Whether the record ends with CR or CRLF.
+    pub(super) has_carriage_return: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,6 +71,7 @@ impl CsvSplitter {
         bytes.clear();
         record.fields.clear();
         record.line = first.number;
+        let mut ending = first.ending;
         let (separator, available) = (self.separator, more.rest.len());
         if self.find_plain_fields(first.text, &mut record.fields).is_some() {
             bytes.extend_from_slice(first.text);
@@ -80,6 +83,7 @@ impl CsvSplitter {
             });
             let mut fields = QuotedFields { reader, separator, line: first, bytes: &mut bytes };
             let is_complete = fields.read_all(more, &mut record.fields)?;
+            ending = fields.line.ending;
             let is_too_long = more.number - first.number > FOLLOWED_LINES_MAX
                 || available - more.rest.len() > FOLLOWED_BYTES_MAX;
             if (self.is_followed && is_too_long) || (!is_complete && more.flow == Flow::Ended) {
@@ -88,6 +92,7 @@ impl CsvSplitter {
                 return Ok(false);
             }
         }
+        record.has_carriage_return = ending.starts_with(b"\r");
         if record.fields.len() > FIELDS_MAX {
             return Err(BadRecord::TooWide);
         }

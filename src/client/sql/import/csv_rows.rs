@@ -102,6 +102,9 @@ impl CsvRows {
         };
         let mut records = Self { width, ..Self::new(context, separator, &names, line, rows)? };
         records.converter.see_header(header.fields());
+        if header.has_carriage_return {
+            records.converter.see_carriage_return();
+        }
         Ok(records)
     }
 
@@ -397,6 +400,9 @@ impl CsvRows {
     }
 
     fn push_values(&mut self, context: &Context, rows: &mut Rows) -> Result<(), Misfit> {
+        if self.record.has_carriage_return {
+            self.converter.see_carriage_return();
+        }
         rows.begin(&self.form);
         for (index, field, is_quoted) in values(context, &self.record, self.named) {
             match self.converter.ordinary(index, field, is_quoted) {

@@ -45,8 +45,7 @@ impl Column {
     }
 
     pub(super) fn examine_untyped(&mut self, text: &str) {
-        self.keeps_spelling = self.keeps_spelling
-            || (is_sqlite_number(text.as_bytes()) && numbers::read_exact(text).is_none());
+        self.keeps_spelling = self.keeps_spelling || numbers::has_other_spelling(text);
     }
 
     /// Reads an unquoted field for a column without a type.

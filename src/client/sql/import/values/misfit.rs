@@ -46,6 +46,8 @@ pub(super) enum Problem {
     },
     /// A possible number, where neither the format nor the column's type shows that it is one.
     NumberOrText,
+    /// A field such as `"2,50"`, in a file that may be an export.
+    QuotedNumber,
     TooManyDigits,
     /// Text such as `007`, for a column such as `STRING` that SQLite treats as numeric.
     LosesSpelling,
@@ -79,6 +81,7 @@ impl Problem {
                 | Problem::MixedNumbers { .. }
                 | Problem::LocalisedInStream { .. }
                 | Problem::NumberOrText
+                | Problem::QuotedNumber
                 | Problem::TooManyDigits
                 | Problem::LosesSpelling
                 | Problem::MaybeNull
@@ -107,6 +110,7 @@ impl Misfit {
                 | Problem::MixedNumbers { .. }
                 | Problem::LocalisedInStream { follows_points: false }
                 | Problem::NumberOrText
+                | Problem::QuotedNumber
                 | Problem::AmbiguousDate
         )
     }
@@ -145,6 +149,11 @@ impl Misfit {
             Problem::NumberOrText => format!(
                 "{value:?} may be a number or text in column {column:?}: store numbers with \
                  --decimal point or --decimal comma, or text with --decimal as-is"
+            ),
+            Problem::QuotedNumber => format!(
+                "{value:?} in column {column:?} may be a number, or text that \"query --format \
+                 csv\" has exported. For a number, {CHOOSE_SIGN}. For an exact copy, export with \
+                 --format jsonl and import with --misfits keep"
             ),
             Problem::TooManyDigits => format!(
                 "{value:?} is an integer of more than 64 bits, and would lose digits in column \

@@ -9,7 +9,11 @@
 //! *marks* as text is therefore never converted, and is a misfit if it does not suit its column.
 //! JSON marks its strings, TSV has only stored values, and `query --format csv` quotes the text that
 //! could be misread (see [`ColumnKind::may_reinterpret`]). Quotes mean nothing in a file that has
-//! them around everything, or around a number with a comma, which needs them anyway.
+//! them around everything.
+//!
+//! A number with a comma needs quotes anyway, so `"2,50"` may be a spreadsheet's number or an
+//! export's text. It is converted only with `--decimal`, or if the file has something that no export
+//! has: a CR at the end of a record, or a number that is spelled like `950.00`.
 //!
 //! Some fields, such as `1.234` or `03/04/2024`, depend on the other rows. The first one makes the
 //! caller examine the whole file, so that other files are read only once. Ordinary fields are
@@ -84,6 +88,8 @@ pub(super) struct Converter {
     is_tsv: bool,
     /// Whether quotes mark a CSV field as text, as in an export.
     quotes_mark_text: bool,
+    /// Whether the line endings and the examined numbers are as an export writes them.
+    may_be_export: bool,
     lookahead: Lookahead,
     columns: Vec<Column>,
     numbers: NumberReader,
@@ -108,6 +114,7 @@ impl Converter {
             options,
             is_tsv,
             quotes_mark_text: has_commas,
+            may_be_export: true,
             lookahead: if can_examine { Lookahead::Possible } else { Lookahead::Impossible },
             columns: Vec::new(),
             nulls: 0,
@@ -128,6 +135,11 @@ impl Converter {
             names.all(|(name, is_quoted)| !is_quoted || name_needs_quotes(name, null));
     }
 
+    /// Records that a record ends with CR or CRLF.
+    pub(super) fn see_carriage_return(&mut self) {
+        self.may_be_export = false;
+    }
+
     /// Records what a field shows about the other fields, without converting it.
     pub(super) fn examine(&mut self, index: usize, field: &str, is_quoted: bool, line: u64) {
         let is_ignored = self.is_null(field, is_quoted) || self.is_marked(index, field, is_quoted);
@@ -137,6 +149,7 @@ impl Converter {
         let Some(column) = self.columns.get_mut(index) else { return };
         match column.kind {
             ColumnKind::Number => {
+                self.may_be_export &= !numbers::has_other_spelling(field);
                 self.numbers.examine(field.trim_ascii(), &mut column.numbers, line);
             }
             ColumnKind::Date => column.dates.examine(field.trim_ascii()),
@@ -201,7 +214,15 @@ impl Converter {
         if has_no_empty_value && !is_marked && field.trim_ascii().is_empty() {
             return Ok(Value::Null);
         }
-        self.convert_text(index, field.into(), is_marked, line)
+        let value = self.convert_text(index, field.into(), is_marked, line)?;
+        let may_be_text = is_quoted && !is_marked && self.quotes_mark_text && self.may_be_export;
+        match self.lookahead {
+            _ if !may_be_text || self.options.decimal.is_some() => Ok(value),
+            Lookahead::Possible => Err(self.misfit(index, field, Problem::Undecided)),
+            Lookahead::Done | Lookahead::Impossible => {
+                Err(self.misfit(index, field, Problem::QuotedNumber))
+            }
+        }
     }
 
     /// Whether quotes mark this CSV field as text.

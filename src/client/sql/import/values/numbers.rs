@@ -333,6 +333,11 @@ pub(super) fn read_exact(text: &str) -> Option<Value<'_>> {
     plain(text).ok().filter(|_| is_exact)
 }
 
+/// Whether `text` is a number that `query` would print differently, such as `007` or `1.10`.
+pub(super) fn has_other_spelling(text: &str) -> bool {
+    is_sqlite_number(text.as_bytes()) && read_exact(text).is_none()
+}
+
 /// Whether `printed` equals the concatenation of `parts`, without allocating.
 fn prints_as(printed: fmt::Arguments<'_>, parts: &[&str]) -> bool {
     let mut buffer = std::io::Cursor::new([0; 32]);

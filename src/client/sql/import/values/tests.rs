@@ -155,8 +155,24 @@ fn other_numbers_settle_an_ambiguous_one_in_any_order() {
     reals.stores("1,234~1,234,567", "1234 1234567");
     file(SEMICOLONS, "INTEGER~REAL").stores("1.234~2,50", "1234 2.5");
     file(COMMAS, "REAL").stores("1.234", "1.234");
-    file(COMMAS, "REAL").stores("\"1,234\"|2.5", "1234 2.5");
-    file(COMMAS, "REAL").stores("1.234|\"1.234,50\"", "1234 1234.5");
+    file(COMMAS, "REAL").stores("\"1,234\"|2.50", "1234 2.5");
+    file(COMMAS, "REAL").stores("\"1.234\"|\"1.234,50\"", "1234 1234.5");
+}
+
+#[test]
+fn a_quoted_number_is_converted_only_if_it_cannot_be_exported_text() {
+    let reals = file(COMMAS, "REAL");
+    for rows in ["\"2,50\"", "\"1,234\"|3.5", "\"1,234.50\"|7"] {
+        for options in ["", "--misfits keep", "--misfits null"] {
+            assert!(reals.with(options).refuses(rows, 1, "--format jsonl").needs_option());
+        }
+    }
+    reals.with("--decimal comma").stores("\"2,50\"", "2.5");
+    reals.with("--decimal as-is --misfits keep").stores("\"2,50\"", "'2,50'");
+    reals.stores("\"1,234.50\"|950.00", "1234.5 950.0");
+    let mut converter = reals.converter();
+    converter.see_carriage_return();
+    assert_eq!(converter.convert(0, "2,50", true, 2).unwrap(), Value::Real(2.5));
 }
 
 #[test]
