@@ -177,10 +177,11 @@ mod tests {
     fn utf16_and_byte_order_marks_are_accepted() {
         let text = "\u{feff}[\"a\"]";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [text.as_bytes(), &utf16, &utf16[2..]] {
+        for bytes in [text.as_bytes(), &utf16] {
             let submission = parse_json(bytes.into(), &Limits::default()).ok().unwrap();
             assert_eq!(submission.payload, b"[\"a\"]");
         }
+        assert_eq!(parse_text(utf16[2..].into()).err(), Some(BadBody::NotUtf8));
         let sql = parse_text("\u{feff}SELECT 1".as_bytes().into()).ok().unwrap();
         assert_eq!(sql.statements, [Statement::plain("SELECT 1")]);
     }

@@ -1,33 +1,27 @@
-//! Reads text files in UTF-8 or UTF-16, with or without a byte order mark (BOM).
+//! Converts text to UTF-8, for every file and request that a person may have saved.
 //!
-//! PowerShell and Excel save UTF-16, and many Windows editors add a BOM to UTF-8. Read every file
-//! that a person may have saved through [`Utf8`], which yields plain UTF-8.
-//!
-//! UTF-16 is decoded by the standard library, which keeps 160 kB of `encoding_rs` out of the server.
-//! `encoding_rs_io` would also replace malformed input silently.
+//! PowerShell and Excel save UTF-16, and many Windows editors add a byte order mark (BOM) to UTF-8.
+//! The encoding comes from that mark or from the user, and is never guessed. `encoding_rs` does the
+//! decoding. `encoding_rs_io` is not used, because it replaces malformed input silently.
 
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use sha2::{Digest as _, Sha256};
 
+use crate::common::util::streams;
+
 /// Size of the decoder's input buffer.
-const INPUT_BYTES: usize = 16 << 10;
+const INPUT_BYTES: usize = 64 << 10;
 
-/// Bytes needed to detect the encoding: two UTF-16 code units.
-const START_BYTES: usize = 4;
+/// Enough for a BOM, or for two UTF-16 code units.
+pub(crate) const START_BYTES: usize = 4;
 
-/// The name of a UTF-16 byte order, and the function that reads a code unit in that order.
-type Utf16 = (&'static str, fn([u8; 2]) -> u16);
-
-const UTF_16LE: Utf16 = ("UTF-16LE", u16::from_le_bytes);
-const UTF_16BE: Utf16 = ("UTF-16BE", u16::from_be_bytes);
-
-/// The BOMs and their encodings. UTF-8 needs no decoder.
-const BOMS: &[(&[u8], Option<Utf16>)] =
-    &[(b"\xef\xbb\xbf", None), (b"\xff\xfe", Some(UTF_16LE)), (b"\xfe\xff", Some(UTF_16BE))];
+/// Stands for a malformed sequence in decoded text.
+const INVALID_BYTE: u8 = 0xff;
 
 /// A hash of a small file's contents, used to detect an edit. The modification time may be too
 /// coarse for that.
@@ -45,102 +39,165 @@ impl FileDigest {
     }
 }
 
-/// Reads text as UTF-8, without its byte order mark.
-///
-/// Input that needs no decoding passes through unchanged. The caller must validate it as UTF-8.
+/// How the encoding of an input is chosen.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Charset {
+    /// The encoding that a BOM shows, or else this one.
+    BomOr(&'static Encoding),
+    /// This encoding, even if the first bytes look like the BOM of another.
+    Fixed(&'static Encoding),
+}
+
+impl Charset {
+    /// Returns the encoding of an input that begins with `start`, and the length of its BOM.
+    pub(crate) fn resolve(self, start: &[u8]) -> (&'static Encoding, usize) {
+        match (self, Encoding::for_bom(start)) {
+            (Self::BomOr(_), Some(marked)) => marked,
+            (Self::Fixed(given), Some(marked)) if marked.0 == given => marked,
+            (Self::BomOr(given) | Self::Fixed(given), _) => (given, 0),
+        }
+    }
+}
+
+/// Reads text as UTF-8, without its byte order mark. After the first line, a read does not wait for
+/// more input than it needs.
 pub struct Utf8<R> {
     source: R,
-    /// Whether the first bytes have been read, which determine `utf16`.
-    has_begun: bool,
-    utf16: Option<Utf16>,
-    /// UTF-16 that is read and not decoded yet.
+    /// `None` once the first bytes have been read.
+    charset: Option<Charset>,
+    /// Whether malformed input is marked instead of refused.
+    is_lenient: bool,
+    /// `None` if the input passes through.
+    decoder: Option<Decoder>,
+    has_ended: bool,
     input: Vec<u8>,
     /// Text that is not returned yet.
     output: io::Cursor<Vec<u8>>,
 }
 
 impl<R: Read> Utf8<R> {
-    /// Detects the encoding from the first bytes.
-    pub fn new(source: R) -> Utf8<R> {
-        let (has_begun, utf16, input, output) = Default::default();
-        Utf8 { source, has_begun, utf16, input, output }
+    /// Reads UTF-16 with a BOM, or else UTF-8, which passes through for the caller to validate.
+    pub fn new(source: R) -> Self {
+        Self { is_lenient: false, ..Self::lenient(source, Charset::BomOr(UTF_8)) }
     }
 
-    fn begin(&mut self) -> io::Result<()> {
-        let mut start = read_start(&mut self.source)?;
-        let (bom, utf16) = encoding_of(&start).unwrap_or_default();
-        start.drain(..bom);
-        *if utf16.is_some() { &mut self.input } else { self.output.get_mut() } = start;
-        (self.has_begun, self.utf16) = (true, utf16);
+    /// Reads any encoding, and treats malformed sequences as [`decode`] does.
+    pub(crate) fn lenient(source: R, charset: Charset) -> Self {
+        let (decoder, has_ended, input, output) = Default::default();
+        Self { source, charset: Some(charset), is_lenient: true, decoder, has_ended, input, output }
+    }
+
+    /// Reads the first bytes, which determine the encoding.
+    fn begin(&mut self, charset: Charset) -> io::Result<()> {
+        let (mut start, mut length) = ([0; START_BYTES], 0);
+        // A pipe may pause after a short line.
+        let is_line_end = |byte: &u8| b"\r\n".contains(byte);
+        while length < START_BYTES && !self.has_ended && !start.iter().any(is_line_end) {
+            let count = streams::read(&mut self.source, &mut start[length..])?;
+            (length, self.has_ended) = (length + count, count == 0);
+        }
+        self.charset = None;
+        let (encoding, bom) = charset.resolve(&start[..length]);
+        let text = &start[bom..length];
+        if self.is_lenient || encoding != UTF_8 {
+            self.input = text.to_vec();
+            self.decoder = Some(encoding.new_decoder_without_bom_handling());
+            return self.decode_input(text.len());
+        } else if unmarked_utf16(text).is_some() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, Malformed::NoBom));
+        }
+        self.output = io::Cursor::new(text.to_vec());
         Ok(())
     }
 
-    /// Replaces `output` with the next text, which is empty at the end of the input.
-    fn decode(&mut self, (name, unit): Utf16) -> io::Result<()> {
-        let capacity = INPUT_BYTES - self.input.len();
-        let more = self.source.by_ref().take(capacity as u64).read_to_end(&mut self.input)?;
-        let units = self.input.as_chunks().0.iter().copied().map(unit);
-        let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
-        self.input.drain(..2 * text.encode_utf16().count());
-        // Up to three bytes may be the start of a surrogate pair.
-        if self.input.len() > if more < capacity { 0 } else { 3 } {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, Malformed(name)));
+    /// Replaces `output` with the text of the first `count` bytes of `input`.
+    fn decode_input(&mut self, count: usize) -> io::Result<()> {
+        let decoder = self.decoder.as_mut().expect("the input needs decoding");
+        let mut text = std::mem::take(&mut self.output).into_inner();
+        text.clear();
+        if !decode(decoder, &self.input[..count], self.has_ended, &mut text) && !self.is_lenient {
+            let error = Malformed::Invalid(decoder.encoding().name());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
-        self.output = io::Cursor::new(text.into_bytes());
+        self.output = io::Cursor::new(text);
         Ok(())
     }
 }
 
 impl<R: Read> Read for Utf8<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !self.has_begun {
-            self.begin()?;
+        if let Some(charset) = self.charset {
+            self.begin(charset)?;
         }
-        match (self.output.read(buffer)?, self.utf16) {
-            (0, None) => self.source.read(buffer),
-            (0, Some(utf16)) if !buffer.is_empty() => {
-                self.decode(utf16)?;
-                self.output.read(buffer)
+        loop {
+            let count = self.output.read(buffer)?;
+            if count > 0 || buffer.is_empty() || self.has_ended {
+                return Ok(count);
+            } else if self.decoder.is_none() {
+                return self.source.read(buffer);
             }
-            (count, _) => Ok(count),
+            self.input.resize(INPUT_BYTES, 0);
+            let count = streams::read(&mut self.source, &mut self.input)?;
+            self.has_ended = count == 0;
+            self.decode_input(count)?;
         }
     }
 }
 
-/// The error of [`Utf8`] for input that is invalid in the named encoding.
+/// Appends `raw` to `text` as UTF-8, and returns whether it was valid. Each malformed sequence
+/// becomes a byte that is invalid in UTF-8, so that the caller can refuse just its line.
+pub(crate) fn decode(
+    decoder: &mut Decoder,
+    mut raw: &[u8],
+    is_last: bool,
+    text: &mut Vec<u8>,
+) -> bool {
+    let longest = decoder.max_utf8_buffer_length_without_replacement(raw.len());
+    let (mut length, space, mut is_valid) = (text.len(), longest.expect("a chunk is small"), true);
+    loop {
+        // The space suffices for the rest too, and one more byte is needed for `INVALID_BYTE`.
+        text.resize(length + space + 1, 0);
+        let (result, read, written) =
+            decoder.decode_to_utf8_without_replacement(raw, &mut text[length..][..space], is_last);
+        (raw, length) = (&raw[read..], length + written);
+        match result {
+            DecoderResult::InputEmpty => {
+                text.truncate(length);
+                return is_valid;
+            }
+            DecoderResult::OutputFull => {}
+            DecoderResult::Malformed(..) => {
+                text[length] = INVALID_BYTE;
+                (length, is_valid) = (length + 1, false);
+            }
+        }
+    }
+}
+
+/// Why [`Utf8`] refuses its input.
 #[derive(Debug, thiserror::Error)]
-#[error("the text looks like {0} but is invalid or truncated")]
-pub struct Malformed(&'static str);
+pub enum Malformed {
+    /// The input is invalid in the encoding of its BOM.
+    #[error("the text looks like {0} but is invalid or truncated")]
+    Invalid(&'static str),
+    /// Read as UTF-8, the text would end at its first NUL.
+    #[error("the text looks like UTF-16 without a byte order mark: save it as UTF-8")]
+    NoBom,
+}
 
-/// Whether these first bytes indicate UTF-16. No other text starts the same way.
+/// Whether [`Utf8`] decodes or refuses input with these first bytes as UTF-16.
 pub fn is_utf16(start: &[u8]) -> bool {
-    matches!(encoding_of(start), Some((_, Some(_))))
+    Charset::BomOr(UTF_8).resolve(start).0 != UTF_8 || unmarked_utf16(start).is_some()
 }
 
-/// Returns the BOM's length and the encoding. Without a BOM, a zero byte next to an ASCII character
-/// indicates UTF-16.
-fn encoding_of(start: &[u8]) -> Option<(usize, Option<Utf16>)> {
-    let matched_bom = BOMS.iter().find(|(bom, _)| start.starts_with(bom));
-    matched_bom.map(|(bom, encoding)| (bom.len(), *encoding)).or(match start {
-        [1..=255, 0] | [1..=255, 0, 1..=255, ..] => Some((0, Some(UTF_16LE))),
-        [0, 1..=255] | [0, 1..=255, 0, ..] => Some((0, Some(UTF_16BE))),
+/// Returns the byte order if `text` begins like UTF-16 without a BOM. This only serves to explain a
+/// refusal.
+pub(crate) fn unmarked_utf16(text: &[u8]) -> Option<&'static Encoding> {
+    match text {
+        [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
+        [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
         _ => None,
-    })
-}
-
-/// Reads the first bytes, which determine the encoding. Stops early after a short line, because a
-/// pipe may pause there.
-fn read_start(source: &mut dyn Read) -> io::Result<Vec<u8>> {
-    let (mut start, mut length) = ([0; START_BYTES], 0);
-    while length < START_BYTES
-        && !matches!(start[..length], [1..=127, b'\n' | b'\r'] | [1..=127, 1..=127, b'\n' | b'\r'])
-    {
-        match crate::common::util::streams::read(source, &mut start[length..])? {
-            0 => break,
-            count => length += count,
-        }
     }
-    Ok(start[..length].to_vec())
 }
 
 /// Reads and decodes a whole text file. Fails on I/O errors and invalid encoding.
@@ -184,15 +241,18 @@ mod tests {
             let saved = [
                 text.as_bytes().to_owned(),
                 with_bom.as_bytes().to_owned(),
-                utf16(text, u16::to_le_bytes),
-                utf16(text, u16::to_be_bytes),
                 utf16(&with_bom, u16::to_le_bytes),
                 utf16(&with_bom, u16::to_be_bytes),
             ];
             for (form, bytes) in saved.iter().enumerate() {
                 let read = io::read_to_string(Utf8::new(&bytes[..])).unwrap();
                 assert_eq!(read, text, "form {form}");
-                assert_eq!(is_utf16(bytes), form > 1 && (form > 3 || !text.is_empty()));
+                assert_eq!(is_utf16(bytes), form > 1);
+                let mut rest = &bytes[..];
+                let slow = streams::from_fn(|buffer| rest.read(&mut buffer[..1]));
+                if text.len() < 100 {
+                    assert_eq!(io::read_to_string(Utf8::new(slow)).unwrap(), text, "form {form}");
+                }
             }
         }
     }
@@ -209,10 +269,35 @@ mod tests {
 
     #[test]
     fn broken_utf16_is_refused() {
-        let whole = utf16(&sample(), u16::to_le_bytes);
+        let whole = utf16(&format!("\u{feff}{}", sample()), u16::to_le_bytes);
         let error = io::read_to_string(Utf8::new(&whole[..whole.len() - 1])).unwrap_err();
         assert_eq!(error.to_string(), "the text looks like UTF-16LE but is invalid or truncated");
-        let alone = [b"a\0".as_slice(), &0xd83d_u16.to_le_bytes(), b"b\0"].concat();
+        let alone = [b"\xff\xfea\0".as_slice(), &0xd83d_u16.to_le_bytes(), b"b\0"].concat();
         assert!(io::read_to_string(Utf8::new(&alone[..])).is_err(), "half a letter");
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let error = io::read_to_string(Utf8::new(&utf16("\nSELECT", order)[..])).unwrap_err();
+            assert!(error.to_string().contains("without a byte order mark"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_bom_wins_unless_the_encoding_is_fixed_and_malformed_input_stays_invalid() {
+        use Charset::{BomOr, Fixed};
+        use encoding_rs::{SHIFT_JIS, WINDOWS_1252};
+
+        for (raw, charset, expected) in [
+            (&b"\xef\xbb\xbf\xc3\xa9"[..], BomOr(WINDOWS_1252), "\u{e9}".as_bytes()),
+            (b"\xff\xfe\xe9\0\n\0", BomOr(UTF_8), "\u{e9}\n".as_bytes()),
+            (b"\x80", BomOr(WINDOWS_1252), "\u{20ac}".as_bytes()),
+            (b"a\xe9\nb", BomOr(UTF_8), b"a\xff\nb"),
+            (b"\x81\nb", BomOr(SHIFT_JIS), b"\xff\nb"),
+            (b"\xff\xfea\0\x3d\xd8\n\0b", BomOr(UTF_8), b"a\xff\n\xff"),
+            (b"\xff\xfe\na\n", Fixed(UTF_8), b"\xff\xff\na\n"),
+            (b"\xff\xfea\0", Fixed(UTF_16LE), b"a"),
+        ] {
+            let mut text = Vec::new();
+            Utf8::lenient(raw, charset).read_to_end(&mut text).unwrap();
+            assert_eq!(text, expected, "{}", raw.escape_ascii());
+        }
     }
 }

@@ -239,13 +239,15 @@ fn utf16_scripts_and_tar_or_zip_archives_are_recognised() {
     let sql = "CREATE TABLE k(a); INSERT INTO k VALUES('K\u{fc}che');\r\n";
     let utf16: Vec<u8> = sql.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let with_bom = [b"\xff\xfe", utf16.as_slice()].concat();
-    for bytes in [utf16.clone(), with_bom.clone(), gzip(&with_bom)] {
+    for bytes in [with_bom.clone(), gzip(&with_bom)] {
         let home = temp_dir();
         let (kind, staged) = load(home.path(), bytes.as_slice()).unwrap();
         assert_eq!((kind, fs::read_to_string(staged).unwrap().as_str()), (Kind::Script, sql));
     }
     let odd = load_error(&with_bom[..with_bom.len() - 1]);
     assert!(odd.contains("UTF-16LE"), "{odd}");
+    let unmarked = load_error(&utf16);
+    assert!(unmarked.contains("UTF-16 without a byte order mark"), "{unmarked}");
     let mut tar = vec![0; 1024];
     tar[..6].copy_from_slice(b"app.db");
     tar[257..262].copy_from_slice(b"ustar");

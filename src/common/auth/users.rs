@@ -598,7 +598,7 @@ mod tests {
         let text =
             "\u{feff}[{\"username\":\"J\u{fc}rg\",\"password\":\"one\",\"perms\":[\"query\"]}]\r\n";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [text.as_bytes(), &utf16, &utf16[2..]] {
+        for bytes in [text.as_bytes(), &utf16] {
             std::fs::write(&path, bytes).unwrap();
             let users = Users::load(&path).unwrap();
             let verdict =

@@ -168,20 +168,31 @@ fn the_printed_command_outlasts_the_writers_of_a_named_pipe() {
     let server = server();
     let write = |number: u32| format!("printf 'n\\n{number}\\n' >'my feed'");
     assert!(shell(&server, "mkfifo 'my feed'").status().unwrap().success());
-    for input in ["'my feed' t", "- t <'my feed'"] {
-        server.execute(&["DELETE FROM t"]);
-        let line = format!("{} & quorlite import --follow {input}", write(1));
-        let ended = shell(&server, &line).output().unwrap();
-        let errors = String::from_utf8_lossy(&ended.stderr);
-        assert!(ended.status.success(), "{errors}");
-        let advice = errors.split_once("run: ").unwrap().1.lines().next().unwrap();
-        let _client = Running(shell(&server, &format!("exec {advice}")).spawn().unwrap());
-        for (number, rows) in [(2, "1,2"), (3, "1,2,3")] {
-            let _writer = Running(shell(&server, &write(number)).spawn().unwrap());
-            await_rows(&server, rows);
-        }
+    let line = format!("{} & quorlite import --follow - t <'my feed'", write(1));
+    let ended = shell(&server, &line).output().unwrap();
+    let errors = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success(), "{errors}");
+    let advice = errors.split_once("run: ").unwrap().1.lines().next().unwrap();
+    let _client = Running(shell(&server, &format!("exec {advice}")).spawn().unwrap());
+    for (number, rows) in [(2, "1,2"), (3, "1,2,3")] {
+        let _writer = Running(shell(&server, &write(number)).spawn().unwrap());
+        await_rows(&server, rows);
     }
     assert!(!import(&server, &["--follow"], "n\n1\n").stderr.contains("writer"));
+}
+
+#[test]
+fn a_named_pipe_is_followed_across_writers_until_it_is_removed() {
+    let server = server();
+    assert!(shell(&server, "mkfifo feed").status().unwrap().success());
+    let mut client = quorlite(&server, &["import", "--follow", "feed", "t"]).start_piped();
+    for (text, rows) in [("n\n1\n", "1"), ("2", "1,2"), ("n\n3\n", "1,2,3")] {
+        let _writer = Running(shell(&server, &format!("printf '{text}' >feed")).spawn().unwrap());
+        await_rows(&server, rows);
+    }
+    fs::remove_file(server.temp_dir().join("feed")).unwrap();
+    await_message(&server, "the named pipe was removed");
+    assert_ne!(client.status(), Some(0));
 }
 
 #[test]

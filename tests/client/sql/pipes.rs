@@ -326,7 +326,7 @@ fn an_import_rereads_its_password_file() {
 fn each_line_is_read_by_itself_as_it_comes() {
     let server = server();
     let bare: &[&str] = &["--no-header", "--columns=note,n"];
-    let cases: [(&[&str], &[u8], &str, i32); 14] = [
+    let cases: [(&[&str], &[u8], &str, i32); 17] = [
         (&[], b"n,note,at\n1,a,9\nn,note,a\n7,an,note,at\n2,at,9\n", "1,2", 7),
         (&[], b"n,note,at\n1,a,9\nnote,n\na,2\n", "1,2", 0),
         (bare, b"a;1\nb;<0,5\na;2.5\na;3.5\n", "1,2.5,3.5", 7),
@@ -337,7 +337,10 @@ fn each_line_is_read_by_itself_as_it_comes() {
         (bare, b"\xfe\xfeboot\n\0a,1\r\n", "1", 7),
         (&["--encoding=windows-1252"], b"n,note\n1,\xb0C\n", "1", 0),
         (&["--encoding=shift_jis"], b"n,note\n1,\x81\n2,a\n", "2", 7),
-        (&[], b"\xff\xfen\0\r\0\n\x001\0\r\0\n\0", "1", 0),
+        (&["--encoding=utf-16le"], b"\xff\xfen\0\r\0\n\x001\0\r\0\n\0", "1", 0),
+        (&["--encoding=utf-8"], b"\xff\xfe\x80\nn\n1\n", "1", 7),
+        (bare, b"\xfe\xff\x80\na,1\n", "1", 7),
+        (bare, b"x\0\xf8\0\na,1\n\0b\0,\x002\na,3\n", "1,3", 7),
         (&[], b"n,at\n1,9\n\xef\xbb\xbfn,at\n2,9\nat,n\n9,3\n", "1,2,3", 0),
         (&[], b"8,x\nMeter v1; ready\nn;note\n1;a\n{\"n\":5}\n2;a\n", "1,2", 7),
         (&[], b"boot\nready\n{\"n\":1}\nn\n{\"n\":2}\n", "1,2", 7),

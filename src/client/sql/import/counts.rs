@@ -34,7 +34,12 @@ impl LineCounts {
 
     /// Returns the number of the last line that was read, completely or in part.
     pub(super) fn read(&self) -> u64 {
-        self.line_ends + u64::from(!matches!(self.last, None | Some(b'\n' | b'\r')))
+        self.line_ends + u64::from(self.is_within_line())
+    }
+
+    /// Whether the last line that was read has no line ending yet.
+    pub(super) fn is_within_line(&self) -> bool {
+        !matches!(self.last, None | Some(b'\n' | b'\r'))
     }
 
     /// Whether some of the input is missing from the table.

@@ -8,19 +8,30 @@ use super::layout::begins_with_digit;
 use super::text::Line;
 
 #[derive(Debug, thiserror::Error)]
-#[error("column {0} has no name: remove it, or give the names with --columns")]
-pub(super) struct UnnamedColumn(usize);
+pub(super) enum BadHeader {
+    #[error("column {0} has no name: remove it, or give the names with --columns")]
+    Unnamed(usize),
+    #[error("the header has a NUL byte: remove it, or give the names with --columns")]
+    Nul,
+}
 
 /// Returns the column names. Drops unnamed trailing columns, because spreadsheets export every
 /// column that was ever used.
-pub(super) fn names(header: &CsvRecord) -> Result<Vec<String>, UnnamedColumn> {
+pub(super) fn names(header: &CsvRecord) -> Result<Vec<String>, BadHeader> {
+    if header.has_nul() {
+        return Err(BadHeader::Nul);
+    }
     let name = |(field, is_quoted): (&str, bool)| {
         let name = if is_quoted { field } else { field.trim_ascii() };
         (is_quoted || !name.is_empty()).then(|| name.to_owned())
     };
     let mut names: Vec<_> = header.fields().map(name).collect();
     names.truncate(names.iter().rposition(Option::is_some).map_or(1, |last| last + 1));
-    names.into_iter().zip(1..).map(|(name, number)| name.ok_or(UnnamedColumn(number))).collect()
+    names
+        .into_iter()
+        .zip(1..)
+        .map(|(name, number)| name.ok_or(BadHeader::Unnamed(number)))
+        .collect()
 }
 
 /// Returns the separator and the fields of `line`, if it is a header in a followed stream that has

@@ -3,10 +3,11 @@
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use encoding_rs::Encoding;
+use encoding_rs::{Encoding, UTF_8};
 
 use super::values::ValueOptions;
 use crate::client::command_line::values::BadValue;
+use crate::common::text::Charset;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -18,7 +19,8 @@ With --follow, each line from a pipe is stored as one row within a second, exact
 order. During an outage, lines are buffered in memory. An invalid line, or the value of a JSON key
 that has no column, is reported and skipped, and the final exit status is then 7. If no line fits
 the table, the import stops. With --follow or --batch, a signal makes the import store what it has
-read from a pipe, or print the lines that it could not store.
+read from a pipe, or print the lines that it could not store. With --follow, a named pipe that is
+given as FILE stays open while its writers come and go.
 
 With --follow, a FILE is read as it grows. Its position is stored with the rows, so the import
 resumes at the right line after a restart or a rotation. This also requires the `query` permission.
@@ -69,9 +71,10 @@ pub(in crate::client) struct ImportCommand {
     /// \n, \r and \\
     #[arg(long, conflicts_with = "separator")]
     pub(super) tsv: bool,
-    /// The encoding of a file without a byte order mark, such as windows-1252 or utf-16le
-    #[arg(long, value_name = "NAME", value_parser = read_encoding, default_value = "utf-8")]
-    pub(super) encoding: &'static Encoding,
+    /// The encoding, such as windows-1252 or utf-16le. A byte order mark overrides it, except with
+    /// --follow [default: utf-8]
+    #[arg(long, value_name = "NAME", value_parser = read_encoding)]
+    encoding: Option<&'static Encoding>,
     #[command(flatten)]
     pub(super) values: ValueOptions,
     /// How to treat rows whose fields are all empty, such as cleared spreadsheet rows, or empty
@@ -162,6 +165,17 @@ impl ImportCommand {
     /// Whether the rows are committed in several transactions.
     pub(super) fn is_in_batches(&self) -> bool {
         self.follow || self.batch.is_some()
+    }
+
+    /// Returns how a regular file, or else a stream, is decoded. A device's noise may look like the
+    /// byte order mark of UTF-16, after which `--follow` would never see a line end.
+    pub(super) fn charset(&self, is_file: bool) -> Charset {
+        let encoding = self.encoding.unwrap_or(UTF_8);
+        if self.follow && (self.encoding.is_some() || !is_file) {
+            Charset::Fixed(encoding)
+        } else {
+            Charset::BomOr(encoding)
+        }
     }
 
     pub(super) fn given_separator(&self) -> Option<u8> {

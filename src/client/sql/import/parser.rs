@@ -16,6 +16,7 @@ use super::text::{Line, Lines};
 use super::wire::Rows;
 use crate::client::failure::Failure;
 use crate::client::terminal::{self, Terminal};
+use crate::common::text::unmarked_utf16;
 use crate::common::util::holes;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -105,6 +106,10 @@ impl RowParser {
             let limit = FOLLOWED_BYTES_MAX >> 20;
             let reason = format!("the line is longer than {limit} MiB: import it without --follow");
             return Err(bad_line(line.number, reason));
+        } else if context.import.follow && is_utf16(line.text) {
+            let reason =
+                "the line is noise, or UTF-16: for that, add --encoding utf-16le or utf-16be";
+            return Err(bad_line(line.number, reason));
         } else if let Some(separator) = detect::declared_separator(&context.import, line) {
             let layout = &mut context.layout;
             (layout.separator, layout.header, self.format) = (Some(separator), None, None);
@@ -152,6 +157,9 @@ impl RowParser {
     /// Consumes the start of the next line if it is damaged or is not data.
     fn drop_noise(&self, lines: &mut Lines<'_>) {
         let Some(Line { text, number, .. }) = lines.clone().next() else { return };
+        if is_utf16(text) {
+            return;
+        }
         let (mut start, mut at, mut before_hole) = (0, 0, None);
         while let Some(offset) = memchr::memchr(0, &text[at..]) {
             let first = at + offset;
@@ -226,4 +234,10 @@ impl RowParser {
             self.report_notes(terminal);
         }
     }
+}
+
+/// Whether a line looks like UTF-16 that was read as something else. Dropping its NUL bytes as noise
+/// would leave a fragment, which might pass for a row.
+fn is_utf16(line: &[u8]) -> bool {
+    unmarked_utf16(line).is_some()
 }

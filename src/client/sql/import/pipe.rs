@@ -5,12 +5,17 @@
 //! its time of arrival. When the input pauses, a read can return `WouldBlock`, so that the import
 //! sends the rows that it has.
 //!
+//! With `--follow`, a named pipe that is given as FILE never ends. When its writer closes it, the
+//! thread waits for the next one.
+//!
 //! A pipe cannot be read twice. When rows are committed in batches, each line is therefore kept
 //! until it is *settled*, which means stored or reported. After a signal, the import gets some time
 //! to store what was read, and any lines that are still unsettled are printed.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal as _, Read};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,7 +28,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::signals::{cancel, interrupt};
 use crate::client::terminal;
 use crate::common::os;
-use crate::common::os::fs::UnwatchedFile;
+use crate::common::os::fs::{self, UnwatchedFile};
 use crate::common::util::streams;
 
 /// How much input `--follow` buffers during an outage. This is enough for three days at one short
@@ -76,8 +81,7 @@ impl Pipe {
         let pipe = Pipe::without_input(import);
         let (shared, import) = (pipe.clone(), import.clone());
         let read = move || {
-            let text = text::decoded(shared.clone().until_signal(file), import.encoding);
-            let end = shared.fill(text, &import);
+            let end = shared.read_all(&file, &import);
             shared.state().end = Some(end);
             shared.wake();
         };
@@ -95,6 +99,39 @@ impl Pipe {
         pipe
     }
 
+    /// Copies `file` to the backlog, which for a followed named pipe includes all later writers.
+    fn read_all(&self, file: &UnwatchedFile, import: &ImportCommand) -> io::Result<()> {
+        let charset = import.charset(file.metadata()?.is_file());
+        let followed = (import.follow && import.file != "-").then(|| named_pipe(&import.file));
+        loop {
+            self.fill(text::decoded(self.until_signal(file), charset, import.follow), import)?;
+            let Some(Some(path)) = &followed else { return Ok(()) };
+            // Otherwise the next writer's first line would continue this one.
+            if self.state().counts.is_within_line() {
+                self.push(b"\n", import.stamp.is_some());
+            }
+            self.await_writer(file, path)?;
+        }
+    }
+
+    /// Waits until the named pipe `file` has a writer or some input again. It cannot block in
+    /// `poll`, which reports the missing writer at once.
+    fn await_writer(&self, file: &UnwatchedFile, path: &Path) -> io::Result<()> {
+        let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
+        loop {
+            let is_there =
+                fs::metadata(path).ok().map(identity) == Some(identity(file.metadata()?));
+            let mut wanted = [PollFd::new(file, PollFlags::IN)];
+            rustix::io::retry_on_intr(|| poll(&mut wanted, Some(&Timespec::default())))?;
+            if wanted[0].revents() != PollFlags::HUP || self.is_signalled() {
+                return Ok(());
+            } else if !is_there {
+                return Err(io::Error::other("the named pipe was removed: start the import again"));
+            }
+            drop(self.wait(self.state(), LINGER));
+        }
+    }
+
     /// Copies the input to the backlog until the input ends or a signal arrives.
     fn fill(&self, mut text: impl Read, import: &ImportCommand) -> io::Result<()> {
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -109,11 +146,11 @@ impl Pipe {
 
     /// Wraps `file` in a reader that, after a signal, returns what is already in the pipe and then
     /// fails.
-    fn until_signal(self, mut file: UnwatchedFile) -> impl Read {
+    fn until_signal<'r>(&'r self, mut file: &'r UnwatchedFile) -> impl Read + 'r {
         let (mut is_stopped, was_terminal) = (false, file.is_terminal());
         let read = move |buffer: &mut [u8]| {
             while !is_stopped {
-                let mut wanted = [PollFd::new(&file, PollFlags::IN)];
+                let mut wanted = [PollFd::new(file, PollFlags::IN)];
                 let was_signalled = self.is_signalled();
                 let time = if was_signalled { Timespec::default() } else { POLL_TIME };
                 let is_ready = poll(&mut wanted, Some(&time))? > 0;
@@ -275,6 +312,13 @@ impl Pipe {
     ) -> MutexGuard<'s, PipeState> {
         self.0.1.wait_timeout(state, time).unwrap_or_else(PoisonError::into_inner).0
     }
+}
+
+/// Returns the real path of `file` if it is a named pipe. An anonymous pipe, such as `/dev/fd/63`,
+/// has none.
+pub(super) fn named_pipe(file: &str) -> Option<PathBuf> {
+    let path = fs::canonicalize(file).ok()?;
+    fs::metadata(&path).ok()?.file_type().is_fifo().then_some(path)
 }
 
 impl PipeState {

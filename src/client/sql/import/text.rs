@@ -1,22 +1,19 @@
 //! Decodes the input of `import` to UTF-8, and splits it into lines.
 //!
-//! A byte order mark decides the encoding, then `--encoding`, and otherwise it is UTF-8. Each
-//! malformed sequence becomes a byte that is invalid in UTF-8, so that the row that contains it is
+//! A malformed sequence stays invalid in the decoded text, so that the row that contains it is
 //! refused with its line number, and other rows are unaffected.
 //!
 //! CR, LF and CRLF all end a line, because spreadsheets and devices use all three.
 
-use std::io::{self, Read};
+use std::io::{self, BufRead as _, Read};
 use std::rc::Rc;
-
-use encoding_rs::{Decoder, DecoderResult, Encoding};
 
 use crate::client::failure::Failure;
 use crate::client::runner::sql_text::ENCRYPTED;
 use crate::client::sql::{record_limit, source};
 use crate::common::encrypt::is_encrypted;
+use crate::common::text::{Charset, Utf8, unmarked_utf16};
 use crate::common::util::streams;
-use crate::engine::export::delta::chunk_reader;
 
 /// The number of bytes to read at a time. This is the capacity of a Linux pipe.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
@@ -25,73 +22,49 @@ pub(super) const CHUNK_BYTES: usize = 64 << 10;
 pub(super) const MALFORMED: &str = "not valid text: if the file is not UTF-8, name its encoding, \
                                     as with --encoding windows-1252";
 
-/// Stands for a malformed sequence in decoded text.
-const INVALID_BYTE: u8 = 0xff;
-
 /// Magic bytes of formats that are often mistaken for CSV, each with a description for the user.
 const BINARY_FORMATS: [(&[u8], &str); 4] = [
     (b"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old workbook: save the sheet as CSV"),
-    (b"\x1f\x8b", "compressed: unpack it with gunzip"),
+    (b"\x1f\x8b\x08", "compressed: unpack it with gunzip"),
     (b"SQLite format 3\0", "a database: \"quorlite restore FILE\" reads it"),
 ];
 
-/// Fails if `start`, the first bytes of the input, show that it is not text in `encoding`.
-pub(super) fn check_start(start: &[u8], encoding: &'static Encoding) -> io::Result<()> {
+/// Fails if `start`, the first bytes of the input, are those of a binary format.
+pub(super) fn check_format(start: &[u8]) -> io::Result<()> {
     let binary = BINARY_FORMATS.iter().find(|(magic, _)| start.starts_with(magic));
-    let what = match start {
-        _ if binary.is_some() => binary.map(|(_, what)| *what),
-        _ if is_encrypted(start) => Some(ENCRYPTED),
-        _ if !encoding.is_ascii_compatible() || Encoding::for_bom(start).is_some() => None,
-        [1..=255, 0, 1..=255, 0, ..] => {
-            Some("UTF-16 without a byte order mark: add --encoding utf-16le")
-        }
-        [0, 1..=255, 0, 1..=255, ..] => {
-            Some("UTF-16 without a byte order mark: add --encoding utf-16be")
-        }
-        _ => None,
-    };
-    what.map_or(Ok(()), |what| {
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file is {what}")))
-    })
+    let what = binary.map(|(_, what)| *what).or(is_encrypted(start).then_some(ENCRYPTED));
+    what.map_or(Ok(()), |what| Err(not_text(what)))
 }
 
-/// Appends `raw` to `text` as UTF-8.
-pub(super) fn decode(decoder: &mut Decoder, mut raw: &[u8], is_last: bool, text: &mut Vec<u8>) {
-    let longest = decoder.max_utf8_buffer_length_without_replacement(raw.len());
-    let (mut length, space) = (text.len(), longest.expect("a chunk is small"));
-    loop {
-        // The space suffices for the rest too, and one more byte is needed for `INVALID_BYTE`.
-        text.resize(length + space + 1, 0);
-        let (result, read, written) =
-            decoder.decode_to_utf8_without_replacement(raw, &mut text[length..][..space], is_last);
-        (raw, length) = (&raw[read..], length + written);
-        match result {
-            DecoderResult::InputEmpty => return text.truncate(length),
-            DecoderResult::OutputFull => {}
-            DecoderResult::Malformed(..) => {
-                text[length] = INVALID_BYTE;
-                length += 1;
-            }
-        }
-    }
+fn not_text(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the file is {what}"))
 }
 
 /// Returns the text of `source` as UTF-8. A read does not wait for more input than it needs.
-pub(super) fn decoded(mut source: impl Read, encoding: &'static Encoding) -> impl Read {
-    let (mut decoder, mut raw) = (encoding.new_decoder(), vec![0; CHUNK_BYTES]);
-    let (mut is_start, mut has_ended) = (true, false);
-    chunk_reader(move |text| {
-        while text.is_empty() && !has_ended {
-            let count = streams::read(&mut source, &mut raw)?;
-            if std::mem::take(&mut is_start) {
-                check_start(&raw[..count], encoding)?;
+///
+/// Reading fails if the first bytes are not text. With `is_followed` they may be a device's noise,
+/// so the parser judges each line instead.
+pub(super) fn decoded(source: impl Read, charset: Charset, is_followed: bool) -> impl Read {
+    let (mut source, mut is_checked) = (io::BufReader::new(source), is_followed);
+    let checked = streams::FnReader(move |buffer: &mut [u8]| {
+        if !is_checked {
+            let start = source.fill_buf()?;
+            check_format(start)?;
+            if charset.resolve(start).0.is_ascii_compatible()
+                && let Some(encoding) = unmarked_utf16(start)
+            {
+                let name = encoding.name().to_ascii_lowercase();
+                let what = format!("UTF-16 without a byte order mark: add --encoding {name}");
+                return Err(not_text(&what));
+            } else if start.is_empty() {
+                return Ok(0);
             }
-            has_ended = count == 0;
-            decode(&mut decoder, &raw[..count], has_ended, text);
+            is_checked = true;
         }
-        Ok(())
-    })
+        source.read(buffer)
+    });
+    Utf8::lenient(checked, charset)
 }
 
 /// What follows the text that has been read so far.
@@ -225,25 +198,7 @@ impl TextReader {
 
 #[cfg(test)]
 mod tests {
-    use encoding_rs::{SHIFT_JIS, UTF_8, WINDOWS_1252};
-
     use super::*;
-
-    #[test]
-    fn a_byte_order_mark_wins_and_malformed_input_stays_invalid() {
-        for (raw, encoding, expected) in [
-            (&b"\xef\xbb\xbf\xc3\xa9"[..], WINDOWS_1252, "\u{e9}".as_bytes()),
-            (b"\xff\xfe\xe9\0\n\0", UTF_8, "\u{e9}\n".as_bytes()),
-            (b"\x80", WINDOWS_1252, "\u{20ac}".as_bytes()),
-            (b"a\xe9\nb", UTF_8, b"a\xff\nb"),
-            (b"\x81\nb", SHIFT_JIS, b"\xff\nb"),
-            (b"\xff\xfea\0\x3d\xd8\n\0b", UTF_8, b"a\xff\n\xff"),
-        ] {
-            let mut text = Vec::new();
-            decoded(raw, encoding).read_to_end(&mut text).unwrap();
-            assert_eq!(text, expected, "{}", raw.escape_ascii());
-        }
-    }
 
     #[test]
     fn lines_do_not_depend_on_where_the_input_pauses() {

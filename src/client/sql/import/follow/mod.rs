@@ -24,7 +24,6 @@ mod outage;
 mod requests;
 mod sender;
 
-use std::os::unix::fs::FileTypeExt as _;
 use std::time::{Duration, Instant};
 
 use self::bookmark::PipeBookmark;
@@ -34,14 +33,13 @@ use self::sender::OnceSender;
 use super::context::Context;
 use super::options::ImportCommand;
 use super::parser::{RowParser, Step};
-use super::pipe::Pipe;
+use super::pipe::{self, Pipe};
 use super::reader::Input;
 use super::table::Table;
 use super::text::Flow;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::terminal;
-use crate::common::os::fs;
 use crate::common::util::advice::advice;
 
 /// How long to keep reading a pipe after concluding that none of its lines fits the table. A device
@@ -130,21 +128,18 @@ fn refresh_table(
     Ok(())
 }
 
-/// If the input is a named pipe, tells the user how to keep the import running. A named pipe ends
-/// when its last writer closes it, unless the import itself holds it open for writing.
+/// If standard input is a named pipe, tells the user how to keep the import running. It ends with
+/// its last writer like any standard input, so that a script can wait for the import.
 fn explain_end_of_named_pipe(import: &ImportCommand, session: &Session) {
-    let is_stdin = import.file == "-";
-    // An anonymous pipe has no path.
-    let Ok(path) = fs::canonicalize(if is_stdin { "/dev/stdin" } else { &import.file }) else {
-        return;
-    };
-    if fs::metadata(&path).is_ok_and(|metadata| metadata.file_type().is_fifo()) {
+    if import.file == "-"
+        && let Some(path) = pipe::named_pipe("/dev/stdin")
+    {
         let path = path.display();
-        let redirection = if is_stdin { advice!("<> {}", path) } else { advice!("3<> {}", path) };
         session.terminal.remark(format_args!(
             "the last writer has closed {path}, so the import ends. To keep it running while \
-             writers come and go, run: {} {redirection}",
-            terminal::command_line()
+             writers come and go, run: {} {}",
+            terminal::command_line(),
+            advice!("<> {}", path)
         ));
     }
 }

@@ -18,8 +18,7 @@ use super::position::{FilePoint, WINDOW_BYTES, checksum};
 use crate::client::sql::import::reader;
 use crate::client::sql::import::text::{CHUNK_BYTES, Reopen};
 use crate::common::os::fs::UnwatchedFile;
-
-const BOM_BYTES_MAX: usize = 3;
+use crate::common::text::{Charset, START_BYTES};
 
 type Unpacker = fn(Box<dyn Read>) -> io::Result<Box<dyn Read>>;
 
@@ -92,12 +91,11 @@ impl FileText {
         }
     }
 
-    /// Returns the encoding that the byte order mark shows, or else `given`.
-    pub(super) fn encoding(&mut self, given: &'static Encoding) -> io::Result<&'static Encoding> {
-        if self.start.len() < BOM_BYTES_MAX {
-            self.start = self.read_at(0, BOM_BYTES_MAX)?;
+    pub(super) fn encoding(&mut self, given: Charset) -> io::Result<&'static Encoding> {
+        if self.start.len() < START_BYTES {
+            self.start = self.read_at(0, START_BYTES)?;
         }
-        Ok(Encoding::for_bom(&self.start).map_or(given, |(encoding, _)| encoding))
+        Ok(given.resolve(&self.start).0)
     }
 
     pub(super) fn reopener(&self) -> io::Result<Reopen> {
@@ -109,7 +107,7 @@ impl FileText {
     /// line that is longer than `WINDOW_BYTES`.
     pub(super) fn scan(
         &mut self,
-        given: &'static Encoding,
+        given: Charset,
         mut each: impl FnMut(FilePoint, &[u8]),
     ) -> io::Result<()> {
         let (encoding, mut offset, mut line) = (self.encoding(given)?, 0, 0);

@@ -7,13 +7,12 @@
 
 use std::io;
 
-use encoding_rs::Encoding;
-
 use super::content::{self, FileText};
 use super::directory::{self, DirectoryFile};
 use super::position::{FileMark, FilePoint, checksum, keeps_point};
 use crate::client::sql::import::text::{self, CHUNK_BYTES, Flow};
 use crate::client::sql::import::wire::RowPlace;
+use crate::common::text::{Charset, decode};
 
 /// An open file and the read position in it.
 pub(super) struct FileCursor {
@@ -60,12 +59,12 @@ impl FileCursor {
         Self { listed, text, mark, has_rows, is_unended, read_bytes, read_at, idle_at }
     }
 
-    /// Reads the lines after the mark, or returns `None` if nothing is new. `given` is the value of
-    /// `--encoding`. With `is_finished`, the last line needs no line ending. The lines are valid
-    /// only if the file still matches the mark after the read, which the caller must check.
+    /// Reads the lines after the mark, or returns `None` if nothing is new. With `is_finished`, the
+    /// last line needs no line ending. The lines are valid only if the file still matches the mark
+    /// after the read, which the caller must check.
     pub(super) fn read(
         &mut self,
-        given: &'static Encoding,
+        given: Charset,
         is_finished: bool,
     ) -> io::Result<Option<FileChunk>> {
         let (metadata, end) = (self.text.file.metadata()?, self.mark.end());
@@ -78,7 +77,7 @@ impl FileCursor {
         let encoding = self.text.encoding(given)?;
         let (bytes, window) = self.text.around(end.offset, self.read_bytes)?;
         if end.offset == 0 {
-            text::check_start(&bytes, encoding)?;
+            text::check_format(&bytes)?;
         }
         let flow = match is_finished && self.text.damage.is_none() {
             _ if bytes.len() == window + self.read_bytes => Flow::Continues,
@@ -94,7 +93,7 @@ impl FileCursor {
         let mut decoded = Vec::with_capacity(bytes.len());
         for pair in bounds.windows(2) {
             let (mut decoder, start) = (encoding.new_decoder_without_bom_handling(), decoded.len());
-            text::decode(&mut decoder, &bytes[pair[0]..pair[1]], true, &mut decoded);
+            decode(&mut decoder, &bytes[pair[0]..pair[1]], true, &mut decoded);
             if !matches!(decoded[start..], [.., b'\n' | b'\r']) {
                 decoded.push(b'\n');
             }
@@ -109,7 +108,7 @@ impl FileCursor {
     }
 
     /// Moves the mark to the start of `line`. Returns false if the file has too few lines.
-    pub(super) fn seek(&mut self, given: &'static Encoding, line: u64) -> io::Result<bool> {
+    pub(super) fn seek(&mut self, given: Charset, line: u64) -> io::Result<bool> {
         let mut found = None;
         self.text
             .scan(given, |point, _| found = found.or((point.line + 1 == line).then_some(point)))?;

@@ -154,7 +154,7 @@ impl FileFollower<'_> {
     /// chosen the `line` at which to continue.
     fn replan(&mut self, position: &FollowPosition, line: Option<u64>) -> Result<(), Failure> {
         let open = self.plan.cursors.iter().rfind(|cursor| cursor.has_rows);
-        let (start, encoding) = (Instant::now(), self.import.encoding);
+        let (start, encoding) = (Instant::now(), self.import.charset(true));
         let plan = loop {
             let awaited = open.filter(|_| start.elapsed() < REWRITE_TIME_MAX);
             let attempt = ReadingPlan::new(self.path, position, open, encoding);
@@ -209,7 +209,7 @@ impl FileFollower<'_> {
         });
         let Some(cursor) = cursors.get_mut(index.unwrap_or(0)) else { return Ok(()) };
         let path = cursor.listed.path.display().to_string();
-        match cursor.seek(self.import.encoding, line) {
+        match cursor.seek(self.import.charset(true), line) {
             Ok(true) => Ok(()),
             Ok(false) => {
                 Err(Failure::usage(format!("{path} ends before line {line} of --resume-at")))
@@ -238,7 +238,9 @@ impl FileFollower<'_> {
             {
                 cursor.mark.layout = layout;
             }
-            if let Some(chunk) = cursor.read(self.import.encoding, index < newest && is_whole)? {
+            if let Some(chunk) =
+                cursor.read(self.import.charset(true), index < newest && is_whole)?
+            {
                 return Ok(Some((index, chunk)));
             }
             layout = Some(cursor.mark.layout.clone());

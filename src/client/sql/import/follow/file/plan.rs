@@ -23,12 +23,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use encoding_rs::Encoding;
-
 use super::content::FileText;
 use super::cursor::FileCursor;
 use super::directory::{self, DirectoryFile, RotationRole};
 use super::position::{FileMark, FilePoint, FollowPosition, row_checksum};
+use crate::common::text::Charset;
 
 /// A compressor or a file system may round a modification time down by this many microseconds.
 const ROUNDING: u64 = 2_000_000;
@@ -96,7 +95,7 @@ impl ReadingPlan {
         path: &Path,
         position: &FollowPosition,
         open: Option<&FileCursor>,
-        encoding: &'static Encoding,
+        encoding: Charset,
     ) -> io::Result<Self> {
         let base = FollowPosition { marks: Vec::new(), gone: Vec::new(), ..position.clone() };
         let mut plan = Self { base, family: directory::family(path)?, ..Self::default() };
@@ -251,7 +250,7 @@ impl ReadingPlan {
 
     /// Matches `mark` to the live file, if that is the marked file after an edit or a truncation:
     /// it has the same inode, or some of the same lines.
-    fn find_edited(&mut self, mark: &FileMark, encoding: &'static Encoding) -> io::Result<bool> {
+    fn find_edited(&mut self, mark: &FileMark, encoding: Charset) -> io::Result<bool> {
         let Some(live) = self.live_file().filter(|file| !self.has_cursor(file)).cloned() else {
             return Ok(false);
         };
