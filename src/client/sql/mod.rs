@@ -12,6 +12,7 @@
 //! | sqlite3      | emulates the dot-commands and output modes of `sqlite3`   |
 //! | catalog      | the `schema` and `tables` commands                        |
 //! | import       | inserts CSV or JSON into a table                          |
+//! | csv_fields   | splits CSV into fields, for `import` and `.import`        |
 //! | record_limit | the size limit of one imported record                     |
 //! | source       | reads input from arguments, files or standard input       |
 //! | parameters   | values for the `?` and `:name` parameters of a statement  |
@@ -19,6 +20,7 @@
 //! | printing     | output options                                            |
 
 mod catalog;
+mod csv_fields;
 mod execute;
 mod import;
 mod level;

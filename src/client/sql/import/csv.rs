@@ -6,10 +6,9 @@
 
 use std::ops::Range;
 
-use csv_core::{ReadFieldResult, ReaderBuilder, Terminator};
-
 use super::options::ImportCommand;
 use super::text::{Flow, Line, Lines, MALFORMED};
+use crate::client::sql::csv_fields::FieldReader;
 
 /// With `--follow`, a longer line or record is skipped, so that noise does not end the import.
 pub(super) const FOLLOWED_BYTES_MAX: usize = 1 << 20;
@@ -50,7 +49,7 @@ pub(super) struct CsvSplitter {
     /// False with `--tsv`, where quotes are ordinary characters.
     has_quoting: bool,
     /// Built when it is first needed, because that takes far longer than splitting a line.
-    reader: Option<Box<csv_core::Reader>>,
+    reader: Option<FieldReader>,
     is_followed: bool,
 }
 
@@ -77,10 +76,8 @@ impl CsvSplitter {
             bytes.extend_from_slice(first.text);
         } else {
             record.fields.clear();
-            let reader = self.reader.get_or_insert_with(|| {
-                let mut builder = ReaderBuilder::new();
-                Box::new(builder.delimiter(separator).terminator(Terminator::Any(b'\n')).build())
-            });
+            let reader =
+                self.reader.get_or_insert_with(|| FieldReader::new(separator, b'\n', true));
             let mut fields = QuotedFields { reader, separator, line: first, bytes: &mut bytes };
             let is_complete = fields.read_all(more, &mut record.fields)?;
             ending = fields.line.ending;
@@ -137,7 +134,7 @@ impl CsvSplitter {
 
 /// Unquotes the fields of one record into `bytes`.
 struct QuotedFields<'r, 't> {
-    reader: &'r mut csv_core::Reader,
+    reader: &'r mut FieldReader,
     separator: u8,
     /// The unread part of the current line.
     line: Line<'t>,
@@ -151,9 +148,7 @@ impl<'t> QuotedFields<'_, 't> {
         more: &mut Lines<'m>,
         fields: &mut Vec<(Range<usize>, bool)>,
     ) -> Result<bool, BadRecord> {
-        self.reader.reset();
-        // The reader would drop U+FEFF from its first input, so that input is an empty line.
-        self.feed(b"\n");
+        self.reader.begin();
         while fields.len() <= FIELDS_MAX {
             let is_padding = |byte: &&u8| b" \t".contains(byte) && **byte != self.separator;
             let unpadded = &self.line.text[self.line.text.iter().take_while(is_padding).count()..];
@@ -165,10 +160,10 @@ impl<'t> QuotedFields<'_, 't> {
             // `raw` is the part of the field that is on its last line.
             let (raw, is_last) = loop {
                 let Line { text, ending, .. } = self.line;
-                if let Some(read) = self.feed(text) {
+                if let Some(read) = self.reader.feed(text, self.bytes) {
                     self.line.text = &text[read..];
                     break (&text[..read - 1], false);
-                } else if self.feed(b"\n").is_some() {
+                } else if self.reader.feed(b"\n", self.bytes).is_some() {
                     break (text, true);
                 }
                 // The line ends within quotes, so its real ending is part of the field.
@@ -195,21 +190,6 @@ impl<'t> QuotedFields<'_, 't> {
             }
         }
         Ok(true)
-    }
-
-    /// Appends the unquoted text of `input`. If a field ends in it, stops there and returns the
-    /// number of bytes read, including the separator.
-    fn feed(&mut self, input: &[u8]) -> Option<usize> {
-        let (mut output, mut total) = ([0; 128], 0);
-        while total < input.len() {
-            let (result, read, written) = self.reader.read_field(&input[total..], &mut output);
-            self.bytes.extend_from_slice(&output[..written]);
-            total += read;
-            if matches!(result, ReadFieldResult::Field { .. }) {
-                return Some(total);
-            }
-        }
-        None
     }
 }
 

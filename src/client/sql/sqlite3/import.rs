@@ -6,7 +6,7 @@
 //! `script`, any row that fails rolls the transaction back. Unlike in `sqlite3`, the mode `ascii`
 //! keeps a row whose first field is empty.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::process::{Command, Stdio};
 
 use super::catalog::columns;
@@ -56,7 +56,7 @@ pub(in crate::client::sql) fn import(
     } else {
         Box::new(File::open(file).map_err(failed)?)
     };
-    let reader = LenientReader::new(Box::new(BufReader::new(source)), file, separators, is_csv);
+    let reader = LenientReader::new(source, file, separators, is_csv);
     let prefix = db.as_ref().map_or(String::new(), |db| quote_name(db) + ".");
     let width = columns(context, table, db.as_deref())?.len();
     let target = prefix + &quote_name(table);

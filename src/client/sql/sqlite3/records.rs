@@ -1,19 +1,17 @@
-//! Parses the records of the dot-command `.import` as leniently as `sqlite3` does. Unlike the CSV
-//! parser of `quorlite import`, it rejects no input as malformed, and only warns about wrong
-//! quoting.
-//!
-//! `csv-core` reads such input differently: it turns `"a"b"` into `ab"` instead of `a"b`, ends a
-//! record at a lone carriage return, and skips empty lines.
+//! Reads the records of the dot-command `.import`. Like `sqlite3`, it rejects no input as malformed:
+//! a quote that should have been doubled is kept, with a warning.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufReader, Read};
+use std::iter::Peekable;
 
+use crate::client::sql::csv_fields::FieldReader;
 use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES};
 use crate::client::terminal;
-
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+use crate::common::text::Utf8;
 
 pub(super) struct LenientReader<'n> {
-    source: io::Bytes<Box<dyn BufRead>>,
+    source: Peekable<io::Bytes<BufReader<Box<dyn Read>>>>,
+    fields: FieldReader,
     name: &'n str,
     /// The field separator and the record separator.
     separators: [u8; 2],
@@ -30,13 +28,15 @@ pub(super) struct LenientReader<'n> {
 
 impl<'n> LenientReader<'n> {
     pub(super) fn new(
-        source: Box<dyn BufRead>,
+        source: Box<dyn Read>,
         name: &'n str,
         separators: [u8; 2],
         is_csv: bool,
     ) -> Self {
+        let source: Box<dyn Read> = if is_csv { Box::new(Utf8::new(source)) } else { source };
         Self {
-            source: io::Read::bytes(source),
+            source: BufReader::new(source).bytes().peekable(),
+            fields: FieldReader::new(separators[0], separators[1], is_csv),
             name,
             separators,
             is_csv,
@@ -51,14 +51,10 @@ impl<'n> LenientReader<'n> {
     pub(super) fn record(&mut self) -> io::Result<Vec<Vec<u8>>> {
         let mut fields = Vec::new();
         (self.record_line, self.record_bytes, self.checked_bytes) = (self.line, 0, 0);
+        self.fields.begin();
         while let Some(first) = self.byte()? {
             let mut field = Vec::new();
             let end = self.field(first, &mut field)?;
-            // A file that contains only a byte order mark has no record.
-            let is_short = end.is_none() && self.record_bytes == BYTE_ORDER_MARK.len() + 1;
-            if is_short && first == BYTE_ORDER_MARK[0] && field.is_empty() {
-                break;
-            }
             self.record_bytes += size_of_val(&field);
             fields.push(field);
             if end != Some(self.separators[0]) {
@@ -75,55 +71,40 @@ impl<'n> LenientReader<'n> {
     /// Reads a field that begins with the byte `first`. Returns the separator after it, or `None`
     /// at the end of the input.
     fn field(&mut self, first: u8, field: &mut Vec<u8>) -> io::Result<Option<u8>> {
-        let mut next = Some(first);
-        while let Some(byte) = next.filter(|byte| !self.separators.contains(byte)) {
-            if self.is_csv && byte == b'"' && field.is_empty() {
-                return self.quoted_field(field);
-            }
-            field.push(byte);
-            let is_start = self.line == 1 && self.record_bytes == field.len();
-            if self.is_csv && is_start && field == BYTE_ORDER_MARK {
-                field.clear();
+        let line = self.line;
+        let is_quoted = self.is_csv && first == b'"';
+        // Whether the previous byte was a quote that may close the field.
+        let (mut next, mut may_be_closed) = (Some(first), false);
+        if is_quoted {
+            self.fields.feed(b"\"", field);
+            next = self.byte()?;
+        }
+        while let Some(byte) = next {
+            let is_within_quotes = is_quoted && !may_be_closed;
+            if is_within_quotes || !self.begins_crlf(byte) {
+                if may_be_closed && byte != b'"' && !self.separators.contains(&byte) {
+                    self.warn(self.line, "a quote inside a field is not doubled");
+                    self.fields.feed(b"\"", field);
+                }
+                if self.fields.feed(&[byte], field).is_some() {
+                    return Ok(next);
+                }
+                may_be_closed = is_within_quotes && byte == b'"';
             }
             next = self.byte()?;
         }
-        if self.is_csv && next == Some(self.separators[1]) {
-            field.pop_if(|last| *last == b'\r');
+        if is_quoted && !may_be_closed {
+            self.warn(line, "a quote has no end, so its field has the rest of the file");
         }
-        Ok(next)
+        Ok(None)
     }
 
-    fn quoted_field(&mut self, field: &mut Vec<u8>) -> io::Result<Option<u8>> {
-        let line = self.line;
-        // The offset in `field` of the last quote that was not doubled, which may be the closing
-        // quote.
-        let mut quote = None;
-        loop {
-            let next = self.byte()?;
-            let tail = &field[quote.unwrap_or(field.len())..];
-            let follows_quote = tail == b"\"";
-            if (follows_quote && next.is_none_or(|byte| self.separators.contains(&byte)))
-                || (tail == b"\"\r" && next == Some(self.separators[1]))
-            {
-                field.truncate(field.len() - tail.len());
-                return Ok(next);
-            }
-            match next {
-                None => {
-                    self.warn(line, "a quote has no end, so its field has the rest of the file");
-                    return Ok(None);
-                }
-                Some(b'"') if follows_quote => quote = None,
-                Some(byte) => {
-                    if byte == b'"' {
-                        quote = Some(field.len());
-                    } else if follows_quote && byte != b'\r' {
-                        self.warn(self.line, "a quote inside a field is not doubled");
-                    }
-                    field.push(byte);
-                }
-            }
-        }
+    /// Whether `byte`, which was just read, is a carriage return before the record separator.
+    fn begins_crlf(&mut self, byte: u8) -> bool {
+        self.is_csv
+            && byte == b'\r'
+            && !self.separators.contains(&byte)
+            && matches!(self.source.peek(), Some(Ok(next)) if *next == self.separators[1])
     }
 
     fn byte(&mut self) -> io::Result<Option<u8>> {
