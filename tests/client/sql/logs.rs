@@ -155,12 +155,18 @@ fn a_line_that_is_cut_by_nul_bytes_is_reported_and_the_next_is_kept() {
 }
 
 #[test]
-fn a_long_greeting_does_not_end_the_import() {
+fn a_long_greeting_or_noise_does_not_end_the_import() {
     let server = server();
     let mut client = follow(&server, &["--no-header", "--columns=note,n"]);
     client.feed(&format!("{}a,1\n", "boot\n".repeat(1000)));
     await_rows(&server, "1");
     assert_eq!(client.status(), Some(7));
+
+    fs::write(server.temp_dir().join("log"), b"\xff\xfe\nx\0y\0\nn\n2\n").unwrap();
+    let words = ["import", "--follow", "log", "t", "--encoding=utf-8"];
+    quorlite(&server, &words[..4]).run().fails(7, "add --encoding utf-8");
+    let _client = quorlite(&server, &words).start();
+    await_rows(&server, "1,2");
 }
 
 #[test]

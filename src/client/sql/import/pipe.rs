@@ -117,7 +117,7 @@ impl Pipe {
     /// Waits until the named pipe `file` has a writer or some input again. It cannot block in
     /// `poll`, which reports the missing writer at once.
     fn await_writer(&self, file: &UnwatchedFile, path: &Path) -> io::Result<()> {
-        let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
+        let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
         loop {
             let is_there =
                 fs::metadata(path).ok().map(identity) == Some(identity(file.metadata()?));

@@ -85,6 +85,9 @@ impl FileCursor {
             false => Flow::Paused,
         };
         let mut bounds = content::line_bounds(&bytes, window.min(bytes.len()), encoding);
+        if matches!(given, Charset::BomOr(_)) && !encoding.is_ascii_compatible() && bounds == [0] {
+            check_utf16(&bytes)?;
+        }
         self.is_unended = bounds.last() != Some(&bytes.len());
         if self.is_unended && flow == Flow::Ended {
             bounds.push(bytes.len());
@@ -138,6 +141,18 @@ impl FileCursor {
         }
         mark
     }
+}
+
+/// Fails if `bytes`, which have the byte order mark of UTF-16 but no line in it, have a line in
+/// UTF-8. The mark may then be a device's noise, and the import would wait for ever.
+fn check_utf16(bytes: &[u8]) -> io::Result<()> {
+    // The last byte may be half of a line ending.
+    if !bytes.iter().rev().skip(1).any(|byte| b"\r\n".contains(byte)) {
+        return Ok(());
+    }
+    let text = "the file begins like UTF-16, but its lines do not end like it: if that is noise, add \
+                --encoding utf-8";
+    Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
 impl FileChunk {
