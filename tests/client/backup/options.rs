@@ -127,7 +127,7 @@ fn a_dump_of_a_missing_table_fails() {
     let dump = quorlite(&server, &["dump", "a "]).run().expect();
     assert!(dump.contains("INSERT INTO \"a \" VALUES(7);"), "{dump}");
     quorlite(&server, &[]).input(".dump tables/d.sql \"a \"\n").run().expect();
-    assert_eq!(std::fs::read_to_string(&path).unwrap(), dump);
+    assert_eq!(fs::read_to_string(&path).unwrap(), dump);
 }
 
 #[test]
