@@ -107,6 +107,9 @@ pub(crate) trait ClusterMember {
     /// Whether the database has no tables or other schema objects.
     fn is_empty(&self) -> Result<bool, String>;
 
+    /// The entry of the last restore, or 0.
+    fn last_restore(&self) -> u64;
+
     /// Stops the node from serving, for as long as `reason` lives, because its archive has a write
     /// of `term` that it has lost. Returns whether the node stops.
     fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) -> bool;

@@ -121,6 +121,10 @@ impl<M: NodeModel> ClusterMember for WithoutLog<M> {
         Ok(false)
     }
 
+    fn last_restore(&self) -> u64 {
+        0
+    }
+
     fn stop_for_lost_write(&self, _: u64, _: &Arc<String>) -> bool {
         false
     }

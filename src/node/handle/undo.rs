@@ -51,6 +51,16 @@ impl Handle {
         self.inner.shared.writer.disk().restores.file
     }
 
+    /// Returns the last entry that is recorded to have restored a file or SQL text, or 0.
+    pub(crate) fn last_restore(&self) -> Index {
+        self.inner.shared.writer.disk().restores.latest()
+    }
+
+    /// Whether no entry has ever changed the database. A load then keeps no previous database.
+    pub(crate) fn is_unwritten(&self) -> bool {
+        self.inner.shared.writer.disk().changed.index == 0
+    }
+
     /// Returns the latest restores as of the last applied entry.
     pub(crate) fn restore_log(&self) -> RestoreLog {
         let disk = self.inner.shared.writer.disk();

@@ -123,6 +123,10 @@ impl ClusterMember for Handle {
         Self::is_empty(self)
     }
 
+    fn last_restore(&self) -> u64 {
+        Self::last_restore(self)
+    }
+
     fn stop_for_lost_write(&self, term: u64, reason: &Arc<String>) -> bool {
         // With `peers.json`, the operator has given up the writes that no survivor had.
         let stops = term >= self.recovery_term();

@@ -39,6 +39,8 @@ pub(crate) struct ScheduleFacts {
     pub(crate) check: CheckFacts,
     /// The last entry that has changed the source.
     pub(crate) changed: EntryId,
+    /// The entry of the source's last restore, or 0.
+    pub(crate) last_restore: u64,
     /// How often backups leave the time span of `keep`, if there is one.
     pub(crate) expiry_period: Option<Duration>,
 }

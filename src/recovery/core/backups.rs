@@ -6,7 +6,9 @@
 //! kind. Another round always follows, so that neither can starve the other.
 //!
 //! A failed backup is retried when the timetable says so, with a growing pause. A user's request does
-//! not wait for that pause, and neither does a stopping node whose archive needs the backup.
+//! not wait for that pause, and neither does a stopping node whose archive needs the backup. A
+//! restore ends the pause too, and makes the cluster's first backup due: a new node stores nothing
+//! at the target of a lost cluster until it has been restored.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -153,6 +155,8 @@ struct Leadership {
     /// Whether a job has read the catalogue for that next check.
     has_fresh_catalogue: bool,
     announced: Option<i64>,
+    /// The entry of the last restore that it has noticed.
+    last_restore: u64,
 }
 
 struct DirectoryTest {
@@ -407,7 +411,13 @@ impl BackupCore {
                 leader.next_rules_read = time + RULES_EVERY;
                 BackupWork::ReadLifecycleRules
             }),
-            Duty::DueBackup => self.due_backup(facts, now),
+            Duty::DueBackup => {
+                let noticed = std::mem::replace(&mut leader.last_restore, facts.last_restore);
+                if noticed != facts.last_restore && (self.timetable.is_retrying() || !has_backup) {
+                    self.timetable.try_now(now);
+                }
+                self.due_backup(facts, now)
+            }
             Duty::PrepareClaim => (!self.claimants.is_empty()).then_some(BackupWork::PrepareClaim),
             Duty::BackUpUntil(goal) if stored.newest.is_none_or(|newest| newest >= *goal) => None,
             Duty::RequestedBackup | Duty::BackUpUntil(_) => {
@@ -443,8 +453,9 @@ impl BackupCore {
         match (&self.role, facts.is_leading) {
             (Role::Follower, true) => {
                 // A leader's own backups show whether the directory works.
-                (self.role, self.directory.has_failed) =
-                    (Role::Leader(Leadership::default()), false);
+                self.directory.has_failed = false;
+                let last_restore = facts.last_restore;
+                self.role = Role::Leader(Leadership { last_restore, ..Leadership::default() });
                 Some(BackupWork::BeginLeading)
             }
             (Role::Leader(_), false) => {

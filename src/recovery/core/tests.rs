@@ -158,6 +158,19 @@ fn a_failed_backup_is_retried_with_a_growing_pause_and_keeps_the_timetable() {
 }
 
 #[test]
+fn a_restore_starts_a_backup_that_has_failed_or_is_the_first() {
+    for (is_down, seconds, backups) in [(false, 10, &[10][..]), (true, 70, &[60, 61, 63, 67, 70])] {
+        let mut bench = hourly_backups();
+        bench.send(Event::Timer);
+        bench.is_down = is_down;
+        bench.run_for(Duration::from_secs(seconds));
+        (bench.is_down, bench.facts.last_restore) = (false, 7);
+        bench.run_for(Duration::from_secs(20));
+        assert_eq!(bench.backups(), backups);
+    }
+}
+
+#[test]
 fn requests_wait_for_the_archive_and_then_share_one_backup() {
     let mut bench = hourly_backups();
     bench.facts.is_archive_opening = true;

@@ -207,6 +207,11 @@ impl Timetable {
         self.is_retry_extra = false;
     }
 
+    /// Makes a backup due at once, and forgets the earlier failures.
+    pub(crate) fn try_now(&mut self, now: ClockTimes) {
+        (self.retry, self.failures) = (Some(now.monotonic), 0);
+    }
+
     /// Like [`Self::failed`], for a backup outside the timetable.
     pub(crate) fn extra_failed(&mut self, now: ClockTimes) {
         let is_retry_extra = self.retry.is_none() || self.is_retry_extra;

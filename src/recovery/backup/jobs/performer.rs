@@ -230,6 +230,7 @@ impl Performer for BackupPerformer {
             needs: parts.reasons(job, now),
             check: daily_check::check_facts(job, &parts.keeper, &parts.backup_check),
             changed: job.host.position().changed,
+            last_restore: job.host.member().map_or(0, ClusterMember::last_restore),
             expiry_period: job.span().map(count_period),
         }
     }
