@@ -295,8 +295,12 @@ fn write_inventory(inventory: &BackupInventory, output: &mut impl Write) -> io::
             let (name, rank) = (message(&timeline.name), message(&timeline.rank));
             let rank = if rank == "rival" { "diverged" } else { &rank };
             writeln!(output, "\n  timeline {name} ({rank})")?;
+            if let Some(file) = timeline.lost_file.as_deref().map(message) {
+                writeln!(output, "    lost    {file}, which the newest state needs")?;
+            }
             for span in &timeline.log {
-                let (from, to) = (time(&span.from), time(&span.to));
+                let from = time(&span.from);
+                let to = span.to.as_deref().map_or_else(|| "an unknown time".to_owned(), time);
                 let (first, last) = (span.first_entry, span.last_entry);
                 writeln!(output, "    log     {from} to {to}, entries {first} to {last}")?;
             }

@@ -271,6 +271,7 @@ impl ArchiveWriter {
                     first: reached + 1,
                     last: first - 1,
                     is_load: false,
+                    time_before: all.summary.time,
                 })?;
                 self.archived = first - 1;
                 return Ok(());
@@ -279,7 +280,8 @@ impl ArchiveWriter {
                 reached = entry.id.index;
                 let is_load = is_load(entry);
                 if is_load || !self.send_body(entry)? {
-                    self.record_break(LogBreak { first: reached, last: reached, is_load })?;
+                    let (first, last, time_before) = (reached, reached, all.summary.time);
+                    self.record_break(LogBreak { first, last, is_load, time_before })?;
                 }
                 self.record_time(entry)?;
                 all.push(entry);

@@ -13,12 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::choosing::descent::{self, StoredState, TimelineStates};
 use super::choosing::divergence::LiveState;
-use super::choosing::moment::Point;
 use super::format::catalogue::{BackupRecord, Catalogue, rfc3339};
 use super::pins::ListedPin;
 use super::reading::backup_files::FileState;
 use super::reading::contents::{Extent, Logs, StoredTarget, TargetContents};
-use super::reading::coverage::POSSIBLE_WRITE;
+use super::reading::coverage::{Coverage, POSSIBLE_WRITE, RestorableSpan};
 use super::reading::location::TargetLocation;
 use super::reading::open_target::OpenTarget;
 use super::reading::presence::check_access;
@@ -70,6 +69,12 @@ pub(crate) struct ListedTimeline {
     pub(crate) backups: Vec<ListedBackup>,
     /// The restorable spans of the archive.
     pub(crate) log: Vec<ListedSpan>,
+    /// The log file whose loss keeps a restore from reaching the newest state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_file: Option<String>,
+    /// Whether the timeline has an archive, even if no span of it can be restored.
+    #[serde(default)]
+    has_log: bool,
     /// The timeline's last change, if the leader does not have that change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_up_to: Option<u64>,
@@ -120,7 +125,8 @@ pub(crate) struct ListedSpan {
     #[serde(default)]
     timeline: String,
     pub(crate) from: String,
-    pub(crate) to: String,
+    /// `None` if only a file that cannot be read has the time of the last entry.
+    pub(crate) to: Option<String>,
     pub(crate) first_entry: u64,
     pub(crate) last_entry: u64,
 }
@@ -170,10 +176,13 @@ pub(crate) fn inventory(
                 std::iter::once(describe(&state.backup, target)).chain(earlier)
             });
             let backups: Vec<_> = backups.collect();
-            let mut log = Vec::new();
-            for end in timeline.logs().filter(is_own) {
-                match spans(end, &contents, &backups) {
-                    Ok(spans) => log.extend(spans),
+            let (mut log, mut lost_file) = (Vec::new(), None);
+            for (age, end) in timeline.logs().filter(is_own).enumerate() {
+                match coverage(end, &contents, &backups) {
+                    Ok(found) => {
+                        lost_file = lost_file.or(found.lost_file.filter(|_| age == 0));
+                        log.extend(listed_spans(found.spans, end));
+                    }
                     Err(failure) => error = Some(failure.to_string()),
                 }
             }
@@ -188,6 +197,8 @@ pub(crate) fn inventory(
                     rank: rank.to_owned(),
                     backups,
                     log,
+                    lost_file,
+                    has_log: own.logs().next().is_some(),
                     lost_up_to: lost_up_to(version, rank, live.as_ref()),
                     is_foreign: is_foreign(own.head(), rank, live.as_ref()),
                 });
@@ -265,13 +276,13 @@ fn describe(backup: &BackupRecord, target: &StoredTarget) -> ListedBackup {
     }
 }
 
-/// Returns the restorable spans of the archive whose last state is `end`, newest first. No span
-/// begins at one of `backups` that is listed as damaged.
-fn spans(
+/// Returns what the archive whose last state is `end` can restore. No span begins at one of
+/// `backups` that is listed as damaged.
+fn coverage(
     end: &StoredState,
     contents: &TargetContents,
     backups: &[ListedBackup],
-) -> Result<Vec<ListedSpan>, ArchiveError> {
+) -> Result<Coverage, ArchiveError> {
     let (target, archive) =
         (&contents.targets()[end.target], contents.archive_of(end).expect("the end is of one"));
     let mut folded = target.folded.as_ref().map_or_default(Catalogue::folded_names);
@@ -288,15 +299,21 @@ fn spans(
     let damaged = backups.iter().filter(|backup| backup.is_damaged());
     let damaged: BTreeSet<&str> = damaged.map(|backup| &*backup.name).collect();
     let has_backup = |name: &str| has_backup(name) && !damaged.contains(name);
-    let spans =
-        archive.spans(Point { entry: end.backup.index, time: end.backup.taken_at }, has_backup)?;
-    let describe = |[first, last]: [Point; 2]| ListedSpan {
-        timeline: archive.timeline().to_owned(),
-        from: rfc3339(first.time),
-        to: rfc3339(last.time),
-        first_entry: first.entry,
-        last_entry: last.entry,
+    archive.coverage(end, has_backup)
+}
+
+/// Lists the spans newest first. An older one that has only the state of its backup is left out.
+fn listed_spans(spans: Vec<RestorableSpan>, end: &StoredState) -> Vec<ListedSpan> {
+    let is_listed = |span: &RestorableSpan| {
+        (span.first.entry, Some(span.first.time)) != (span.last_entry, span.last_time)
+            || span.last_entry == end.backup.index
     };
-    let is_listed = |[first, last]: &[Point; 2]| first != last || last.entry == end.backup.index;
-    Ok(spans.into_iter().rev().filter(is_listed).map(describe).collect())
+    let describe = |span: RestorableSpan| ListedSpan {
+        timeline: end.backup.name.clone(),
+        from: rfc3339(span.first.time),
+        to: span.last_time.map(rfc3339),
+        first_entry: span.first.entry,
+        last_entry: span.last_entry,
+    };
+    spans.into_iter().rev().filter(is_listed).map(describe).collect()
 }

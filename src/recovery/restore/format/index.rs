@@ -195,6 +195,11 @@ pub(crate) struct LogBreak {
     /// entries before they were archived.
     #[serde(rename = "load")]
     pub(crate) is_load: bool,
+    /// The time of the state before the break, for a reader without the decryption key. If it is
+    /// absent, only the log files have it.
+    #[serde(rename = "before_unix_ms", default, deserialize_with = "lenient")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) time_before: Option<i64>,
 }
 
 impl BaseBackup {

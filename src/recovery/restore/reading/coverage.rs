@@ -27,6 +27,29 @@ use crate::replication::storage;
 /// has this index, because a cluster's first entry is its membership.
 pub(in crate::recovery::restore) const POSSIBLE_WRITE: u64 = 1;
 
+/// A range of entries in which every point in time can be restored.
+pub(in crate::recovery::restore) struct RestorableSpan {
+    pub(in crate::recovery::restore) first: Point,
+    pub(in crate::recovery::restore) last_entry: u64,
+    /// `None` if only a file that cannot be read has the time of the last state.
+    pub(in crate::recovery::restore) last_time: Option<i64>,
+}
+
+/// What an archive can restore.
+pub(in crate::recovery::restore) struct Coverage {
+    /// Oldest first.
+    pub(in crate::recovery::restore) spans: Vec<RestorableSpan>,
+    /// The path of a lost log file that no later backup makes up for.
+    pub(in crate::recovery::restore) lost_file: Option<String>,
+}
+
+/// Entries that cannot be replayed.
+struct Hole {
+    entries: RangeInclusive<u64>,
+    /// The first lost file, if the entries were archived.
+    file: Option<String>,
+}
+
 impl Archive {
     /// The archive's backups, with as much detail as the index has.
     pub(super) fn backups(&self) -> impl Iterator<Item = BackupRecord> {
@@ -106,33 +129,42 @@ impl Archive {
         StoredState { data_version, is_log: true, may_be_later, ..StoredState::new(target, backup) }
     }
 
-    /// Returns the first and last state of each span in which every point in time can be restored,
-    /// oldest first. It reads little of the log, so it only knows of the damaged files that the
-    /// daily check has recorded.
-    pub(in crate::recovery::restore) fn spans(
+    /// Finds the spans up to `end`, the result of [`Self::end`]. It reads little of the log, so it
+    /// only knows of the damaged files that the daily check has recorded.
+    pub(in crate::recovery::restore) fn coverage(
         &self,
-        end: Point,
+        end: &StoredState,
         has_backup: impl Fn(&str) -> bool,
-    ) -> Result<Vec<[Point; 2]>, ArchiveError> {
-        let mut holes = lost_entries(self)?;
-        holes.extend(self.index.breaks.iter().map(|gap| gap.first..=gap.last));
-        holes.push(0..=self.index.expired);
-        let check = self.index.check.clone().unwrap_or_default();
-        holes.extend(
-            check.losses.iter().filter(|loss| !loss.is_backup).map(|loss| loss.first..=loss.last),
-        );
+    ) -> Result<Coverage, ArchiveError> {
+        let (holes, check) = (holes(self)?, self.index.check.clone().unwrap_or_default());
         let has_backup = |name: &str| has_backup(name) && !check.has_lost(name);
-        let mut spans: Vec<[Point; 2]> = Vec::new();
+        let (mut spans, mut undated, mut lost_file) = (Vec::<[Point; 2]>::new(), Vec::new(), None);
         for base in self.index.bases.iter().filter(|base| has_backup(&base.name)) {
             if spans.last().is_some_and(|[_, last]| last.entry >= base.entry()) {
                 continue;
             }
-            let later = holes.iter().filter(|hole| *hole.end() > base.entry());
-            let last = later.map(|hole| hole.start().saturating_sub(1).max(base.entry())).min();
-            spans.push([point_of(base), last.map_or(end, |last| point_at(self, last, base))]);
+            let later = holes.iter().filter(|hole| *hole.entries.end() > base.entry());
+            let hole = later.min_by_key(|hole| hole.entries.start());
+            lost_file = hole.and_then(|hole| hole.file.clone());
+            let before_hole = hole.map(|hole| hole.entries.start().saturating_sub(1));
+            let (entry, time) = match before_hole.or_else(|| undated_end(self, end)) {
+                Some(entry) if entry <= base.entry() => (base.entry(), Some(base.time)),
+                Some(entry) => (entry, time_after(self, entry, base)),
+                None => (end.backup.index, Some(end.backup.taken_at)),
+            };
+            let last = Point { entry, time: time.unwrap_or(base.time) };
+            undated.extend(time.is_none().then_some(last));
+            spans.push([point_of(base), last]);
         }
-        let Some(sightings) = &self.index.sightings else { return Ok(spans) };
-        Ok(spans.into_iter().flat_map(|span| sightings.divide(span)).collect())
+        if let Some(sightings) = &self.index.sightings {
+            spans = spans.into_iter().flat_map(|span| sightings.divide(span)).collect();
+        }
+        let describe = |[first, last]: [Point; 2]| RestorableSpan {
+            first,
+            last_entry: last.entry,
+            last_time: (!undated.contains(&last)).then_some(last.time),
+        };
+        Ok(Coverage { spans: spans.into_iter().map(describe).collect(), lost_file })
     }
 
     /// Fails unless a protected file is known to have had `state` at `time`. `state` is the last one
@@ -209,8 +241,18 @@ fn lineage_from_log(archive: &Archive, changed: EntryId, backup: &BackupRecord) 
     Some(Lineage { is_kept_from_start: archive.index.lineage.is_kept_from_start, ..lineage })
 }
 
-/// Returns the ranges of entries in the log files that the target's listing does not show.
-fn lost_entries(archive: &Archive) -> Result<Vec<RangeInclusive<u64>>, ArchiveError> {
+fn holes(archive: &Archive) -> Result<Vec<Hole>, ArchiveError> {
+    let (index, mut holes) = (&archive.index, unlisted_entries(archive)?);
+    let breaks = index.breaks.iter().map(|gap| gap.first..=gap.last);
+    holes.extend(breaks.chain([0..=index.expired]).map(|entries| Hole { entries, file: None }));
+    for loss in index.check.iter().flat_map(|check| &check.losses).filter(|loss| !loss.is_backup) {
+        holes.push(Hole { entries: loss.first..=loss.last, file: Some(loss.file.clone()) });
+    }
+    Ok(holes)
+}
+
+/// Returns the entries in the log files that the target's listing does not show.
+fn unlisted_entries(archive: &Archive) -> Result<Vec<Hole>, ArchiveError> {
     let (Archive { store, index, .. }, mut holes) = (archive, Vec::new());
     let lost = store.unlisted_files(index)?;
     for series in lost.chunk_by(|previous, next| previous + 1 == *next) {
@@ -223,18 +265,51 @@ fn lost_entries(archive: &Archive) -> Result<Vec<RangeInclusive<u64>>, ArchiveEr
         let first = summary(series[0].checked_sub(1)).map_or(0, |file| file.last + 1);
         let last = summary(next).map_or(u64::MAX, |file| file.first - 1);
         if first <= last {
-            holes.push(first..=last);
+            let file = index.file(series[0]).map(|name| store.path(&name));
+            holes.push(Hole { entries: first..=last, file });
         }
     }
     Ok(holes)
 }
 
-/// The state after `entry`, which is not before `base`. If the entry cannot be decrypted, the
-/// time of `base` is used.
-fn point_at(archive: &Archive, entry: u64, base: &BaseBackup) -> Point {
-    let entries = || archive.after(entry - 1).ok()?.next().ok()??.ok();
-    let time = if entry > base.entry() { entries().and_then(|all| time_of(&all[0])) } else { None };
-    Point { entry, time: time.unwrap_or(base.time) }
+/// The last entry of a log that cannot be decrypted, if `end` has stopped short of it because the
+/// last file shows no time.
+fn undated_end(archive: &Archive, end: &StoredState) -> Option<u64> {
+    let position = archive.index.file_count().checked_sub(1).filter(|_| end.may_be_later)?;
+    let last = archive.store.summary(&archive.index, position).ok()?.ok()?.last;
+    (last > end.backup.index).then_some(last)
+}
+
+/// The time of the state after `entry`, which is later than `base`. Without the decryption key,
+/// that is known only before a break that has recorded it, and at the end of a file.
+fn time_after(archive: &Archive, entry: u64, base: &BaseBackup) -> Option<i64> {
+    let Archive { store, index, .. } = archive;
+    let next_break = index.breaks.iter().find(|gap| gap.first == entry + 1);
+    if let Some(time) = next_break.and_then(|gap| gap.time_before) {
+        return Some(time);
+    }
+    let summary = |position| store.summary(index, position).ok()?.ok();
+    let start = archive.bisect(&|first| first.is_some_and(|first| first <= entry)).ok()?.start;
+    let with_entry = (start..index.file_count())
+        .find(|position| summary(*position).is_some_and(|file| file.last >= entry))?;
+    // An entry such as a new leader's first has no time, and keeps that of the one before.
+    for position in (0..=with_entry).rev() {
+        let file = summary(position)?;
+        let time = if file.last > entry {
+            let entries = store.entries(index, position).ok()?.ok()?;
+            entries.iter().rev().filter(|earlier| earlier.id.index <= entry).find_map(time_of)
+        } else {
+            file.time
+        };
+        // A release that recorded no term may not have recorded the time either.
+        if time.is_some() || file.term.is_none() {
+            return time;
+        }
+        if file.first <= base.entry() + 1 {
+            return Some(base.time);
+        }
+    }
+    None
 }
 
 /// Returns the id and the random seed of an entry, if it changes data.

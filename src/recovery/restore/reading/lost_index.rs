@@ -187,7 +187,8 @@ impl IndexBuilder<'_> {
             log_file::record_time(&mut self.index.clock, &mut self.reached, entry);
             if is_load(entry) {
                 let at = entry.id.index;
-                self.index.breaks.push(LogBreak { first: at, last: at, is_load: true });
+                let load = LogBreak { first: at, last: at, is_load: true, time_before: None };
+                self.index.breaks.push(load);
             }
         }
         self.reached.entry = summary.last;
