@@ -2,7 +2,7 @@
 //! restore at a node's first start, with real server processes and injected faults.
 
 mod archive;
-mod bucket;
+pub(crate) mod bucket;
 mod clocks;
 mod cluster_targets;
 mod clusters;

@@ -3,6 +3,7 @@
 mod browser;
 mod health;
 mod page;
+mod recovery;
 mod restores;
 mod routes;
 mod rows;

@@ -16,15 +16,15 @@ use crate::support::{database, eventually};
 use crate::tls::certificates::Authority;
 use crate::tls::tls_client::TestTlsClient;
 
-const COUNT: &str = "SELECT count(*) FROM t";
+pub(super) const COUNT: &str = "SELECT count(*) FROM t";
 
-fn url_of(dir: &Path, options: &str) -> String {
+pub(super) fn url_of(dir: &Path, options: &str) -> String {
     format!("file://{}?same_disk=true&label=nas{options}", dir.display())
 }
 
 /// Starts a node that backs up to `url`. With `has_users`, `root` may do everything, `keeper` may
 /// only use backups, and nothing works without a login.
-fn node(url: &str, has_users: bool) -> Server {
+pub(super) fn node(url: &str, has_users: bool) -> Server {
     if !has_users {
         return node_with(url, "").start();
     }
@@ -46,14 +46,14 @@ fn node(url: &str, has_users: bool) -> Server {
     server
 }
 
-fn post(server: &Server, route: &str, body: &Value) -> Value {
+pub(super) fn post(server: &Server, route: &str, body: &Value) -> Value {
     let reply = server.post(route, body);
     assert_eq!(reply.status(), 200, "{route}: {}", reply.text());
     reply.json()
 }
 
 /// Adds a row and takes a backup. Returns the name of the backup.
-fn add_row_and_back_up(server: &Server) -> String {
+pub(super) fn add_row_and_back_up(server: &Server) -> String {
     server.execute(&["CREATE TABLE IF NOT EXISTS t (a)", "INSERT INTO t VALUES (random())"]);
     post(server, "/backups", &json!({}))["targets"][0]["copy"]
         .as_str()
@@ -62,13 +62,13 @@ fn add_row_and_back_up(server: &Server) -> String {
 }
 
 /// Returns the file with a new secret key, and its public key.
-fn key_pair(dir: &Path) -> (PathBuf, String) {
+pub(super) fn key_pair(dir: &Path) -> (PathBuf, String) {
     let file = dir.join("key");
     let line = format!("quorlite keygen -q -o {}", file.display());
     (file, enter(&Options::default().build(), &line).expect().trim().to_owned())
 }
 
-fn open(server: &Server, login: &str, view: &str) -> Option<Browser> {
+pub(super) fn open(server: &Server, login: &str, view: &str) -> Option<Browser> {
     Browser::open(&format!("http://{login}{}/console/#{view}", server.http()))
 }
 
@@ -80,12 +80,12 @@ fn page_text(browser: &Browser) -> String {
         .to_owned()
 }
 
-fn choose_file(browser: &Browser, file: &Path) {
+pub(super) fn choose_file(browser: &Browser, file: &Path) {
     browser.type_into("[type=file]", "", file.to_str().expect("the path is UTF-8"));
 }
 
 /// Waits for a download with this extension, and moves it out of the browser's directory.
-fn downloaded(browser: &Browser, extension: &str) -> PathBuf {
+pub(super) fn downloaded(browser: &Browser, extension: &str) -> PathBuf {
     let file = browser.until("the download is complete", || {
         let mut files = fs::read_dir(browser.downloads()).ok()?.flatten().map(|file| file.path());
         files.find(|path| {
@@ -98,12 +98,12 @@ fn downloaded(browser: &Browser, extension: &str) -> PathBuf {
     moved
 }
 
-fn downloaded_rows(browser: &Browser) -> usize {
+pub(super) fn downloaded_rows(browser: &Browser) -> usize {
     database::rows(&database::open(&downloaded(browser, "db")), "SELECT a FROM t").len()
 }
 
 /// Restores what the page has fetched, and waits for the outcome.
-fn confirm_restore(browser: &Browser, name: &str) {
+pub(super) fn confirm_restore(browser: &Browser, name: &str) {
     browser.press("Restore this data");
     browser.press("Replace the data");
     browser.await_text(&format!("Restored {name}"));
@@ -134,12 +134,12 @@ fn a_follower_restores_and_downloads_each_backup_pin_and_period() {
         let flags = ["-join", &join, "-raft-non-voter", "-node-id=replica"];
         let follower = Options::default().flags(&flags).start();
         let Some(browser) = open(&follower, "", "backup") else { return };
-        for (item, rows) in [(&*first, 1), ("Pin two", 2), ("a point in time", 3)] {
+        for (item, rows) in [(&*first, 1), ("Pin two", 2), ("the newest state", 3)] {
             browser.press(&format!("Download {item}"));
             assert_eq!(downloaded_rows(&browser), rows, "{item}");
         }
         for (item, name, rows) in
-            [("a point in time", "the state", 3), (&first, &first, 1), ("Pin two", "the pin", 2)]
+            [("the newest state", "the state", 3), (&first, &first, 1), ("Pin two", "the pin", 2)]
         {
             browser.press(&format!("Restore {item}"));
             browser.await_text("It is intact");
@@ -177,7 +177,7 @@ fn a_new_node_restores_a_lost_cluster_with_or_without_a_log() {
             browser.await_text("It is intact");
             assert_eq!(page_text(&browser).contains("The archive has later writes"), rows == 2);
             if rows == 2 {
-                browser.press("Restore a point in time of another cluster");
+                browser.press("Restore the newest state of another cluster");
                 browser.await_text("2 rows,");
             }
             confirm_restore(&browser, "");
@@ -209,7 +209,7 @@ fn the_key_brings_back_the_data_and_the_users_of_an_encrypted_target() {
         lost.kill9();
         let new = node(&url, false);
         let Some(browser) = open(&new, "", "backup") else { return };
-        browser.press("Restore a point in time of another cluster");
+        browser.press("Restore the newest state of another cluster");
         browser.await_text("the leader has no key");
         choose_file(&browser, &other_key);
         browser.await_text("another key");

@@ -410,7 +410,7 @@ fn find_or_build(
 }
 
 /// Whether this node's history shows that nothing was written between `entry` and `time`.
-fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
+pub(in crate::api) fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
     let (mut last, mut is_in_log) = (u64::MAX, true);
     while is_in_log && last > entry {
         let Ok((changes, next, has_more)) = api.node.history_page(last) else { return false };

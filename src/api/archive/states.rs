@@ -118,7 +118,7 @@ pub(in crate::api) fn load_state(
         fetched.protect(call)?;
         (fetched.name.clone(), Some(fetched.ancestry.clone()))
     } else {
-        (format!("the state after entry {}", point.entry), call.node.sources_at(point.entry))
+        (point.state_name(None), call.node.sources_at(point.entry))
     };
     call.log_field("state_after", point);
     let pages = Snapshot::open_immutable(&database.path, point.entry)

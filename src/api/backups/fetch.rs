@@ -56,9 +56,13 @@ struct FetchResponse {
     name: String,
     /// Whether the data is not known to be from this cluster.
     foreign: bool,
+    /// Whether the archive has later writes than this state.
+    outdated: bool,
     /// What a restore would change in the users and settings, and what it would leave out.
     settings: Vec<String>,
     notes: Vec<String>,
+    /// Whether the cluster then requires a login, so that the commands in `notes` need one.
+    needs_login: bool,
     /// Why a restore would be refused.
     refusal: Option<&'static str>,
 }
@@ -81,18 +85,23 @@ pub(in crate::api) fn fetch(call: &mut RouteCall<'_, '_>) -> RouteResult {
         ArchiveError::Locked(_) => ApiError::Text(LOCKED, NEEDS_KEY.into()),
         error => error.with_dir_advice(call.node.folder(), source::REBUILD_ELSEWHERE).into(),
     };
-    let work = |space: &Room| targets.fetch(&request.label, &selection, space).map_err(explain);
+    let api = call.api;
+    let was_idle = |timeline: &str, entry: u64, time: i64| {
+        backups.timelines().iter().any(|own| own == timeline) && source::was_idle(api, entry, time)
+    };
+    let work =
+        |space: &Room| targets.fetch(&request.label, &selection, &was_idle, space).map_err(explain);
     let mut guard = call.api.temp_db.lock(call.params.timeout())?;
     let fetched = guard.fill(TempSource::External, call.gone(), move || stop.set(), work)?;
     call.log_field("state", &fetched.name);
     let foreign = fetched
         .is_foreign
-        .then(|| ForeignSettings::read(&targets, &fetched.ancestry, fetched.settings));
+        .then(|| ForeignSettings::read(api, &targets, &fetched.ancestry, fetched.settings));
     if let Some(foreign) = &foreign {
         foreign.check_reader(call, identities.is_some())?;
     }
     let effect = foreign.as_ref().map(|foreign| foreign.effect(call)).transpose()?;
-    let SettingsEffect { changes, notes, is_exposed } = effect.unwrap_or_default();
+    let SettingsEffect { changes, notes, is_exposed, needs_login } = effect.unwrap_or_default();
     let database = fetched.open().and_then(VirtualDatabase::from_file);
     let (ticket, name) = (os::random_name(), fetched.name);
     let user = call.api.verified_user(call.request);
@@ -109,8 +118,10 @@ pub(in crate::api) fn fetch(call: &mut RouteCall<'_, '_>) -> RouteResult {
         ticket,
         name,
         foreign: fetched.is_foreign,
+        outdated: fetched.is_outdated,
         settings: changes,
         notes,
+        needs_login,
         refusal: is_exposed.then_some(NEEDS_LOGIN),
     };
     Ok(call.served(call.json(&json!(response))))

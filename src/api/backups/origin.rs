@@ -4,12 +4,14 @@
 //! `settings`, and keeps its protection as in `quorlite restore`: a new cluster gets the stored
 //! users before the data, and data that required a login is never served without one.
 
+use crate::api::Api;
 use crate::api::call::RouteCall;
 use crate::api::encode::errors::ApiError;
 use crate::common::auth::{AnonymousAccess, SETTINGS};
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
 use crate::engine::files::lineage::Lineage;
+use crate::recovery::backup::TargetSpec;
 use crate::recovery::restore::{
     ClusterTargets, NO_SETTINGS, SourceSettings, StoredSecrets, StoredSettings,
 };
@@ -53,6 +55,8 @@ pub(super) struct SettingsEffect {
     pub(super) notes: Vec<String>,
     /// Whether the cluster would then allow more without a login than the data's cluster did.
     pub(super) is_exposed: bool,
+    /// Whether the cluster would then allow anything only with a login.
+    pub(super) needs_login: bool,
 }
 
 impl FetchedOrigin {
@@ -75,6 +79,7 @@ impl FetchedOrigin {
 
 impl ForeignSettings {
     pub(super) fn read(
+        api: &Api,
         targets: &ClusterTargets,
         ancestry: &Lineage,
         recorded: SourceSettings,
@@ -82,6 +87,12 @@ impl ForeignSettings {
         let found = StoredSettings::find(&targets.locations, ancestry, false, &targets.stop);
         let (settings, omissions) = match found.map(|found| recorded.complete(found)) {
             Ok(Some(mut settings)) => {
+                // A target that this cluster has already need not be resumed.
+                let own = api.target_summaries();
+                settings.targets.retain(|stored| {
+                    let id = TargetSpec::try_from(stored.clone()).map(|target| target.id());
+                    !id.is_ok_and(|id| own.iter().any(|target| target.id == id))
+                });
                 let mut omissions = settings.take_outputs(&advice!("--identity KEY_FILE"));
                 let is_locked = matches!(settings.secrets, StoredSecrets::Locked(_));
                 omissions.extend(is_locked.then(|| NO_KEY_FOR_USERS.to_owned()));
@@ -136,7 +147,9 @@ impl ForeignSettings {
         } else if !self.settings.belong_to(node) {
             effect.notes.extend(self.settings.advice_if_in_use(Advice::default()));
         }
-        effect.is_exposed = users.anonymous_access(&state) > self.settings.anonymous;
+        let anonymous = users.anonymous_access(&state);
+        effect.is_exposed = anonymous > self.settings.anonymous;
+        effect.needs_login = anonymous != AnonymousAccess::All;
         Ok(effect)
     }
 }

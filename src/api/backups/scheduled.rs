@@ -19,7 +19,8 @@ use crate::node::{Level, Member};
 use crate::recovery::backup::{SyncAnswer, SyncRequest};
 use crate::recovery::restore::PinName;
 
-const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
+const NO_TARGET: &str =
+    "start it with -auto-backup, or add a new target with quorlite backups add URL";
 
 pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if let Some(backups) = &call.api.settings.backups

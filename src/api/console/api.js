@@ -56,18 +56,18 @@ export const address = (path) => new URL(`../${path}`, location.origin + locatio
  * @param {string} text
  * @param {string} [node] The node's URL. By default, it is the node that serves this page.
  */
-export function aimed(text, node = address("")) {
+export function aimed(text, node = address(""), user = session.user) {
   const { protocol, hostname, port, pathname } = new URL(node);
   const host =
     protocol === "https:" ? `https://${hostname}:${port || 443}` : `${hostname}:${port || 80}`;
   const options = [
     ["-H", host],
     ["-P", pathname.slice(0, -1)],
-    ["-u", session.user],
+    ["-u", user],
   ];
   const words = options.flatMap(([name, value]) => (value ? [name, shellWord(value)] : []));
   return text.replace(
-    /(?<![\w/-])quorlite (?!help\b)(?=[a-z])/g,
+    /(?<![\w/-])quorlite (?!help\b|with\b)(?=[a-z])/g,
     () => `quorlite ${words.join(" ")} `,
   );
 }
@@ -268,7 +268,7 @@ export function explain(title, error) {
     const unknown = notice("warn", "The outcome is unknown", advice, error.message);
     return Object.assign(unknown, { role: "alert" });
   }
-  return notice("bad", title, error instanceof Error ? error.message : String(error));
+  return notice("bad", title, aimed(error instanceof Error ? error.message : String(error)));
 }
 
 /**

@@ -2,7 +2,7 @@
 //
 // The leader first fetches and checks it. The ticket in its response then selects that database.
 
-import { aimed, attempt, explain, Failure, json, succeeded } from "./api.js";
+import { address, aimed, attempt, explain, Failure, json, session, succeeded } from "./api.js";
 import { comparison, totals } from "./comparison.js";
 import {
   ask,
@@ -19,13 +19,15 @@ import {
   toast,
 } from "./dom.js";
 import { backupName, handOver } from "./download.js";
-import { moment, sentence } from "./format.js";
-import { undoControl } from "./undo.js";
+import { forTimeline, instant, moment, OFFER, sentence, withLocalTimes } from "./format.js";
+import { backUpNow } from "./scheduled.js";
+import { undoControl, undoOutlook } from "./undo.js";
 
 /**
  * @typedef {object} Choice
  * @property {string} title
- * @property {object} selection The body of /backups/fetch, without a key.
+ * @property {{ label: string, timeline?: string, [field: string]: unknown }} selection The body of
+ *   /backups/fetch, without a key.
  * @property {(string | false)[]} warnings
  *
  * @typedef {(fetched: any, choice: Choice) => Promise<import("./dom.js").Child[]>} Next
@@ -37,12 +39,14 @@ const LOCKED = 423;
 
 const BUSY = "Wait until the restore has ended.";
 
+const OUTDATED = "The archive has later writes, which this data lacks.";
+
 /** @type {(reason: Failure, send: (identity: string) => unknown) => HTMLElement[]} */
 function keyRequest({ message }, send) {
   if (!isSecureContext) {
     const remedy = `The console sends a secret key only over HTTPS or to localhost. Open it that way,
-      or run: quorlite restore --identity KEY_FILE`;
-    return [notice("bad", "It needs a secret key", message, aimed(remedy))];
+      or use the client with --identity, as described by: quorlite help restore`;
+    return [notice("bad", "It needs a secret key", message, remedy)];
   }
   const input = el("input", { type: "file", className: "grow" });
   input.onchange = async () => input.files?.[0] && send(await input.files[0].text());
@@ -54,30 +58,70 @@ function keyRequest({ message }, send) {
   ];
 }
 
-/** @param {string} text */
-const advice = (text) => sentence(aimed(text));
+/**
+ * The notes are for the time after the restore, whose users may require a login.
+ * @type {(fetched: any) => string[]}
+ */
+function notesOf({ notes, needs_login }) {
+  const user = session.user ?? (needs_login ? "ADMIN" : null);
+  return notes.map((/** @type {string} */ text) => sentence(aimed(text, address(""), user)));
+}
+
+/**
+ * Shows why the leader has refused a choice, with a button for each state that it suggests instead.
+ * @type {(title: string, error: Error, choice: Choice, open: (other: Choice) => unknown) => import("./dom.js").Child[]}
+ */
+function refused(title, { message }, { selection: { label, timeline }, warnings }, open) {
+  const offers = [...message.matchAll(/with before=(\d+)/g)].map(([, next]) => {
+    const [title, before] = [`The state after entry ${Number(next) - 1}`, Number(next)];
+    return button(title, () => open({ title, selection: { label, timeline, before }, warnings }));
+  });
+  const reason = forTimeline(message.replace(OFFER, ""));
+  return [explain(title, reason), offers.length > 0 && row(...offers)];
+}
 
 /** @type {(fetched: any) => string} */
-const ofTime = ({ unix_ms }) => (unix_ms ? ` of ${moment(unix_ms)}` : "");
+const ofTime = ({ unix_ms }) => (unix_ms ? ` of ${instant(unix_ms)}` : "");
 
-/** @type {(fetched: any, choice: Choice, onDone: () => void, place: HTMLElement) => Promise<void>} */
-async function load(fetched, { warnings }, onDone, place) {
+/** @type {(fetched: any, choice: Choice) => (string | false)[]} */
+const warningsOf = ({ outdated }, { warnings }) => [...warnings, outdated && OUTDATED];
+
+/** @type {(fetched: any, choice: Choice, onDone: (canUndo: boolean) => void, place: HTMLElement) => Promise<void>} */
+async function load(fetched, choice, onDone, place) {
   const { name, ticket, tag, foreign, settings } = fetched;
+  const undo = await undoOutlook();
   const texts = [
-    `The data${ofTime(fetched)} (${totals(fetched)}) replaces the whole database on every node.
-      You can undo that until the next restore.`,
+    `The data${ofTime(fetched)} (${totals(fetched)}) replaces the whole database on every node.`,
+    undo.text,
     foreign && "It is another cluster's data. This cluster then replaces that one at the targets.",
-    settings.length > 0 && "The listed users and settings take effect first. Undo keeps them.",
-    ...warnings,
+    settings.length > 0 && "The listed users and settings take effect first.",
+    ...warningsOf(fetched, choice),
   ];
   const question = stack(...texts.map((text) => text && el("p", {}, text)));
-  if (!(await ask(`Restore ${name}?`, question, "Replace the data"))) return;
+  if (!(await ask(`Restore ${withLocalTimes(name)}?`, question, "Replace the data"))) return;
   await attempt(place, { doing: "Loading the data", failed: "The restore failed" }, async () => {
     const options = { method: "POST", headers: { "If-Match": `"${tag}"` }, writes: true };
     succeeded((await json(`db/archive/restore?fetched=${ticket}`, options)).results);
-    onDone();
+    onDone(undo.canUndo);
     return [];
   });
+}
+
+/** @type {(fetched: any, choice: Choice, restore: () => unknown) => Promise<import("./dom.js").Child[]>} */
+async function described(fetched, choice, restore) {
+  const { settings, refusal } = fetched;
+  const [notes, warnings] = [notesOf(fetched), warningsOf(fetched, choice)];
+  const about = `The data${ofTime(fetched)}: ${totals(fetched)}.`;
+  return [
+    notice("good", "It is intact, and is not restored yet", about),
+    warnings.some(Boolean) && notice("warn", "Before you restore it", ...warnings),
+    settings.length > 0 && notice("neutral", "Users and settings that come back", ...settings),
+    notes.length > 0 && notice("neutral", "What does not come back", ...notes),
+    ...(await comparison(fetched, "Rows then")),
+    refusal
+      ? notice("bad", "It cannot be restored here", sentence(aimed(refusal)))
+      : row(button("Restore this data", restore, "danger")),
+  ];
 }
 
 /** @type {Next} */
@@ -119,21 +163,30 @@ export function fetchedView(onChange) {
         (error) =>
           error instanceof Failure && error.status === LOCKED
             ? keyRequest(error, (key) => open(choice, next, key))
-            : [explain(`${words.failed}. Nothing was changed`, error)],
+            : refused(`${words.failed}. Nothing was changed`, error, choice, (other) =>
+                open(other, next, identity),
+              ),
       ),
     );
   };
   /** @type {Next} */
   const preview = async (fetched, choice) => {
-    const { name, settings, notes, refusal } = fetched;
-    const done = () => {
+    const { name, foreign, settings } = fetched;
+    /** @param {boolean} canUndo */
+    const done = (canUndo) => {
       const loaded = `The cluster loaded it on ${moment(Date.now())}.`;
-      fill(element, notice("good", `Restored ${name}`, loaded, ...notes.map(advice)));
+      fill(
+        element,
+        notice("good", `Restored ${withLocalTimes(name)}`, loaded, ...notesOf(fetched)),
+      );
       // The restored users may require another login.
       if (settings.length > 0)
         return element.append(row(button("Reload the page", () => location.reload(), "primary")));
-      if (!undo.hasChildNodes()) fill(undo, undoControl(onChange));
-      onChange();
+      if (canUndo && !undo.hasChildNodes()) fill(undo, undoControl(onChange));
+      if (!foreign) return onChange();
+      // A recovery is complete once the targets have a backup of this cluster.
+      const words = { doing: "Waiting for a backup", failed: "No backup is confirmed" };
+      attempt(element.appendChild(stack()), words, backUpNow).then(onChange);
     };
     const result = stack();
     const restore = async () => {
@@ -141,21 +194,7 @@ export function fetchedView(onChange) {
       await load(fetched, choice, done, result);
       element.classList.remove("running");
     };
-    return [
-      notice(
-        "good",
-        "It is intact, and is not restored yet",
-        `The data${ofTime(fetched)}: ${totals(fetched)}.`,
-      ),
-      choice.warnings.some(Boolean) && notice("warn", "Before you restore it", ...choice.warnings),
-      settings.length > 0 && notice("neutral", "Users and settings that come back", ...settings),
-      notes.length > 0 && notice("neutral", "What does not come back", ...notes.map(advice)),
-      ...(await comparison(fetched, "Rows then")),
-      refusal
-        ? notice("bad", "It cannot be restored here", advice(refusal))
-        : row(button("Restore this data", restore, "danger")),
-      result,
-    ];
+    return [...(await described(fetched, choice, restore)), result];
   };
   return {
     element: stack(element, undo),

@@ -40,13 +40,23 @@ export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 /** @param {number | string} time */
 export const moment = (time) => `${day(time)}, ${clock(time)}`;
 
+/** Like `moment`, with milliseconds. @param {number | string} time */
+export const instant = (time) =>
+  `${moment(time)}.${String(new Date(time).getMilliseconds()).padStart(3, "0")}`;
+
+/** Converts the times in a server's message to the browser's time zone. @param {string} text */
+export const withLocalTimes = (text) =>
+  text.replace(/\d{4}-\d\d-\d\d [\d:.]+[+-]\d\d:\d\d/g, (time) => instant(time.replace(" ", "T")));
+
+/** Matches a state that the leader's error suggests instead of an unavailable one. */
+export const OFFER = /: get it with before=(\d+)/g;
+
 /**
  * Adapts a server's message about the history, which is worded for the command-line client.
  * @param {string} text
  */
 export const forTimeline = (text) =>
-  text
-    .replace(/\d{4}-\d\d-\d\d [\d:.]+[+-]\d\d:\d\d/g, (time) => moment(time.replace(" ", "T")))
+  withLocalTimes(text)
     .replaceAll("quorlite history", "the timeline")
     .replace(/with (?:--before |before=)(\d+)/g, "before entry $1");
 

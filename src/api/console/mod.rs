@@ -57,6 +57,7 @@ static FILES: &[(&str, PackedText)] = files![
     "format.js",
     "health.js",
     "main.js",
+    "recovery.js",
     "restorable.js",
     "results.js",
     "revert.js",
@@ -127,6 +128,7 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
         "permissions": granted.map(Permission::name).collect::<Vec<_>>(),
         "has_archive": call.api.settings.backups.as_ref().is_some_and(BackupHandle::has_archive),
         "is_alone": nodes.members.len() == 1,
+        "is_new": call.node.is_unwritten(),
         "has_leader": nodes.leader.is_some(),
         "term": call.node.term(),
     });

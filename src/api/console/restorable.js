@@ -2,9 +2,10 @@
 // file comes only from that list, for which the leader reads the target.
 
 import { aimed, Failure, json, may } from "./api.js";
-import { badge, button, card, el, empty, notice, row, stack } from "./dom.js";
-import { bytes, count, moment, sentence } from "./format.js";
+import { badge, button, card, el, empty, folded, notice, row, stack } from "./dom.js";
+import { bytes, count, instant, moment, sentence } from "./format.js";
 import { ofLeader, problemLine } from "./health.js";
+import { restoreStep, targetForm } from "./recovery.js";
 
 /** @import { Choice, Picker } from "./fetched.js" */
 
@@ -16,9 +17,6 @@ const SHOWN_MAX = 20;
 
 const NO_LEADER = `The cluster has no leader, and only the leader reads the targets. Start a
   majority of the voters, or read a target yourself: quorlite backups --from URL`;
-
-const LOG_IS_LATER = `The archive has later writes than this backup. To get them, restore the end
-  of the period instead.`;
 
 const ABANDONS = "Timelines have diverged. The writes of the others are not restored.";
 
@@ -59,34 +57,52 @@ function fileLine(file, choice, picker) {
   return el("li", "row", about, !isDamaged(file) && actions(choice.title, picker, () => choice));
 }
 
-/** The value of a `datetime-local` field, in whole seconds. @param {number} time */
+/** The value of a `datetime-local` field. @param {number} time */
 const fieldValue = (time) =>
-  new Date(time - new Date(time).getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+  new Date(time - new Date(time).getTimezoneOffset() * 60_000).toISOString().slice(0, -1);
 
-/** @type {(label: string, span: any, warnings: Choice["warnings"], picker: Picker) => HTMLElement} */
-function periodLine(
-  label,
-  { timeline, from, to, first_entry, last_entry, foreign },
-  warnings,
-  picker,
-) {
-  const [min, max] = [from, to].map((time) => fieldValue(Date.parse(time)));
-  // A period is listed up to its last write, and only the leader knows how long that state lasted.
-  const properties = { type: "datetime-local", step: "1", required: true, min, value: max };
+/**
+ * The leader resolves the typed time, as it does for `quorlite restore --at`.
+ * @type {(label: string, span: any, warnings: Choice["warnings"], picker: Picker) => HTMLElement}
+ */
+function timeChooser(label, { timeline, from, to }, warnings, picker) {
+  const lastSecond = new Date(to ?? from).setMilliseconds(0);
+  const value = fieldValue(Math.max(Date.parse(from), lastSecond));
+  const properties = { type: "datetime-local", step: "0.001", required: true, value };
   const field = el("input", { ...properties, ariaLabel: "Point in time" });
-  const [first, last] = [new Date(min).getTime(), new Date(max).getTime()];
   const choose = () => {
     if (!field.reportValidity()) return false;
-    const time = new Date(field.value);
-    // The field has no fractions of a second, so its limits stand for the ends of the period.
-    const entry = { [first]: first_entry, [last]: last_entry }[time.getTime()];
-    const point = entry === undefined ? { at: time.toISOString() } : { before: entry + 1 };
-    const title = `The point in time ${moment(field.value)}`;
-    return { title, selection: { label, timeline, ...point }, warnings };
+    const selection = { label, timeline, at: new Date(field.value).toISOString() };
+    return { title: `The point in time ${instant(field.value)}`, selection, warnings };
   };
-  const text = el("b", "grow", `Any point in time from ${moment(from)} to ${moment(to)}`);
-  const name = `a point in time${foreign ? " of another cluster" : ""}`;
-  return el("li", "row", text, field, actions(name, picker, choose));
+  return el("div", "inline", field, actions("this point in time", picker, choose));
+}
+
+/**
+ * The line of the newest state stands for the end of the last period. Only a restore of that state
+ * is refused if the period ends before the archive does.
+ * @type {(label: string, span: any, isLast: boolean, warnings: Choice["warnings"], picker: Picker) => HTMLElement}
+ */
+function periodLine(label, span, isLast, warnings, picker) {
+  const { timeline, from, to, first_entry, last_entry } = span;
+  const times = `Any point in time from ${instant(from)} to ${to ? instant(to) : "an unknown time"}`;
+  const entries = el("small", {}, `Entries ${first_entry} to ${last_entry}`);
+  const selection = { label, timeline, before: last_entry + 1 };
+  const end = { title: `The state after entry ${last_entry}`, selection, warnings };
+  const ending = actions(`the end of the period, entry ${last_entry}`, picker, () => end);
+  const chooser = folded(["Choose a point in time"], () => [
+    timeChooser(label, span, warnings, picker),
+    !isLast && row(el("span", "grow", "The end of the period"), ending),
+  ]);
+  return el("li", {}, el("div", {}, el("b", {}, times)), entries, chooser);
+}
+
+/** @type {(label: string, history: any) => Choice} */
+function newest(label, { name, rank, has_log, copies }) {
+  const warnings = [rank === "rival" && ABANDONS];
+  return has_log
+    ? { title: "The newest state", selection: { label, timeline: name, at: "latest" }, warnings }
+    : { title: copies[0].name, selection: { label, copy: copies[0].name }, warnings };
 }
 
 /**
@@ -102,26 +118,38 @@ function someLines(files, line) {
 }
 
 /** @type {(label: string, history: any, picker: Picker) => HTMLElement} */
-function timeline(label, { name, rank, foreign, lost_up_to, log, copies }, picker) {
-  const rival = rank === "rival" && ABANDONS;
-  const isUnapplied = foreign || lost_up_to !== undefined;
+function timeline(label, history, picker) {
+  const { name, rank, foreign, has_log, lost_file, log, copies } = history;
+  const [rival, latest] = [rank === "rival", newest(label, history)];
+  const { warnings } = latest;
   /** @param {any} copy */
-  const line = (copy) => {
-    const warnings = [rival, isUnapplied && log[0]?.last_entry > copy.entry && LOG_IS_LATER];
-    const selection = { label, copy: copy.name };
-    return fileLine(copy, { title: copy.name, selection, warnings }, picker);
-  };
-  /** @param {any} span */
-  const period = (span) => periodLine(label, { ...span, foreign }, [rival], picker);
+  const line = (copy) =>
+    fileLine(copy, { title: copy.name, selection: { label, copy: copy.name }, warnings }, picker);
+  /** @type {(span: any, at: number) => HTMLElement} */
+  const period = (span, at) => periodLine(label, span, at === 0, warnings, picker);
+  const ofLatest = actions(
+    `the newest state${foreign ? " of another cluster" : ""}`,
+    picker,
+    () => latest,
+  );
+  const first = has_log && el("li", "row", el("b", "grow", latest.title), ofLatest);
   const title = el("strong", {}, `Timeline ${name}`);
   return stack(
     row(title, mark(rival ? "diverged" : rank), foreign && badge("warn", "another cluster")),
-    el("ul", "stored", ...log.map(period), ...someLines(copies, line)),
+    lost_file &&
+      notice(
+        "bad",
+        "The newest state cannot be restored",
+        `It needs ${lost_file}, which is missing or damaged.`,
+      ),
+    el("ul", "stored", first, ...log.map(period), ...someLines(copies, line)),
   );
 }
 
-/** @type {(target: any, check: import("./health.js").Check[], picker: Picker) => HTMLElement} */
-function targetCard({ label, place, error, histories, pins = [] }, checks, picker) {
+/** @type {(target: any, check: import("./health.js").Check[], isNew: boolean, picker: Picker) => HTMLElement} */
+function targetCard({ label, place, error, histories, pins = [] }, allChecks, isNew, picker) {
+  const lost = histories.filter((/** @type {any} */ { foreign }) => isNew && foreign);
+  const checks = lost.length > 0 ? [] : allChecks;
   /** @param {any} pin */
   const pinLine = (pin) => {
     const selection = { label, pin: pin.name };
@@ -139,7 +167,9 @@ function targetCard({ label, place, error, histories, pins = [] }, checks, picke
       el("h3", {}, `Target ${label}`),
       el("p", "quiet", [`At ${place}.`, checks[0]?.detail].filter(Boolean).join(" ")),
     ),
-    error && notice("bad", sentence(error)),
+    lost.length > 0 &&
+      restoreStep(lost.length === 1 && (() => picker.restore(newest(label, lost[0])))),
+    error && notice("bad", sentence(aimed(error))),
     damaged > 0 && notice("bad", loss, "The periods below do not depend on such a file."),
     problems.length > 0 && notice(tone, "It needs attention", ...problems.map(problemLine)),
     ...histories.map((/** @type {any} */ history) => timeline(label, history, picker)),
@@ -147,14 +177,16 @@ function targetCard({ label, place, error, histories, pins = [] }, checks, picke
   );
 }
 
-/** @type {(picker: Picker) => Promise<import("./dom.js").Child[]>} */
-export async function restorable(picker) {
-  if (!(await json("console/session")).has_leader) throw new Failure(NO_LEADER);
+/** @type {(picker: Picker, reload: () => void) => Promise<import("./dom.js").Child[]>} */
+export async function restorable(picker, reload) {
+  const { has_leader, is_new } = await json("console/session");
+  if (!has_leader) throw new Failure(NO_LEADER);
   // Only the leader knows whether it has a target, because each node may have a file of its own.
   const { targets, has_rivals, reason } = await json("backups").catch((error) =>
     error.status === 409 ? { reason: error.message } : Promise.reject(error),
   );
-  if (reason) return [empty("There are no scheduled backups", aimed(reason))];
+  if (reason)
+    return [is_new && targetForm(reload), empty("There are no scheduled backups", aimed(reason))];
   const overview = may("status") ? await json("overview").catch(() => null) : null;
   /** @type {import("./health.js").Check[]} */
   const checks = overview && ofLeader(overview) ? overview.doctor.checks : [];
@@ -163,7 +195,7 @@ export async function restorable(picker) {
     const suffix = targets.length > 1 ? ` (${target.label})` : "";
     const names = [`Backups${suffix}`, `Archive${suffix}`];
     const own = checks.filter(({ name }) => names.includes(name));
-    return targetCard(target, own, picker);
+    return targetCard(target, own, is_new, picker);
   };
   const why = "None descends from the others, so choose the one that has the right rows.";
   return [

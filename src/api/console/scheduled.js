@@ -1,6 +1,6 @@
 // Lists the backup targets, and runs the scheduled backups on demand.
 
-import { json } from "./api.js";
+import { aimed, json } from "./api.js";
 import { card, notice, textTable } from "./dom.js";
 import { sentence } from "./format.js";
 
@@ -12,7 +12,7 @@ export async function targetList() {
   const { targets } = await json("backups/targets");
   const lines = targets.map((it) => [
     it.label,
-    it.error ? `not run: ${it.error}` : it.every,
+    it.error ? `not run: ${aimed(it.error)}` : it.every,
     it.log ?? "off",
     it.recipients.length > 0 ? "yes" : "no",
     SOURCES[it.source],
@@ -26,7 +26,7 @@ export async function backUpNow() {
   /** @type {{ targets: any[] }} */
   const { targets } = await json("backups", { method: "POST" });
   return targets.map(({ label, result, copy, error }) => {
-    if (error) return notice("bad", `Target ${label} has failed`, sentence(error));
+    if (error) return notice("bad", `Target ${label} has failed`, sentence(aimed(error)));
     const text = result === "taken" ? `Stored ${copy}.` : `Nothing has changed since ${copy}.`;
     return notice("good", `Target ${label} is up to date`, text);
   });

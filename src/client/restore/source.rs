@@ -175,7 +175,7 @@ impl RestoreCommand {
             state.build(&dir, self.purpose(output), self.on_broken_index(), session)?;
         Ok(FetchedFile {
             path,
-            name: format!("the state after entry {}", point.entry),
+            name: point.state_name(self.past.time()),
             ancestry,
             moment: Some(point),
             time: Some(point.time),

@@ -47,8 +47,8 @@ pub(super) enum BackupError {
     VanishedCatalogue { target: String },
     #[error(
         "this database is empty, and there is a backup of another database at {target}: load it \
-         with quorlite restore, or start with -auto-restore and a new data directory, or move it \
-         away"
+         with quorlite restore or in the console's Backup view, or start with -auto-restore and a \
+         new data directory, or move it away"
     )]
     EmptyDatabase { target: String },
     #[error(

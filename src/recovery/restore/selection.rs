@@ -45,6 +45,10 @@ pub(crate) struct ClusterTargets {
     pub(crate) stop: Stop,
 }
 
+/// Whether the running cluster writes this timeline, and has had no write between this entry and
+/// this time.
+pub(crate) type WasIdle<'a> = &'a dyn Fn(&str, u64, i64) -> bool;
+
 /// A checked database in a temporary directory.
 pub(crate) struct FetchedSelection {
     path: PathBuf,
@@ -55,6 +59,8 @@ pub(crate) struct FetchedSelection {
     pub(crate) ancestry: Lineage,
     /// Whether the data is not known to be from the running cluster.
     pub(crate) is_foreign: bool,
+    /// Whether the archive of its timeline has later writes. A pin is not compared.
+    pub(crate) is_outdated: bool,
     /// What the item itself shows about its source.
     pub(crate) settings: SourceSettings,
 }
@@ -72,6 +78,7 @@ impl ClusterTargets {
         &self,
         label: &str,
         selection: &Selection,
+        was_idle: WasIdle<'_>,
         space: &Room,
     ) -> Result<FetchedSelection, ArchiveError> {
         let location =
@@ -81,7 +88,9 @@ impl ClusterTargets {
         match selection {
             Selection::Backup(name) => self.backup(location, name, space.folder.join(BACKUP_FILE)),
             Selection::Pin(pin) => self.pin(location, pin, &space.folder),
-            Selection::State { timeline, moment } => self.state(location, timeline, *moment, space),
+            Selection::State { timeline, moment } => {
+                self.state(location, timeline, *moment, was_idle, space)
+            }
         }
     }
 
@@ -110,9 +119,13 @@ impl ClusterTargets {
         let ancestry = for_state(contents.states(), &timeline, &state, is_foreign);
         let entry = if state.backup.tag.is_empty() { 0 } else { state.backup.index };
         let point = Point { entry, time: state.backup.taken_at };
+        let is_outdated = TimelineStates::named(&timeline, contents.states())
+            .and_then(|states| states.logs().next())
+            .is_some_and(|end| has_write_after(end, entry));
         let settings =
             BackupCandidates::fetch_exactly(state, contents, &path, &self.stop)?.settings;
-        Ok(FetchedSelection { path, name: name.to_owned(), point, ancestry, is_foreign, settings })
+        let name = name.to_owned();
+        Ok(FetchedSelection { path, name, point, ancestry, is_foreign, is_outdated, settings })
     }
 
     fn pin(
@@ -134,6 +147,7 @@ impl ClusterTargets {
             name: format!("the pin {pin}"),
             point: Point { entry: 0, time: fetched.taken_at.unwrap_or(0) },
             is_foreign: self.is_foreign(StoredSettings::cluster_of(&fetched.ancestry)),
+            is_outdated: false,
             ancestry: fetched.ancestry,
             settings: fetched.settings,
         })
@@ -144,6 +158,7 @@ impl ClusterTargets {
         location: &TargetLocation,
         timeline: &str,
         moment: Moment,
+        was_idle: WasIdle<'_>,
         space: &Room,
     ) -> Result<FetchedSelection, ArchiveError> {
         let options = TimelineOptions {
@@ -154,7 +169,8 @@ impl ClusterTargets {
         let warn = &mut |text: String| log::warn!("{text}");
         let archives = ArchiveSet::open(std::slice::from_ref(location), options, &self.stop, warn)?;
         let archive = archives.pick(moment, warn)?.leaving(space.reserve);
-        let (point, _) = archive.locate_confirmed(moment, |_, _| false)?;
+        let (point, _) = archive
+            .locate_confirmed(moment, |entry, time| was_idle(archive.timeline(), entry, time))?;
         let is_foreign = self.is_foreign(archive.cluster());
         let ancestry =
             ancestry(&self.locations, archive.timeline(), point.entry, is_foreign, &self.stop);
@@ -163,10 +179,17 @@ impl ClusterTargets {
                 log::warn!("{reason}; an older one is tried");
             }
         })?;
-        let name = format!("the state after entry {}", point.entry);
+        let name = point.state_name(if let Moment::At(time) = moment { Some(time) } else { None });
+        let is_outdated = has_write_after(&archive.end(0), point.entry);
         let settings = SourceSettings::default().with_source(built.protected.as_ref());
-        Ok(FetchedSelection { path: built.path, name, point, ancestry, is_foreign, settings })
+        let path = built.path;
+        Ok(FetchedSelection { path, name, point, ancestry, is_foreign, is_outdated, settings })
     }
+}
+
+/// Whether the archive that ends with `end` is known to have a write after `entry`.
+fn has_write_after(end: &StoredState, entry: u64) -> bool {
+    end.data_version.changed.index > entry
 }
 
 /// Returns the backup `name` of the first target, and the name of its timeline. If backups have

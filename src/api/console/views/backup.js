@@ -55,7 +55,7 @@ function scheduled() {
   const reload = () => {
     attempt(targets, { doing: "Asking the node", failed: "The targets are unknown" }, targetList);
     const words = { doing: "Reading the targets", failed: "The backups cannot be listed" };
-    attempt(list, words, () => restorable(picker));
+    attempt(list, words, () => restorable(picker, reload));
   };
   const now = button("Back up now", async () => {
     await attempt(taken, { doing: "Backing up", failed: "No backup is confirmed" }, backUpNow);

@@ -1,6 +1,6 @@
 // Checks a file and loads it. The node decides what kind of file it is.
 
-import { attempt, Failure, json, may, succeeded, upload } from "../api.js";
+import { aimed, attempt, Failure, json, may, succeeded, upload } from "../api.js";
 import { comparison, totals } from "../comparison.js";
 import {
   ask,
@@ -17,19 +17,19 @@ import {
   waiting,
 } from "../dom.js";
 import { bytes, count, moment, sentence } from "../format.js";
-import { undoControl } from "../undo.js";
+import { undoControl, undoOutlook } from "../undo.js";
 
 /** @typedef {keyof typeof KINDS} Kind */
 
 const KINDS = {
   database: {
     name: "SQLite file",
-    effect: "A SQLite file replaces the whole database on every node. Undo can reverse that.",
+    effect: "A SQLite file replaces the whole database on every node.",
   },
   sql: {
     name: "SQL dump",
     effect: `A SQL dump replaces the whole database on every node, which also removes the tables
-      that it lacks. Undo can reverse that.`,
+      that it lacks.`,
   },
 };
 
@@ -88,7 +88,11 @@ function dryRun(file, output) {
         `It holds ${totals(found)}. ${form}`,
       ),
       found.warnings.length > 0 &&
-        notice("warn", "The check has remarks", ...found.warnings.map(sentence)),
+        notice(
+          "warn",
+          "The check has remarks",
+          ...found.warnings.map((/** @type {string} */ it) => sentence(aimed(it))),
+        ),
       ...(await comparison(found, "Rows in the file")),
     ];
   });
@@ -96,7 +100,8 @@ function dryRun(file, output) {
 
 /** @type {(file: File, kind: Kind, output: HTMLElement) => Promise<void>} */
 async function restore(file, kind, output) {
-  if (!(await ask(`Restore ${file.name}?`, KINDS[kind].effect, "Replace the data"))) return;
+  const question = `${KINDS[kind].effect} ${(await undoOutlook()).text ?? ""}`;
+  if (!(await ask(`Restore ${file.name}?`, question, "Replace the data"))) return;
   const { send, doing } = transfer(file, true);
   await attempt(output, { doing, failed: "The restore failed" }, async () => {
     const { has_leader } = await json("console/session");
@@ -172,8 +177,16 @@ export function restoreView() {
     choose(event.dataTransfer?.files[0]);
   };
   const link = el("a", { href: "#backup" }, "Backup");
-  const stored = may("backup") && el("small", {}, "Scheduled backups are restored in ", link, ".");
-  const about = el("p", "quiet", "The nodes keep the database that the last restore replaced.");
+  const stored =
+    may("backup") &&
+    el(
+      "small",
+      {},
+      "To restore a scheduled backup, or to recover a lost cluster, go to ",
+      link,
+      ".",
+    );
+  const about = el("p", "quiet", "The nodes keep any data that the last restore replaced.");
   const undo = card(
     el("div", {}, el("h2", {}, "Restored the wrong thing?"), about),
     undoControl(() => zone.inert || fill(chosen)),

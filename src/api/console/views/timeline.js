@@ -21,7 +21,17 @@ import {
   waiting,
 } from "../dom.js";
 import { editor } from "../editor.js";
-import { clock, count, day, forTimeline, moment, sentence, shorten } from "../format.js";
+import {
+  clock,
+  count,
+  day,
+  forTimeline,
+  moment,
+  OFFER,
+  sentence,
+  shorten,
+  withLocalTimes,
+} from "../format.js";
 import { revertView } from "../revert.js";
 import { coloured, quote, unquote, verb, wordsOf } from "../sql.js";
 import { undoControl } from "../undo.js";
@@ -47,9 +57,6 @@ const ASK_EVERY_MS = 2000;
 
 const AFTER_RESTORE = `To reverse it, choose "Data before", and then "Go back to this point". Earlier
   writes cannot be reverted.`;
-
-/** Matches a state that the leader's error suggests instead of an unavailable one. */
-const OFFER = /: get it with before=(\d+)/g;
 
 /** @param {string} text */
 const inOwnWords = (text) => aimed(forTimeline(text));
@@ -90,7 +97,7 @@ function entryLine(changes, { oldest, summaries, last_load = 0 }, open) {
   const content = stack(
     row(el("p", "grow", el("b", {}, clock(unix_ms)), about), ...tools),
     ...(summary
-      ? [el("p", {}, sentence(summary))]
+      ? [el("p", {}, sentence(withLocalTimes(summary)))]
       : changes.slice(0, STATEMENTS_MAX).map(statement)),
     origin === "file" && el("small", {}, AFTER_RESTORE),
     rest.length > 0 && folded([count(rest.length, "more statement")], () => rest.map(statement)),

@@ -15,7 +15,7 @@ use super::destination::TargetDestination;
 use super::directory;
 use super::inherited::InheritedTargets;
 use super::summary::TargetSummary;
-use crate::common::encrypt::Recipients;
+use crate::common::encrypt::{Recipients, WasEncrypted};
 use crate::common::fields::ConfigError;
 use crate::common::settings::{ClusterState, Record};
 use crate::common::tls;
@@ -98,6 +98,12 @@ pub(crate) enum TargetError {
          run `quorlite backups claim`"
     )]
     OtherCluster { place: String, time: String },
+    #[error("this cluster has been written to. Only a new one can recover a lost cluster")]
+    NotNew,
+    #[error("{0} holds no backups of another cluster. Check the URL, and mount a disk first")]
+    NothingToRecover(String),
+    #[error(transparent)]
+    WasEncrypted(#[from] WasEncrypted),
     /// The message explains which change of the host's file is not in effect.
     #[error("{0}")]
     Held(String),

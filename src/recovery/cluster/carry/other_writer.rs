@@ -5,6 +5,10 @@
 //! that target, or has taken over from it. Any other cluster would make the timelines diverge, so
 //! that no plain restore works. A restore drill has a claim too, and is refused if the original
 //! cluster has written since the restore.
+//!
+//! The exception is a new cluster whose user states that it is to recover the other one. It is then
+//! in the position of a node that was started with that target: it stores no backup until it has
+//! data.
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
@@ -13,7 +17,7 @@ use crate::node::Handle;
 use crate::recovery::backup::removal::recorded_retention::{RecordedRetention, RetentionRecords};
 use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::backup::shared::record::TargetError;
-use crate::recovery::restore::{OtherWriter, local_time, other_writer};
+use crate::recovery::restore::{OtherWriter, StoredSettings, local_time, other_writer};
 use crate::recovery::source::Source;
 
 impl TargetSpec {
@@ -38,6 +42,22 @@ impl TargetSpec {
         }
         self.inherit_keep(&stored);
         Ok(())
+    }
+
+    /// Fails unless this new cluster can restore another one from the target, and then continue its
+    /// backups there.
+    pub(crate) fn check_recovery(&self, node: &Handle) -> Result<(), TargetError> {
+        if !StoredSettings::are_wanted_by(node) {
+            return Err(TargetError::NotNew);
+        }
+        let (plan, live) = (self.plan(node.folder())?, (node as &dyn Source).live_state());
+        if other_writer(plan.location(), &live).is_none() {
+            return Err(TargetError::NothingToRecover(self.place()));
+        }
+        let catalogue = plan.location().folding().catalogue(&Stop::default());
+        let others = catalogue.unwrap_or_default().for_timeline(&live.version).others;
+        let was_encrypted = others.last().is_some_and(|backup| !backup.encrypted_to.is_empty());
+        Ok(plan.keys.may_follow(was_encrypted)?)
     }
 
     /// Fails if the target holds another cluster on which this one has no claim, or which has

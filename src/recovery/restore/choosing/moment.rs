@@ -92,6 +92,13 @@ impl Point {
         }
     }
 
+    /// The name of this state in messages and in the history. `requested` is the time for which it
+    /// was chosen, which the user recognises more easily than that of its last entry.
+    pub(crate) fn state_name(self, requested: Option<i64>) -> String {
+        let time = local_time(requested.unwrap_or(self.time));
+        format!("the state of {time} (entry {})", self.entry)
+    }
+
     pub(crate) fn to_header(self) -> String {
         format!("entry={}, unix_ms={}", self.entry, self.time)
     }
