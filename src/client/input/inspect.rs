@@ -99,18 +99,18 @@ pub(crate) fn check_header(
     path: &Path,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
-    FileCheck { name, path, disk_space, depth: CheckDepth::Header, terminal }.run()
+    examine_to_depth(name, path, CheckDepth::Header, terminal)
 }
 
-/// Like `examine`, for the database of another program. See [`CheckDepth::Structure`].
-pub(crate) fn examine_structure(
+/// Like `examine`, with the usual directory for temporary files.
+pub(crate) fn examine_to_depth(
     name: &str,
     path: &Path,
+    depth: CheckDepth,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
     let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
-    FileCheck { name, path, disk_space, depth: CheckDepth::Structure, terminal }.run()
+    FileCheck { name, path, disk_space, depth, terminal }.run()
 }
 
 /// A faster `examine` for long SQL text, which inserts only a few rows of each table. Returns
@@ -124,8 +124,7 @@ pub(crate) fn examine_few_rows(
     if fs::metadata(path).ok()?.len() < LONG_TEXT_BYTES {
         return None;
     }
-    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
-    FileCheck { name, path, disk_space, depth: CheckDepth::FewRows, terminal }.run().ok()
+    examine_to_depth(name, path, CheckDepth::FewRows, terminal).ok()
 }
 
 /// Returns the directory for temporary files: `TMPDIR`, or else preferably `/var/tmp` as in SQLite,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::CheckedInput;
 use super::file_copy::FileCopy;
-use super::inspect::{self, VerifiedFile, unwritable};
+use super::inspect::{self, CheckDepth, VerifiedFile, unwritable};
 use super::sidecar::Sidecar;
 use crate::client::connection::{ClientCall, ServerResponse, TimeoutPolicy};
 use crate::client::failure::Failure;
@@ -80,7 +80,8 @@ impl LocalDatabase {
     /// Like `verified`, for a backup of an application's file, which keeps its indexes.
     pub(crate) fn intact(path: &Path, session: &Session) -> Result<LocalDatabase, Failure> {
         LocalDatabase::file(path, CheckedInput::from_argument, session, |name, plain| {
-            inspect::examine_structure(name, plain, session.terminal)?.loadable()
+            inspect::examine_to_depth(name, plain, CheckDepth::Structure, session.terminal)?
+                .loadable()
         })
     }
 

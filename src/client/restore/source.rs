@@ -107,7 +107,8 @@ impl RestoreCommand {
         } else if self.reindex {
             local::check_reindexed(name, plain, OnBrokenIndex::Reindex, terminal)?
         } else {
-            inspect::examine_structure(name, plain, terminal)?.loadable()?
+            inspect::examine_to_depth(name, plain, inspect::CheckDepth::Structure, terminal)?
+                .loadable()?
         };
         let (dir, temp_dir) = temp_dir_in(&output.build_dir())?;
         let path = dir.join("copy.db");
