@@ -6,7 +6,8 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::common::text::escaped;
-use crate::engine::compare::{Change, Comparison, DiffError};
+use crate::engine::compare::{Change, Comparison, DiffError, Difference};
+use crate::engine::sql::queries::count_sql;
 use crate::recovery::restore::CHANGE_COMMENT;
 
 /// By the names of the tables.
@@ -52,6 +53,8 @@ impl EntryRows {
                 Change::Changed => None,
             };
             let (added, changed, removed) = (rows.removed.rows, rows.changed.rows, rows.added.rows);
+            let earlier = rows_with_lost_column(inverse, difference);
+            let changed = earlier.map_or(changed, |earlier| earlier.saturating_sub(removed));
             (difference.name.clone(), TableRows { added, changed, removed, table })
         });
         Self(tables.filter(|(_, rows)| rows.total() > 0 || rows.table.is_some()).collect())
@@ -71,4 +74,13 @@ impl EntryRows {
         }));
         (!tables.is_empty()).then(|| format!("{CHANGE_COMMENT}{}", tables.join(", ")))
     }
+}
+
+/// Returns the earlier number of rows if the entry has dropped or renamed a column. That changes
+/// every row, although a comparison sees only the columns that both states have.
+fn rows_with_lost_column(inverse: &Comparison, table: &Difference) -> Option<u64> {
+    let pair = (table.change() == Change::Redefined).then(|| inverse.pair(&table.name))?;
+    let (Some(after), Some(before)) = pair.ok()? else { return None };
+    let has_lost = before.columns.iter().any(|column| !after.has(column));
+    has_lost.then(|| inverse.new.number(&count_sql(&table.name)).ok()?.try_into().ok())?
 }
