@@ -24,6 +24,7 @@ use rusqlite::Connection;
 
 use super::DiffError;
 use super::changed_rows::RowFilter;
+use super::exact_text::fits_utf16;
 use super::narrowing::find_filters;
 use super::rows::{self, Counts};
 use crate::engine::check::load;
@@ -370,6 +371,7 @@ impl Comparison {
         match new.storage() {
             RowStorage::Internal => {
                 if let (old, Some(new)) = self.read_pair([kept, Some(new)])? {
+                    self.check_encoding(&new)?;
                     rows::write(old.as_ref(), &new, out)?;
                 }
             }
@@ -389,6 +391,23 @@ impl Comparison {
             let insert = format!("INSERT INTO sqlite_sequence SELECT {name},{counter}");
             if counter != 0 {
                 writeln!(out, "{insert} WHERE NOT EXISTS(SELECT 1 {rows});")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a table of the second file has text that the first file cannot hold.
+    pub(crate) fn check_encoding(&self, table: &TableInfo<'_>) -> Result<(), DiffError> {
+        if !self.old.text.is_utf16() || table.text.is_utf16() {
+            return Ok(());
+        }
+        let sql = format!("SELECT {} FROM {} NOT INDEXED", table.columns.join(","), table.name);
+        let mut select = table.connection.prepare(&sql)?;
+        let mut rows = select.query([])?;
+        while let Some(row) = rows.next()? {
+            if !table.text.values(row).into_iter().all(fits_utf16) {
+                let reason = "it has text that is not UTF-8, which a UTF-16 database cannot hold";
+                return Err(DiffError::Unreadable(reason.to_owned()));
             }
         }
         Ok(())

@@ -13,14 +13,18 @@
 //! | `report` | formats the differences as text and as JSON |
 //! | `narrowing` | skips the rows on unchanged pages, if the changed pages are known |
 //! | `rows` | pairs the rows of a table, and counts or writes their differences |
+//! | `exact_text` | reads and writes UTF-16 text that does not survive SQLite's conversion |
+//! | `sample` | estimates how many rows of an earlier state a database still has |
 //! | `changed_rows/` | derives the changed rows from the changed pages |
 //! | `schema/` | reads the tables, keys and triggers of a file |
 
 pub(crate) mod changed_rows;
 mod comparison;
+pub(crate) mod exact_text;
 mod narrowing;
 pub(crate) mod report;
 pub(crate) mod rows;
+pub(crate) mod sample;
 pub(crate) mod schema;
 #[cfg(test)]
 pub(crate) mod tests;

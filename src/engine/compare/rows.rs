@@ -13,11 +13,12 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use rusqlite::Row;
 use rusqlite::types::ValueRef;
+use rusqlite::{Row, Statement};
 
 use super::DiffError;
 use crate::engine::compare::changed_rows::RowFilter;
+use crate::engine::compare::exact_text::{ExactText, exact_literal};
 use crate::engine::compare::schema::{KeyPart, TableInfo};
 use crate::engine::export::dump::literal::literal_of;
 
@@ -70,6 +71,16 @@ struct DiffScan<'t> {
     only: Option<&'t RowFilter>,
 }
 
+/// A result row of a [`DiffScan`].
+#[derive(Clone, Copy)]
+struct TableRow<'r>(&'r Row<'r>, ExactText);
+
+impl<'r> TableRow<'r> {
+    fn get(self, at: usize) -> ValueRef<'r> {
+        self.1.get(self.0, at)
+    }
+}
+
 /// Counts the differences. A missing table is treated as empty.
 pub(crate) fn count(
     old: Option<&TableInfo<'_>>,
@@ -117,7 +128,7 @@ pub(crate) fn write(
     let mut kept = 0;
     if let Some(scan) = old.map(|old| DiffScan::new(old, Some(new))) {
         scan.run(|row, pair| {
-            let pair = pair.filter(|pair| scan.can_update(row, pair));
+            let pair = pair.filter(|pair| scan.can_update(row, *pair));
             kept += i64::from(pair.is_some());
             let statement = match pair {
                 None => format!("DELETE FROM {}", new.name),
@@ -153,15 +164,14 @@ pub(crate) fn trailing_changes(
     if scan.other.is_none() {
         return Ok(ids);
     }
-    let key = old.key_towards(new);
-    let mut lookup =
-        old.connection.prepare(&(scan.select(old, &key) + &filter(&key, |_| "?".into())))?;
-    let mut select = new.connection.prepare(&(scan.select(new, &scan.key) + " ORDER BY 1 DESC"))?;
+    let mut lookup = scan.lookup(old)?;
+    let sql = format!("{} ORDER BY {} DESC", scan.select(new, &scan.key), scan.key[0].column);
+    let mut select = new.connection.prepare(&sql)?;
     let mut rows = select.query([])?;
     while let Some(row) = rows.next()? {
         let Ok(id) = row.get(0) else { continue };
-        match lookup.query([id])?.next()? {
-            Some(pair) if scan.changes(row, pair).next().is_none() => break,
+        match lookup.query([id])?.next()?.map(|pair| TableRow(pair, old.text)) {
+            Some(pair) if scan.changes(TableRow(row, new.text), pair).next().is_none() => break,
             Some(_) => ids.push(id),
             None => {}
         }
@@ -198,34 +208,42 @@ impl<'t> DiffScan<'t> {
     /// Visits each row, together with its pair in the other table if it has one.
     fn run(
         &self,
-        mut visit: impl FnMut(&Row<'_>, Option<&Row<'_>>) -> Result<(), DiffError>,
+        mut visit: impl FnMut(TableRow<'_>, Option<TableRow<'_>>) -> Result<(), DiffError>,
     ) -> Result<(), DiffError> {
-        let lookup = self.other.map(|other| {
-            let key = other.key_towards(self.table);
-            let select = self.select(other, &key);
-            other.connection.prepare(&(select + &filter(&key, |_| "?".into())))
-        });
-        let mut lookup = lookup.transpose()?;
+        let mut lookup = self.other.map(|other| self.lookup(other)).transpose()?;
+        let text = self.other.unwrap_or(self.table).text;
         let sql = self.restricted(self.select(self.table, &self.key));
         let mut statement = self.table.connection.prepare(&sql)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
+            let row = TableRow(row, self.table.text);
             let Some(lookup) = &mut lookup else {
                 visit(row, None)?;
                 continue;
             };
             if let Some((row_pairs, is_second)) = self.table.row_pairs {
-                let id = row_pairs.find(is_second, row.get(0)?)?;
-                visit(row, lookup.query([id])?.next()?)?;
+                let id = row_pairs.find(is_second, row.0.get(0)?)?;
+                visit(row, lookup.query([id])?.next()?.map(|pair| TableRow(pair, text)))?;
                 continue;
             }
             for at in 0..self.key.len() {
-                lookup.raw_bind_parameter(at + 1, row.get_ref(at)?)?;
+                text.bind(lookup, at + 1, row.get(at))?;
             }
-            let is_pair = |pair: &&Row<'_>| (0..self.key.len()).all(|at| is_same(row, pair, at));
-            visit(row, lookup.raw_query().next()?.filter(is_pair))?;
+            let is_pair =
+                |pair: &TableRow<'_>| (0..self.key.len()).all(|at| is_same(row, *pair, at));
+            visit(
+                row,
+                lookup.raw_query().next()?.map(|pair| TableRow(pair, text)).filter(is_pair),
+            )?;
         }
         Ok(())
+    }
+
+    /// Prepares the query for the row of `other` that has a key.
+    fn lookup<'o>(&self, other: &TableInfo<'o>) -> rusqlite::Result<Statement<'o>> {
+        let key = other.key_towards(self.table);
+        let filter = filter(&key, |at| other.text.parameter(at + 1));
+        other.connection.prepare(&(self.select(other, &key) + &filter))
     }
 
     fn has_more_rows_than(&self, rows: i64) -> Result<bool, DiffError> {
@@ -242,21 +260,25 @@ impl<'t> DiffScan<'t> {
     fn select(&self, table: &TableInfo<'_>, key: &[KeyPart]) -> String {
         let columns = key.iter().map(|part| &part.column).chain(self.columns.iter().copied());
         let list = columns.map(String::as_str).chain([table.rowid.unwrap_or("NULL")]);
-        format!("SELECT {} FROM {}", list.collect::<Vec<_>>().join(","), table.name)
+        format!("SELECT {} FROM {}", table.text.select(list), table.name)
     }
 
     /// Returns the positions and names of the columns in which two paired rows differ.
-    fn changes(&self, row: &Row<'_>, pair: &Row<'_>) -> impl Iterator<Item = (usize, &'t String)> {
+    fn changes(
+        &self,
+        row: TableRow<'_>,
+        pair: TableRow<'_>,
+    ) -> impl Iterator<Item = (usize, &'t String)> {
         let columns = (self.key.len()..).zip(self.columns.iter().copied());
-        columns.filter(|(at, _)| !is_same(row, pair, *at))
+        columns.filter(move |(at, _)| !is_same(row, pair, *at))
     }
 
     /// Whether an UPDATE can apply the change, because no unique column differs.
-    fn can_update(&self, row: &Row<'_>, pair: &Row<'_>) -> bool {
+    fn can_update(&self, row: TableRow<'_>, pair: TableRow<'_>) -> bool {
         self.unique_positions.iter().all(|at| is_same(row, pair, *at))
     }
 
-    fn insert(&self, row: &Row<'_>) -> String {
+    fn insert(&self, row: TableRow<'_>) -> String {
         let TableInfo { name, rowid, resolves_conflicts, .. } = self.table;
         let end = self.key.len() + self.columns.len();
         let mut columns: Vec<&str> = self.columns.iter().map(|column| column.as_str()).collect();
@@ -279,8 +301,8 @@ impl<'t> DiffScan<'t> {
         format!("{verb} INTO {name}({}) VALUES({})", columns.join(","), values.join(","))
     }
 
-    fn count_row(&self, row: &Row<'_>, tally: &mut Tally) {
-        tally.add((0..self.key.len()).map(|at| row.get_ref_unwrap(at)));
+    fn count_row(&self, row: TableRow<'_>, tally: &mut Tally) {
+        tally.add((0..self.key.len()).map(|at| row.get(at)));
     }
 }
 
@@ -315,8 +337,8 @@ fn filter(key: &[KeyPart], value: impl Fn(usize) -> String) -> String {
     key.iter().enumerate().map(test).collect()
 }
 
-fn is_same(row: &Row<'_>, pair: &Row<'_>, at: usize) -> bool {
-    is_identical(row.get_ref_unwrap(at), pair.get_ref_unwrap(at))
+fn is_same(row: TableRow<'_>, pair: TableRow<'_>, at: usize) -> bool {
+    is_identical(row.get(at), pair.get(at))
 }
 
 /// Whether two values have the same type and the same bytes.
@@ -327,6 +349,6 @@ pub(crate) fn is_identical(first: ValueRef<'_>, second: ValueRef<'_>) -> bool {
     }
 }
 
-fn literal(row: &Row<'_>, at: usize) -> String {
-    literal_of(row.get_ref_unwrap(at))
+fn literal(row: TableRow<'_>, at: usize) -> String {
+    exact_literal(row.get(at))
 }

@@ -208,6 +208,44 @@ fn text_encoding_is_not_a_difference() {
     assert!(files.compare().is_empty());
 }
 
+#[test]
+fn text_that_is_not_unicode_is_compared_and_written_exactly() {
+    // The second and the third text have the same UTF-8 form. The others end in a lone surrogate,
+    // and have a NUL and U+FFFF.
+    for (encoding, [a, b, c, d]) in [
+        ("UTF-16le", ["610000DC", "00D86100", "00D861DC", "61000000FFFF"]),
+        ("UTF-16be", ["0061DC00", "D8000061", "D800DC61", "00610000FFFF"]),
+        ("UTF-8", ["61EDB080", "FF61", "FE61", "6100EFBFBF"]),
+    ] {
+        let [a, b, c, d] = [a, b, c, d].map(|hex| format!("CAST(X'{hex}' AS TEXT)"));
+        let both = format!(
+            "PRAGMA encoding='{encoding}'; CREATE TABLE t(k PRIMARY KEY, v) WITHOUT ROWID;
+             INSERT INTO t VALUES({a}, 1), ({b}, {b}), (X'', X'01'), (X'01', ''), (1, 1)"
+        );
+        assert!(Files::new(&both, "").compare().is_empty(), "{encoding}");
+        let change = format!(
+            "UPDATE t SET v={c} WHERE k={b}; DELETE FROM t WHERE k={a};
+             INSERT INTO t VALUES({d}, {a}), (X'00', 'a'||char(0)||'b')"
+        );
+        let files = Files::new(&both, &change);
+        files.apply();
+        let stored = |path| -> String {
+            let sql = "SELECT group_concat(hex(k) || typeof(v) || hex(v)) FROM t";
+            open(path).query_row(sql, [], |row| row.get(0)).unwrap()
+        };
+        assert_eq!(stored(&files.old), stored(&files.new));
+    }
+}
+
+#[test]
+fn invalid_text_is_not_written_for_another_encoding() {
+    let (files, table) = (Files::new("", ""), "CREATE TABLE t(v)");
+    open(&files.old).execute_batch(&format!("PRAGMA encoding='UTF-16le'; {table}")).unwrap();
+    open(&files.new).execute_batch(&format!("{table}; INSERT INTO t VALUES('a'||X'FF')")).unwrap();
+    let error = files.compare().write_sql(&mut Vec::new()).unwrap_err().to_string();
+    assert!(error.contains("which a UTF-16 database cannot hold"), "{error}");
+}
+
 /// `PRAGMA table_list` and a read of SQLite's own tables each visit every table.
 #[test]
 fn the_schema_is_not_scanned_for_each_table() {

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
 use crate::engine::compare::changed_rows::RowFilter;
+use crate::engine::compare::exact_text::ExactText;
 use crate::engine::export::dump::literal::quote_name;
 use crate::engine::export::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::engine::sql::lexer::{Kind, Tokens};
@@ -37,6 +38,7 @@ pub(crate) use trigger::Trigger;
 
 pub(crate) struct FileSchema {
     pub(crate) connection: Connection,
+    pub(crate) text: ExactText,
     /// In order of creation, without shadow tables and SQLite's internal tables.
     pub(crate) objects: Vec<SchemaObject>,
     /// The position of each object, by kind and lower-case name.
@@ -121,7 +123,8 @@ impl FileSchema {
                 object.sql += &fts5_settings(&connection, &object.name)?;
             }
         }
-        Ok(Self { connection, objects, positions, changed: Arc::default(), keyed: Arc::default() })
+        let (text, (changed, keyed)) = (ExactText::install(&connection)?, Default::default());
+        Ok(Self { connection, text, objects, positions, changed, keyed })
     }
 
     pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&SchemaObject> {

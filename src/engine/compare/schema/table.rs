@@ -8,6 +8,7 @@ use rusqlite::{Connection, Result, Row};
 use super::row_pairs::RowPairs;
 use super::{FileSchema, SchemaObject};
 use crate::engine::compare::changed_rows::RowFilter;
+use crate::engine::compare::exact_text::ExactText;
 use crate::engine::export::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
@@ -16,6 +17,7 @@ pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 /// A table in one file. All names are quoted for SQL.
 pub(crate) struct TableInfo<'s> {
     pub(crate) connection: &'s Connection,
+    pub(crate) text: ExactText,
     pub(crate) name: String,
     /// The columns that an INSERT can set, which excludes generated columns.
     pub(crate) columns: Vec<String>,
@@ -68,6 +70,7 @@ impl<'s> TableInfo<'s> {
             |id: &&str| !all.iter().any(|name| name.eq_ignore_ascii_case(&quote_name(id)));
         let mut table = Self {
             connection,
+            text: schema.text,
             name: quote_name(&object.name),
             columns,
             key: Vec::new(),

@@ -129,13 +129,17 @@ fn push_all_digits(out: &mut Vec<u8>, number: f64) {
 pub(super) fn lost_in_utf16(stored: &[u8], is_big_endian: bool) -> Option<Vec<u16>> {
     let unit = if is_big_endian { u16::from_be_bytes } else { u16::from_le_bytes };
     let units = || stored.as_chunks().0.iter().copied().map(unit);
-    let is_lost = |letter| matches!(letter, Err(_) | Ok('\u{fffe}' | '\u{ffff}'));
-    char::decode_utf16(units()).any(is_lost).then(|| units().collect())
+    is_lost_in_utf8(units()).then(|| units().collect())
+}
+
+/// Whether a round trip through UTF-8 may change these UTF-16 code units.
+pub(in crate::engine) fn is_lost_in_utf8(units: impl Iterator<Item = u16>) -> bool {
+    char::decode_utf16(units).any(|letter| matches!(letter, Err(_) | Ok('\u{fffe}' | '\u{ffff}')))
 }
 
 /// Appends a text from a UTF-16 database as raw bytes in all three encodings. A CASE expression
 /// selects the encoding of the database that loads the dump.
-pub(super) fn push_encoded(out: &mut Vec<u8>, units: &[u16], text: &[u8]) {
+pub(in crate::engine) fn push_encoded(out: &mut Vec<u8>, units: &[u16], text: &[u8]) {
     let bytes =
         |order: fn(u16) -> [u8; 2]| units.iter().copied().flat_map(order).collect::<Vec<_>>();
     out.extend_from_slice(b"CAST(CASE hex('a') WHEN '6100' THEN ");

@@ -16,7 +16,8 @@ use super::plan::{Rehearsed, RevertPlan};
 use super::table::{ChangedTable, Slot};
 use crate::common::os::fs;
 use crate::engine::compare;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::compare::exact_text::exact_literal;
+use crate::engine::export::dump::literal::quote_name;
 use crate::engine::temporary_vfs;
 use crate::replication::storage::checked_file::CheckedFile;
 
@@ -126,7 +127,7 @@ fn to_json(value: ValueRef<'_>) -> String {
             json!({ "bytes": bytes.len() })
         }
         ValueRef::Text(text) if let Ok(text) = std::str::from_utf8(text) => json!(text),
-        other => json!({ "sql": literal_of(other) }),
+        other => json!({ "sql": exact_literal(other) }),
     };
     shown.to_string()
 }

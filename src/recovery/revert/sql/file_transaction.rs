@@ -14,7 +14,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension as _};
 
 use super::error::RevertError;
 use super::script::RevertScript;
-use super::table::{hash, values};
+use super::table::hash;
 use crate::common::os;
 use crate::engine::compare::schema::SchemaObject;
 use crate::engine::export::dump::RowStorage;
@@ -91,7 +91,8 @@ fn hash_rows(connection: &Connection, table: &str) -> rusqlite::Result<u64> {
         connection.prepare(&format!("SELECT * FROM main.{} NOT INDEXED", quote_name(table)))?;
     let (mut rows, mut hasher) = (select.query([])?, DefaultHasher::new());
     while let Some(row) = rows.next()? {
-        hasher.write_u64(hash(values(row).into_iter()));
+        let columns = 0..row.as_ref().column_count();
+        hasher.write_u64(hash(columns.map(|at| row.get_ref_unwrap(at))));
     }
     Ok(hasher.finish())
 }

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::mirrors::is_mirror;
 use super::restore_tables::RestorePlanner;
-use super::table::{ChangedTable, values};
+use super::table::ChangedTable;
 use super::ties::{Tie, is_plain_insert, linking_hash};
 use super::verdict::Reason;
+use crate::engine::compare::exact_text::exact_literal;
 use crate::engine::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::engine::compare::{DiffError, rows};
 use crate::engine::export::dump::RowStorage;
-use crate::engine::export::dump::literal::{literal_of, quote_name};
+use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::statement::{WriteStatement, WriteVerb};
 
 /// A guard tests this many rows, so that an update of one of them does not fail the script.
@@ -154,7 +155,8 @@ impl RestorePlanner<'_> {
     ) -> Result<HashSet<u64>, DiffError> {
         let (comparison, live, mut found) =
             (&self.comparison, &self.comparison.old, HashSet::new());
-        let sql = format!("SELECT {} FROM main.{}", columns.join(","), quote_name(child));
+        let list = live.text.select(columns.iter().map(String::as_str));
+        let sql = format!("SELECT {list} FROM main.{}", quote_name(child));
         if let Some(children) = self.difference(child)? {
             let children = ChangedTable::new(comparison, &children, live)?;
             let from = children.positions(columns).unwrap_or_default();
@@ -167,7 +169,7 @@ impl RestorePlanner<'_> {
         } else if let Ok(mut select) = live.connection.prepare(&sql) {
             let (mut rows, all) = (select.query([])?, Vec::from_iter(0..columns.len()));
             while let Some(row) = rows.next()? {
-                let hash = linking_hash(&values(row), &all);
+                let hash = linking_hash(&live.text.values(row), &all);
                 found.extend(parents.get(&hash));
             }
         }
@@ -365,14 +367,16 @@ pub(super) fn parent_guard(
         return Ok(None);
     }
     let (name, columns) = (quote_name(parent), table.columns.join(","));
+    let list = table.text.select(table.columns.iter().map(String::as_str));
     let mut select = table.connection.prepare(&format!(
-        "SELECT {columns} FROM main.{name} \
+        "SELECT {list} FROM main.{name} \
          WHERE {id}>=(SELECT max({id}) FROM main.{name} WHERE {id}<={highest}) \
          ORDER BY {id} LIMIT {WITNESSES_MAX}"
     ))?;
     let (mut rows, mut tests) = (select.query([])?, Vec::new());
     while let Some(row) = rows.next()? {
-        let literals = Vec::from_iter(values(row).into_iter().map(literal_of)).join(",");
+        let literals =
+            Vec::from_iter(table.text.values(row).into_iter().map(exact_literal)).join(",");
         tests.push(format!(
             "NOT EXISTS(SELECT 1 FROM main.{name} WHERE ({columns}) IS ({literals}))"
         ));

@@ -9,10 +9,10 @@ use std::io::{self, Write};
 
 use rusqlite::types::ValueRef;
 
-use super::table::{ChangedTable, Values, values};
+use super::table::{ChangedTable, Values};
 use crate::engine::compare::DiffError;
+use crate::engine::compare::exact_text::push_exact;
 use crate::engine::compare::schema::TableInfo;
-use crate::engine::export::dump::literal::push_value;
 
 /// An INSERT ends after this many bytes. Longer statements run faster, and shorter ones need less
 /// memory.
@@ -111,13 +111,14 @@ impl Stage {
 /// definition.
 pub(super) fn copy_table(table: &TableInfo<'_>, out: &mut dyn Write) -> Result<(), DiffError> {
     let (name, columns) = (&table.name, table.columns.iter().map(String::as_str));
-    let list = columns.chain(table.rowid).collect::<Vec<_>>().join(",");
-    let mut batch = InsertBatch::new(&format!("main.{name}({list})"));
+    let columns = Vec::from_iter(columns.chain(table.rowid));
+    let mut batch = InsertBatch::new(&format!("main.{name}({})", columns.join(",")));
+    let list = table.text.select(columns);
     let mut statement =
         table.connection.prepare(&format!("SELECT {list} FROM main.{name} NOT INDEXED"))?;
     let mut rows = statement.query([])?;
     while let Some(row) = rows.next()? {
-        batch.push(values(row).into_iter(), out)?;
+        batch.push(table.text.values(row).into_iter(), out)?;
     }
     Ok(batch.flush(out)?)
 }
@@ -134,7 +135,7 @@ impl InsertBatch {
     ) -> io::Result<()> {
         for (at, value) in values.enumerate() {
             self.text.extend_from_slice(if at == 0 { b",(" } else { b"," });
-            push_value(&mut self.text, value);
+            push_exact(&mut self.text, value);
         }
         self.text.push(b')');
         if self.text.len() < STATEMENT_BYTES { Ok(()) } else { self.flush(out) }

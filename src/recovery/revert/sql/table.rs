@@ -11,9 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use rusqlite::CachedStatement;
 use rusqlite::types::ValueRef;
-use rusqlite::{CachedStatement, Row};
 
+use crate::engine::compare::exact_text::ExactText;
 use crate::engine::compare::rows::{self, is_identical};
 use crate::engine::compare::schema::{FileSchema, KeyPart, TableInfo};
 use crate::engine::compare::{Change, Comparison, DiffError, Difference, Purpose};
@@ -49,6 +50,9 @@ struct Side<'p> {
     /// The query for all rows.
     select: String,
 }
+
+/// The query for the row with a key in one state.
+type Lookup<'p> = (CachedStatement<'p>, ExactText);
 
 pub(super) struct ChangedTable<'p> {
     pub(super) name: String,
@@ -185,7 +189,7 @@ impl<'p> ChangedTable<'p> {
         });
         let select = format!(
             "SELECT {},0{} FROM main.{}",
-            list.join(","),
+            info.text.select(list),
             tests.collect::<String>(),
             info.name
         );
@@ -408,7 +412,7 @@ impl<'p> ChangedTable<'p> {
         let mut statement = info.connection.prepare(&format!("{select} {clause}"))?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
-            let own = values(row);
+            let own = info.text.values(row);
             let mut paired;
             let mut key = &own[..];
             if let Some((row_pairs, is_old)) = info.row_pairs {
@@ -428,29 +432,29 @@ impl<'p> ChangedTable<'p> {
         Ok(())
     }
 
-    fn lookup(&self, side: usize) -> rusqlite::Result<Option<CachedStatement<'p>>> {
-        let tests = self.key.iter().map(|(_, part)| format!("{}=?{}", part.column, part.collate));
-        let tests = tests.collect::<Vec<_>>().join(" AND ");
-        let side = self.sides[side].as_ref().filter(|_| !tests.is_empty());
-        side.map(|Side { info, select }| {
-            info.connection.prepare_cached(&format!("{select} WHERE {tests}"))
-        })
-        .transpose()
+    fn lookup(&self, side: usize) -> rusqlite::Result<Option<Lookup<'p>>> {
+        let side = self.sides[side].as_ref().filter(|_| !self.key.is_empty());
+        let Some(Side { info, select }) = side else { return Ok(None) };
+        let tests = self.key.iter().zip(1..).map(|((_, part), number)| {
+            format!("{}={}{}", part.column, info.text.parameter(number), part.collate)
+        });
+        let sql = format!("{select} WHERE {}", Vec::from_iter(tests).join(" AND "));
+        Ok(Some((info.connection.prepare_cached(&sql)?, info.text)))
     }
 
     /// Calls `then` with the row whose key has the same bytes as that of `row`.
     fn find(
         &self,
-        lookup: Option<&mut CachedStatement<'_>>,
+        lookup: Option<&mut Lookup<'_>>,
         row: Values<'_>,
         then: impl FnOnce(Option<Values<'_>>) -> Result<(), DiffError>,
     ) -> Result<(), DiffError> {
-        let Some(lookup) = lookup else { return then(None) };
+        let Some((lookup, text)) = lookup else { return then(None) };
         for (value, position) in self.key_of(row).zip(1_usize..) {
-            lookup.raw_bind_parameter(position, value)?;
+            text.bind(lookup, position, value)?;
         }
         let mut rows = lookup.raw_query();
-        let found = rows.next()?.map(values);
+        let found = rows.next()?.map(|found| text.values(found));
         then(
             found
                 .as_deref()
@@ -468,6 +472,7 @@ fn read_sides<'p>(
     let (name, is_restore) = (&difference.name, preview.purpose != Purpose::Exact);
     let is_rebuilt = difference.change() != Change::Changed;
     let (mut wrong, old) = preview.pair(name)?;
+    old.iter().try_for_each(|old| preview.check_encoding(old))?;
     let mut present = if is_restore { None } else { live.table(name)? };
     let key = match (&wrong, &old) {
         (Some(wrong), Some(old)) if !is_rebuilt || !is_restore && has_same_key(wrong, old) => {
@@ -517,10 +522,6 @@ fn add_readers(
 fn has_same_key(first: &TableInfo<'_>, second: &TableInfo<'_>) -> bool {
     let [first, second] = [first, second].map(|table| table.key_towards(table));
     !first.is_empty() && first == second
-}
-
-pub(super) fn values<'r>(row: &'r Row<'_>) -> Vec<ValueRef<'r>> {
-    (0..row.as_ref().column_count()).map(|at| row.get_ref_unwrap(at)).collect()
 }
 
 /// Hashes the types and bytes of values.
