@@ -13,10 +13,12 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use rustix::process::{getegid, geteuid};
 
+pub(super) use self::descent::Descent;
 use crate::client::failure::{Failure, Status};
 use crate::client::input::file_copy::FileCopy;
 use crate::client::input::sidecar::Sidecar;
 use crate::client::input::{SQLITE_MAGIC, inspect};
+use crate::client::point_in_time::ArchiveOptions;
 use crate::client::protect::control;
 use crate::client::session::Session;
 use crate::client::terminal::Terminal;
@@ -99,8 +101,12 @@ impl ApplicationFile {
         )))
     }
 
-    pub(super) fn option(&self) -> Advice {
-        advice!("--into {}", absolute(&self.path))
+    /// Returns the options with which a suggested command reads `origin` and changes this file. It
+    /// reaches no cluster, and needs `-H` only for the socket of `protect`.
+    pub(super) fn options(&self, origin: &ArchiveOptions, session: &Session) -> Advice {
+        let has_socket = session.client.settings().socket.is_some();
+        let source = if has_socket { origin.to_repeat(session) } else { origin.as_given(session) };
+        source.and([advice!("--into {}", absolute(&self.path))])
     }
 
     pub(super) fn copy(&self, terminal: Terminal) -> Result<FileCopy, Failure> {

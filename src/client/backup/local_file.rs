@@ -3,7 +3,7 @@
 //! A file has no lineage. Its backups instead form a *series*, whose random name takes the place of a
 //! cluster's, so that only a backup of the same series replaces or prunes an older one. A new series
 //! begins when the file may no longer descend from the last backup, like the empty database that an
-//! application creates after a loss.
+//! application creates after a loss. `source_file` decides that.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -15,6 +15,7 @@ use super::download::{self, ChunkSink, DownloadError, Downloaded};
 use super::fetch::{BackupHeaders, BackupRequest, no_such_table, now};
 use super::retention::BackupDir;
 use super::source::BackupFileFormat;
+use super::source_file::SourceState;
 use crate::client::command_line::values::name_of;
 use crate::client::failure::Failure;
 use crate::client::input::file_copy::FileCopy;
@@ -31,12 +32,8 @@ use crate::engine::export::{compress, copy};
 use crate::engine::files::header::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::files::verdict::DataVersion;
-use crate::engine::state_pages::StatePages as _;
-use crate::recovery::restore::format::sidecar::{Sidecar, SourceFile};
+use crate::recovery::restore::format::sidecar::Sidecar;
 use crate::recovery::restore::{RestoredFile, SourceSettings};
-
-/// A database that has shrunk by more than this factor may have been emptied.
-const SHRINKING_MAX: u64 = 10;
 
 pub(super) struct LocalBackup {
     name: String,
@@ -81,12 +78,11 @@ impl BackupRequest<'_> {
         let copy = |write: ChunkSink<'_>| self.write_local(local, (self.terminal, true), write);
         let written = self.fill(part, 0, destination, copy)?;
         let is_other = |old: Sidecar| old.data_version().cluster != headers.version.cluster;
-        if let Some(last) =
-            last.filter(|last| *last != target && Sidecar::read(last).is_some_and(is_other))
-        {
+        if let Some(last) = last.filter(|last| Sidecar::read(last).is_some_and(is_other)) {
             warn(format_args!(
-                "{} has been replaced or emptied since {}, so --keep no longer removes that backup and \
-                 the earlier ones",
+                "{} seems to have been replaced, emptied or rolled back since {}, so the earlier \
+                 backups stay until you remove them. If its application does that regularly, add \
+                 --assume-same",
                 local.name,
                 last.display()
             ));
@@ -100,18 +96,14 @@ impl BackupRequest<'_> {
         local: &LocalBackup,
         last: Option<Sidecar>,
     ) -> Result<BackupHeaders, Failure> {
-        let (FileCopy { pages, record, .. }, spec) = (&local.copy, self.spec);
+        let (pages, spec) = (&local.copy.pages, self.spec);
         let content = pages.content_sum().map_err(|error| local.failure(&error))?;
         let form = json!([name_of(&spec.format), spec.vacuum, spec.compress, spec.tables]);
         let form = crc32c::crc32c(form.to_string().as_bytes());
-        let used_pages = pages.pages().saturating_sub(record.free_pages());
-        let file = SourceFile {
-            identity: format!("{:016x}", record.identity),
-            change_counter: record.counter().unwrap_or(0),
-            used_bytes: u64::from(used_pages) * u64::from(pages.page_bytes()),
-        };
-        let continued =
-            last.filter(|last| last.facts.source_file.iter().any(|old| continues(&file, old)));
+        let file = SourceState::read(&local.copy, self.recipients);
+        let continued = last.filter(|last| {
+            self.options.assume_same && last.facts.source_file.is_some() || file.continues(last)
+        });
         let series = continued.map_or_else(
             || format!("{:016x}", os::random_u64()),
             |last| last.data_version().cluster,
@@ -126,7 +118,7 @@ impl BackupRequest<'_> {
             node: None,
             taken_at: now(),
             settings: SourceSettings::default().with_source(Some(&RestoredFile::default())),
-            source_file: Some(file),
+            source_file: Some(file.to_record()),
         })
     }
 
@@ -191,11 +183,4 @@ impl LocalBackup {
     fn failure(&self, error: &io::Error) -> Failure {
         Failure::local(format!("cannot back up {}", self.name), error)
     }
-}
-
-/// Whether `now` is the same file, which has neither gone back nor lost most of its content.
-fn continues(now: &SourceFile, then: &SourceFile) -> bool {
-    now.identity == then.identity
-        && now.change_counter.wrapping_sub(then.change_counter).cast_signed() >= 0
-        && now.used_bytes >= then.used_bytes / SHRINKING_MAX
 }

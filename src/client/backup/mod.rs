@@ -23,6 +23,7 @@
 //! | run         | the steps of one backup                                         |
 //! | fetch       | the request and its retries                                     |
 //! | local_file  | `--in`, which reads an application's file instead               |
+//! | source_file | tells whether that file has been replaced                       |
 //! | report      | the sidecar and the summary                                     |
 //! | pattern     | file name patterns                                              |
 //! | retention   | lists existing backups, and selects and prunes old ones         |
@@ -44,6 +45,7 @@ mod report;
 mod retention;
 mod run;
 mod source;
+mod source_file;
 mod temp_names;
 
 pub(super) use options::{BackupCommand, DumpCommand, to_file, vacuum_to_file};

@@ -57,6 +57,9 @@ pub(super) struct SharedBackupOptions {
     /// Back up this SQLite file, which its application may be writing, instead of a cluster
     #[arg(long = "in", value_name = "FILE", conflicts_with_all = ["from", "max_age", "incomplete"])]
     pub(super) input: Option<PathBuf>,
+    /// With --in: replace and remove earlier backups even if the file seems to have been replaced
+    #[arg(long, requires = "input")]
+    pub(super) assume_same: bool,
     /// Whether to transfer only what the old backup lacks. `dump` has no such option.
     #[arg(skip)]
     pub(super) is_delta: bool,

@@ -100,6 +100,11 @@ impl ArchiveOptions {
 
     /// Returns these options as the user gave them, plus those for the keys and the cluster.
     pub(in crate::client) fn to_repeat(&self, session: &Session) -> Advice {
+        session.client.settings().with_connection_options(self.as_given(session))
+    }
+
+    /// Like [`Self::to_repeat`], without the options for the cluster.
+    pub(in crate::client) fn as_given(&self, session: &Session) -> Advice {
         let settings = session.client.settings();
         let from =
             self.from.iter().map(|source| advice!("--from {}", target_url::reader_part(source)));
@@ -108,7 +113,7 @@ impl ArchiveOptions {
         let timeline = timeline.chain(self.exact.then(|| advice!("--exact"))).chain(skipped);
         let keys =
             settings.identity_files.iter().map(|file| advice!("--identity {}", file.display()));
-        settings.with_connection_options(Advice::default().and(from).and(timeline).and(keys))
+        Advice::default().and(from).and(timeline).and(keys)
     }
 
     /// Returns the targets to read. If any has keys, later temporary files go into a private

@@ -2,7 +2,7 @@
 
 use super::RestoreCommand;
 use super::table::TableRestore;
-use crate::client::application_file::ApplicationFile;
+use crate::client::application_file::{ApplicationFile, Descent};
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
 use crate::client::input::local::{LocalDatabase, OnBrokenIndex};
@@ -44,11 +44,14 @@ impl RestoreCommand {
     pub(super) fn copy_destination(
         &self,
         into: &ApplicationFile,
+        source: &LocalDatabase,
         session: &mut Session,
     ) -> Result<LocalDatabase, Failure> {
         let copy = into.copy(session.terminal)?;
         if self.file.is_none() {
-            into.check_descent(&copy, &self.past.origin.open(Moment::Latest, session)?, 0)?;
+            let archive = self.past.origin.open(Moment::Latest, session)?;
+            let (state, tables) = (source.path.clone(), self.tables.clone());
+            into.check_descent(&copy, &Descent { archive, entry: None, state, tables })?;
         }
         Ok(LocalDatabase::scratch(into.name.clone(), copy))
     }

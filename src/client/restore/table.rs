@@ -136,7 +136,7 @@ impl RestoreCommand {
     ) -> Result<RehearsedRestore<'_>, Failure> {
         let TableRestore { file, moment, into } = *restore;
         let (newest_entry, live) = match into {
-            Some(into) => (None, self.copy_destination(into, session)?),
+            Some(into) => (None, self.copy_destination(into, file, session)?),
             None => (newest_entry(session), LocalDatabase::live(session)?),
         };
         let [_, companions @ ..] = rehearse::files(&live.path);
@@ -326,8 +326,11 @@ impl RestoreCommand {
         };
         command
             .and(self.reindex.then(|| advice!("--reindex")))
-            .and([self.past.origin.to_repeat(session)])
-            .and(restore.into.map(ApplicationFile::option))
+            .and(self.dry_run.then(|| advice!("--dry-run")))
+            .and([match restore.into {
+                Some(file) => file.options(&self.past.origin, session),
+                None => self.past.origin.to_repeat(session),
+            }])
     }
 }
 

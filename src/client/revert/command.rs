@@ -12,6 +12,7 @@ use crate::client::application_file::ApplicationFile;
 use crate::client::failure::Failure;
 use crate::client::point_in_time::ArchiveOptions;
 use crate::client::session::{self, Session};
+use crate::common::util::advice::{Advice, advice};
 use crate::recovery::revert::{Resolution, RevertOptions, RevertTarget};
 
 /// Help text below the options.
@@ -90,7 +91,7 @@ pub(in crate::client) struct RevertCommand {
 impl RevertCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let mut dialogue = self.dialogue(session);
-        let result = match (self.prepare(&mut dialogue), self.entry) {
+        let result = match (self.prepare(&mut dialogue, session), self.entry) {
             (Ok(()), RevertArg::Last) => return self.revert_last(dialogue, session),
             (prepared, _) => prepared.and_then(|()| self.execute(&mut dialogue, session)),
         };
@@ -102,19 +103,24 @@ impl RevertCommand {
             options: self.choices(),
             whole_entry: self.whole_entry,
             is_json: self.json,
-            source: self.origin.to_repeat(session),
+            source: self.with_dry_run(self.origin.to_repeat(session)),
             ..RevertDialogue::default()
         }
     }
 
+    /// A command that a dry run suggests must change nothing either.
+    fn with_dry_run(&self, options: Advice) -> Advice {
+        options.and(self.dry_run.then(|| advice!("--dry-run")))
+    }
+
     /// Sets the entries to revert and, except in a dry run, reserves the conflicts file and decides
     /// whether to ask for confirmation.
-    fn prepare(&self, dialogue: &mut RevertDialogue) -> Result<(), Failure> {
+    fn prepare(&self, dialogue: &mut RevertDialogue, session: &Session) -> Result<(), Failure> {
         dialogue.report.target = self.target()?;
         if let Some(path) = &self.into {
             self.origin.require_target("--into")?;
             let file = dialogue.into.insert(ApplicationFile::open(path, self.dry_run)?);
-            dialogue.source = std::mem::take(&mut dialogue.source).and([file.option()]);
+            dialogue.source = self.with_dry_run(file.options(&self.origin, session));
         }
         if !self.dry_run {
             dialogue.file = self

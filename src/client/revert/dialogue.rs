@@ -45,7 +45,7 @@ pub(super) struct RevertDialogue {
     pub(super) whole_entry: bool,
     pub(super) next: AfterPreview,
     pub(super) is_json: bool,
-    /// The options that select the cluster and the archive, for suggested commands.
+    /// The options that select the cluster, the archive and a dry run, for suggested commands.
     pub(super) source: Advice,
     /// The file that is changed instead of the cluster.
     pub(super) into: Option<ApplicationFile>,

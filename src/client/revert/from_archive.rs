@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::conflicts_file::ConflictsFile;
 use super::dialogue::RevertDialogue;
-use crate::client::application_file::ApplicationFile;
+use crate::client::application_file::{ApplicationFile, Descent};
 use crate::client::connection::{
     CallBody, Client, ClientCall, ServerResponse, SideEffect, TimeoutPolicy,
 };
@@ -51,8 +51,8 @@ struct LocalRevertFiles<'s> {
     origin: &'s ArchiveOptions,
     session: &'s mut Session,
     into: Option<ApplicationFile>,
-    /// The archive and the entry from which that file must descend.
-    ancestor: Option<(Archive, u64)>,
+    /// The state from which that file must descend.
+    descent: Option<Descent>,
     /// The newest copy of that file.
     copy: Option<FileCopy>,
     files: Vec<LocalDatabase>,
@@ -75,7 +75,7 @@ impl RevertDialogue {
             origin,
             session,
             into: self.into.clone(),
-            ancestor: None,
+            descent: None,
             copy: None,
             files: Vec::new(),
             temp_files: Vec::new(),
@@ -111,6 +111,12 @@ impl LocalRevertFiles<'_> {
         self.await_archive(target, source)?;
         let (options, report) = (dialogue.options.clone(), &mut dialogue.report);
         let mut planned = PlannedRevert::new(target, options, source, self, report)?;
+        self.descent = source.file_state().map(|(archive, state)| Descent {
+            archive: archive.clone(),
+            entry: Some(target.last),
+            state: state.to_owned(),
+            tables: planned.tables(),
+        });
         if !dialogue.whole_entry {
             planned.check_unshared()?;
         }
@@ -142,7 +148,6 @@ impl LocalRevertFiles<'_> {
             (true, true) => {
                 let (path, dir) = temp_dir_in(&inspect::temp_file_dir())?;
                 self.temp_files.push(dir);
-                self.ancestor = Some((archive.clone(), target.last));
                 Ok(RevertSource::file(StateSteps::new(archive, &path)))
             }
         }
@@ -193,11 +198,11 @@ impl RevertHost for LocalRevertFiles<'_> {
     }
 
     fn copy_live(&mut self) -> Result<TempCopy, Failure> {
-        if let Some((file, (archive, entry))) = self.into.as_ref().zip(self.ancestor.as_ref()) {
+        if let Some((file, descent)) = self.into.as_ref().zip(self.descent.as_ref()) {
             // Two copies may not fit on the disk.
             self.copy = None;
             let copy = self.copy.insert(file.copy(self.session.terminal)?);
-            file.check_descent(copy, archive, *entry)?;
+            file.check_descent(copy, descent)?;
             return Ok(TempCopy::Virtual(copy.to_scratch()));
         }
         let live = LocalDatabase::live(self.session)?;

@@ -99,6 +99,12 @@ impl RevertSource {
         matches!(self.records, HistoryStore::File(_))
     }
 
+    /// Returns the archive of a protected file, and the state after the target once it is planned.
+    pub(crate) fn file_state(&self) -> Option<(&Archive, &Path)> {
+        let HistoryStore::File(steps) = &self.records else { return None };
+        Some((&steps.archive, self.states.last()?.path()))
+    }
+
     fn new(records: HistoryStore) -> Self {
         Self {
             records,

@@ -120,6 +120,11 @@ impl PlannedRevert {
         })
     }
 
+    /// Returns the names of the tables that the revert changes.
+    pub(crate) fn tables(&self) -> Vec<String> {
+        self.plan.preview.tables().map(|table| table.name.clone()).collect()
+    }
+
     /// Refuses if the target includes requests that may come from different senders.
     pub(crate) fn check_unshared(&self) -> Result<(), RevertRefusal> {
         let lines = self.requests.lines();

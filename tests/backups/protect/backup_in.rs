@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::into::tenant;
 use super::{Machine, SCHEMA};
 use crate::client::program::RunOutput;
 use crate::support::database;
@@ -76,6 +77,61 @@ fn only_a_backup_of_the_same_file_replaces_an_older_one() {
     assert_kept(3);
     machine.write("DELETE FROM t");
     assert_kept(4);
+}
+
+/// Backs up the file after a change, and returns whether the previous backup was replaced.
+fn is_continued(machine: &Machine, options: &[&str]) -> bool {
+    let output = back_up(machine, &[&["-o", "disk/app.db", "--no-verify"], options].concat());
+    let is_kept = output.stderr.contains("it is kept as");
+    assert_eq!(is_kept, output.stderr.contains("--assume-same"), "{}", output.stderr);
+    output.expect();
+    !is_kept
+}
+
+#[test]
+fn ordinary_writes_continue_the_backups_of_a_file() {
+    let machine = Machine::new("PRAGMA journal_mode=WAL; CREATE TABLE tiny(v)");
+    let rows = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)";
+    for sql in [
+        "INSERT INTO tiny VALUES('a')",
+        "UPDATE tiny SET v = 'b'",
+        &format!(
+            "CREATE TABLE t(name, seen); {rows} INSERT INTO t SELECT 'n' || i, i / 7.0 FROM n"
+        ),
+        "DELETE FROM t WHERE rowid % 5 > 0; VACUUM",
+        "UPDATE t SET seen = random()",
+        "ALTER TABLE t RENAME TO u; ALTER TABLE u ADD more; ALTER TABLE u DROP seen",
+        &format!("CREATE TABLE log(line); {rows} INSERT INTO log SELECT random() FROM n"),
+        "INSERT INTO log SELECT random() FROM log; DELETE FROM log WHERE rowid <= 500",
+        "CREATE TABLE kv(k PRIMARY KEY, v) WITHOUT ROWID; INSERT INTO kv SELECT line, 1 FROM log;
+         INSERT INTO kv SELECT ~k, 1 FROM kv",
+        "REPLACE INTO kv SELECT k, random() FROM kv",
+    ] {
+        machine.write(sql);
+        assert!(is_continued(&machine, &[]), "{sql}");
+    }
+}
+
+#[test]
+fn a_file_that_is_overwritten_in_place_keeps_its_backups() {
+    let (machine, other) = (Machine::new(&tenant("ann")), Machine::new(&tenant("bob")));
+    let key = machine.run(&["keygen", "-o", "key"]).expect();
+    let options = ["--recipient", key.trim()];
+    let overwrite =
+        |from: &Machine, name| fs::copy(from.path(name), machine.path("app.db")).unwrap();
+    fs::copy(machine.path("app.db"), machine.path("old.db")).unwrap();
+    assert!(is_continued(&machine, &options));
+    machine.write("INSERT INTO post SELECT id + 80, 'new ' || id FROM post WHERE id < 5");
+    assert!(is_continued(&machine, &options));
+    overwrite(&machine, "old.db");
+    assert!(!is_continued(&machine, &options));
+    overwrite(&other, "app.db");
+    assert!(!is_continued(&machine, &options));
+    machine.write("DELETE FROM user; DELETE FROM post");
+    assert!(!is_continued(&machine, &options));
+    assert!(!fs::read_to_string(machine.path("disk/app.db.json")).unwrap().contains("country"));
+    machine.write("DELETE FROM country");
+    assert!(is_continued(&machine, &[&options[..], &["--assume-same"]].concat()));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::Machine;
 use crate::client::program::{RunOutput, command};
+use crate::client::pty::Pty;
 
 const TRACKER: &str = "CREATE TABLE repo(id INTEGER PRIMARY KEY, name, issues);
     CREATE TABLE issue(id INTEGER PRIMARY KEY AUTOINCREMENT, repo REFERENCES repo, title);
@@ -110,6 +111,8 @@ fn any_later_change_of_a_row_is_a_conflict() {
     assert!(refused.stderr.contains("row 2: it has been deleted since"), "{}", refused.stderr);
     assert!(refused.stderr.contains("app.db --keep-later"), "{}", refused.stderr);
     refused.ends_with(1, "row 1: a later write has changed its other columns");
+    let advice = machine.revert(&entry, &["--dry-run", "-H", "127.0.0.1"]).stderr;
+    assert!(advice.contains("app.db --dry-run --keep-later") && !advice.contains("-H"), "{advice}");
     let issues = || machine.text("SELECT group_concat(id || title || repo) FROM issue");
     machine.revert(&entry, &["--conflicts"]).ends_with(14, "2 conflicting");
     assert_eq!(issues(), "1expired3,3three2");
@@ -171,6 +174,8 @@ fn a_change_that_was_stored_as_a_full_backup_is_counted_and_reverted() {
         lines
     };
     assert_eq!(sorted(machine.contents()), sorted(before));
+    machine.mistake("ALTER TABLE repo DROP name");
+    assert_eq!(machine.history()[0]["tables"]["repo"]["changed"], 3);
 }
 
 #[test]
@@ -207,6 +212,107 @@ fn only_a_descendant_of_the_backups_is_changed() {
     machine.read(&["revert", &entry]).ends_with(2, "--into FILE");
     machine.run(&["revert", &entry, "--into", "app.db"]).ends_with(2, "--from URL");
     machine.revert("last", &[]).ends_with(2, "no sender");
+}
+
+/// A database whose largest table is the same for all tenants.
+pub(super) fn tenant(name: &str) -> String {
+    format!(
+        "PRAGMA journal_mode=WAL; CREATE TABLE country(id INTEGER PRIMARY KEY, name);
+         CREATE TABLE user(id INTEGER PRIMARY KEY, name); CREATE TABLE post(id INTEGER PRIMARY KEY, text);
+         INSERT INTO country WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100)
+            SELECT i, 'country ' || i FROM n;
+         INSERT INTO user SELECT id, '{name}' || id FROM country WHERE id <= 80;
+         INSERT INTO post SELECT id, 'by ' || name FROM user"
+    )
+}
+
+#[test]
+fn another_database_that_was_copied_over_the_file_is_not_changed() {
+    let (machine, other) = (Machine::new(&tenant("ann")), Machine::new(&tenant("bob")));
+    let entry = machine.mistake("DELETE FROM post WHERE id > 60");
+    other.write("DELETE FROM post WHERE id > 50");
+    let own = machine.contents();
+    fs::copy(other.path("app.db"), machine.path("app.db")).unwrap();
+    let restore = ["restore", "--before", &entry, "--table", "post", "--into", "app.db"];
+    machine.revert(&entry, &[]).ends_with(1, "lacks most rows of the newest state");
+    machine.read(&restore).ends_with(1, "lacks most rows of the newest state");
+
+    machine.once(&["--supersede"]).expect();
+    machine.revert(&entry, &[]).ends_with(1, "have been replaced since that state");
+    machine.read(&restore).ends_with(1, "have been replaced since that state");
+    assert_eq!(machine.contents(), other.contents());
+    machine.revert(&machine.newest_entry(), &[]).expect();
+    assert_eq!(machine.contents(), own);
+}
+
+#[test]
+fn a_file_whose_own_rows_have_changed_a_lot_still_descends() {
+    let machine = Machine::new(&tenant("ann"));
+    let posts = || machine.text("SELECT group_concat(text) FROM post");
+    let (before, entry) = (posts(), machine.mistake("DELETE FROM post"));
+    machine
+        .write("DELETE FROM country WHERE id % 3; INSERT INTO user SELECT id + 80, name FROM user");
+    machine.revert(&entry, &[]).expect();
+
+    let restore = ["restore", "--before", &entry, "--table", "post", "--into", "app.db"];
+    machine.once(&[]).expect();
+    machine.write("DELETE FROM post");
+    machine.read(&restore).expect();
+    machine.write("UPDATE post SET text = hex(randomblob(8))");
+    machine.read(&restore).ends_with(1, "once protect has uploaded the file");
+    machine.once(&[]).expect();
+    machine.read(&restore).expect();
+    assert_eq!(posts(), before);
+}
+
+#[test]
+fn a_file_that_is_swapped_after_the_preview_is_not_changed() {
+    let machine = Machine::new(TRACKER);
+    let entry = machine.mistake("DELETE FROM issue WHERE id = 3");
+    let (wrong, file) = (machine.contents(), machine.path("app.db").display().to_string());
+    let arguments = ["revert", &entry, "--from", &machine.url, "--into", &file];
+    let mut terminal = Pty::start(&machine.path(""), &arguments);
+    terminal.expect("[y/N]");
+    fs::copy(&file, machine.path("new.db")).unwrap();
+    fs::rename(machine.path("new.db"), &file).unwrap();
+    terminal.press("y\n");
+    terminal.expect("has been replaced since the preview");
+    terminal.assert_exits(1);
+    assert_eq!(machine.contents(), wrong);
+}
+
+#[test]
+fn rows_without_a_key_do_not_return_twice() {
+    let machine = Machine::new("CREATE TABLE t(v); INSERT INTO t VALUES('a'), ('b'), ('c'), ('d')");
+    let entry = machine.mistake("DELETE FROM t WHERE v = 'b'");
+    machine.revert(&entry, &[]).expect();
+    assert_eq!(machine.revert(&entry, &[]).status, Some(1));
+    machine.write("DELETE FROM t WHERE v = 'b'; INSERT INTO t VALUES('b')");
+    assert_eq!(machine.revert(&entry, &[]).status, Some(1));
+    let restore = ["restore", "--table", "t", "--only-missing", "--into", "app.db"];
+    machine.read(&[&restore[..], &["--before", &entry]].concat()).expect();
+    assert_eq!(machine.text("SELECT group_concat(v ORDER BY v) FROM t"), "a,b,c,d");
+}
+
+#[test]
+fn text_that_is_not_unicode_returns_exactly() {
+    for encoding in ["UTF-8", "UTF-16le", "UTF-16be"] {
+        let [lone, last, nul] = ["D8D86161", "6161DCDC", "616100006262"];
+        let [lone, last, nul] = [lone, last, nul].map(|hex| format!("CAST(X'{hex}' AS TEXT)"));
+        let machine = Machine::new(&format!(
+            "PRAGMA encoding='{encoding}'; CREATE TABLE t(k PRIMARY KEY, v, n);
+             INSERT INTO t VALUES({lone}, {last}, 1), ({last}, {lone}, 2), ({nul}, {nul}, 3), (X'01', X'', 4)"
+        ));
+        let stored =
+            || machine.text("SELECT group_concat(hex(k) || typeof(v) || hex(v) ORDER BY n) FROM t");
+        let (before, mistake) = (stored(), "DELETE FROM t WHERE n > 1; UPDATE t SET v = 'x'");
+        let entry = machine.mistake(mistake);
+        machine.revert(&entry, &[]).expect();
+        assert_eq!(stored(), before);
+        machine.write(mistake);
+        machine.read(&["restore", "--before", &entry, "--table", "t", "--into", "app.db"]).expect();
+        assert_eq!(stored(), before);
+    }
 }
 
 #[test]

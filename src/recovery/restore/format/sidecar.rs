@@ -29,7 +29,7 @@ use crate::engine::files::verdict::DataVersion;
 use crate::engine::write::mirror::with_suffix;
 use crate::migrate;
 
-/// The read limit. Real sidecars have at most 4 KiB.
+/// The read limit. Real sidecars have a few KiB, and about 20 with a sample of rows.
 const BYTES_MAX: u64 = 64 << 10;
 
 /// The start of every sidecar, because the keys are sorted.
@@ -89,14 +89,17 @@ pub(crate) struct BackupFacts {
     pub(crate) form: BackupForm,
 }
 
-/// What tells whether a plain SQLite file still has the database of which a backup was taken.
+/// What tells whether a plain SQLite file still has the database of which a backup was taken. See
+/// `client::backup::source_file`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SourceFile {
-    /// In hexadecimal, because many readers of JSON would round the number.
+    pub(crate) salt: String,
+    /// A hash of the salt, the inode and the birth time.
     pub(crate) identity: String,
     pub(crate) change_counter: u32,
-    /// Without free pages.
-    pub(crate) used_bytes: u64,
+    pub(crate) schema_version: i64,
+    /// The sealed hashes of some rows, in base64.
+    pub(crate) sample: String,
 }
 
 /// The format options with which a backup was requested.
