@@ -216,7 +216,7 @@ pub fn start(
     settings: Settings,
 ) -> io::Result<(Api, QueueThread)> {
     let forwarder = Forwarder::new(settings.secret.clone()).encrypted(settings.caller.clone());
-    let forwarder = forwarder.with_key(node.cluster_settings().key.clone());
+    let forwarder = forwarder.for_member(node.cluster_settings().clone());
     let remote = Arc::new(LeaderClient { node: node.clone(), forwarder });
     let Settings { queue, limits, apply_timeout, .. } = settings;
     let handle = node.clone();

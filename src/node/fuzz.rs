@@ -24,6 +24,7 @@ fn member(id: &str, is_voter: bool) -> Member {
         is_voter,
         is_joining: false,
         writes_pages: true,
+        key: None,
     }
 }
 

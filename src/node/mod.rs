@@ -165,4 +165,4 @@ pub use status::{
     ScrubReport, ScrubStatus, Status,
 };
 
-pub(crate) use crate::replication::transport::{ClusterKey, KEY_HEADER};
+pub(crate) use crate::replication::transport::{CallError, KeyHeaders, UNKNOWN_HEADER};

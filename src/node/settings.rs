@@ -11,7 +11,7 @@ use super::joining::discovery::Discovery;
 use crate::common::os::network::is_loopback;
 use crate::common::tls::Caller;
 use crate::engine::capture::Wanted;
-use crate::replication::transport::{ClusterKey, Secret, Way};
+use crate::replication::transport::{self, CallError, KeyHeaders, NodeKeys, Secret, Way};
 
 /// The settings that a node starts with.
 #[derive(Clone, Debug)]
@@ -89,8 +89,8 @@ pub struct ClusterSettings {
     pub connect_timeout: Duration,
     /// The secret shared by all nodes of the cluster.
     pub secret: Option<Secret>,
-    /// The key by which the members recognise each other.
-    pub key: ClusterKey,
+    /// The keys by which the members recognise each other.
+    pub keys: NodeKeys,
     /// Whether secrets may be sent to other hosts without TLS.
     pub allows_cleartext: bool,
     /// TLS for connections to other nodes; `None` means unencrypted.
@@ -103,7 +103,16 @@ impl ClusterSettings {
     /// The credentials and TLS settings for a call that needs no login.
     pub(crate) fn way(&self) -> Way<'_> {
         let (secret, tls) = (self.secret.as_ref(), self.tls.as_ref());
-        Way { secret, key: Some(&self.key), tls, user: None }
+        Way { secret, keys: Some(&self.keys), tls, user: None }
+    }
+
+    /// Returns the headers that prove this node's membership to the node at `address`.
+    pub(crate) fn key_headers(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<KeyHeaders, CallError> {
+        transport::key_headers(address, self.way(), timeout)
     }
 
     /// Whether a secret must not be sent to this Raft address, because it would cross the network
@@ -149,6 +158,7 @@ impl Settings {
             is_voter: self.cluster.is_voter,
             is_joining: false,
             writes_pages: true,
+            key: self.cluster.keys.assign_to(&identity.node_id()),
         }
     }
 }

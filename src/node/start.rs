@@ -264,7 +264,7 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
         os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(start_error)?,
     ];
     let neighbours = Arc::new(Neighbours::new(handle.clone()));
-    neighbours.maintain_key();
+    neighbours.current_keys().store();
     let scrub = scrub::start(handle.clone(), scrub_tasks).map_err(start_error)?;
     Ok(Node {
         handle,
@@ -437,7 +437,7 @@ fn peer_identity(
     keeps_voters: bool,
 ) -> Arc<LocalNode> {
     let local = LocalNode::new(identity.node_id(), settings.secret.clone());
-    let local = local.encrypted(settings.tls.clone()).with_key(settings.key.clone());
+    let local = local.encrypted(settings.tls.clone()).with_keys(settings.keys.clone());
     if let Some(cluster) = identity.cluster() {
         local.set_cluster(cluster);
     }

@@ -20,7 +20,7 @@ use crate::integrations::discovery::DiscoveryClient;
 use crate::integrations::otlp::Collector;
 use crate::node::{Capture, JoinAs};
 use crate::recovery::cluster::{ReloadingBackups, StartingBackups};
-use crate::replication::transport::ClusterKey;
+use crate::replication::transport::NodeKeys;
 
 /// The parts of a server that are built from its configuration files.
 pub(super) struct Components {
@@ -35,8 +35,8 @@ pub(super) struct Components {
     pub(super) users: Option<Arc<Users>>,
     /// The client of the discovery service.
     pub(super) discovery: Option<DiscoveryClient>,
-    /// The key by which the members recognise each other.
-    pub(super) key: ClusterKey,
+    /// The keys by which the members recognise each other.
+    pub(super) keys: NodeKeys,
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
     /// The credentials for calling `/node/cdc`. A node that has them also requires credentials from
@@ -85,7 +85,7 @@ impl Components {
             caller,
             users,
             discovery,
-            key: ClusterKey::read(&config.folder),
+            keys: NodeKeys::open(&config.folder, config.raft_advertised.to_string()),
             join_as,
             cdc_as,
             backups,

@@ -1,16 +1,13 @@
 //! Decides who may use the Raft address. Every request there passes through this module.
 //!
 //! A caller without the `-cluster-secret`, if one is set, is refused outright. Any other caller has
-//! a `PeerTrust`. A stranger is refused everything except `info`, which returns no data, and the
-//! membership calls, for which it needs a login with the right permission.
+//! a `PeerTrust`. A stranger is refused everything except `hello` and `info`, which return no data,
+//! and the membership calls, for which it needs a login with the right permission.
 //!
-//! Members need that login too if this node has `-auth`, as in rqlite. Otherwise the cluster key
-//! lets a member move, leave or replace its disk. It does not admit another node id, because a
-//! removed node still has the key.
+//! Members need that login too if this node has `-auth`, as in rqlite. Otherwise a member can move,
+//! leave or replace its disk without one, but cannot add another node id.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use serde_json::Value;
 
@@ -20,10 +17,9 @@ use crate::api::Api;
 use crate::common::auth::{CDC, CLOSED, Credentials, Needed, Permission, Users, Verdict};
 use crate::common::config::Config;
 use crate::common::http::{Reply, Request};
-use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::node::{Neighbours, Node, Reach};
-use crate::replication::transport::{KEY_HEADER, LocalNode, SECRET_HEADER};
+use crate::replication::transport::{HELLO_PATH, LocalNode, SECRET_HEADER, UNKNOWN_HEADER};
 
 /// This and the next three lists hold the permissions of which a caller needs one: to add a voter,
 /// to add a replica, and to remove either.
@@ -34,15 +30,12 @@ const LEAVING_VOTER: &[Permission] = &[Permission::Join, Permission::Remove];
 const LEAVING_REPLICA: &[Permission] =
     &[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica, Permission::Remove];
 
-/// Limits how often strangers can make this node call the other members.
-const ASK_EVERY: Duration = Duration::from_secs(1);
-
 /// How far a caller is trusted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PeerTrust {
     /// It has the cluster secret or a verified certificate, or this node requires no login.
     Trusted,
-    /// It has the cluster key, or a member's release is too old for the key to be required.
+    /// It has proved that it has a member's key.
     Member,
     Stranger,
 }
@@ -54,9 +47,11 @@ pub(super) enum Refusal {
     #[error(
         "this node requires a login, and the calling node is not a member of its cluster. A new \
          node joins with -join and -join-as: see quorlite help users. If the caller is a \
-         member, stop it, delete its file cluster.key and start it again"
+         member, stop it, run quorlited forget DIR, and let it join again"
     )]
     Stranger,
+    #[error("{0}")]
+    Removed(String),
     #[error(
         "not authorized: this requires a user with the permission {0}. Start the node with \
          -join-as NAME, and with that user's password in its -auth file or in \
@@ -79,13 +74,19 @@ impl Refusal {
     pub(super) fn reply(&self) -> Reply {
         stats::add(Stat::TransportRefused, 1);
         let status = match self {
-            Self::Secret | Self::Stranger => 403,
+            Self::Secret | Self::Stranger | Self::Removed(_) => 403,
             Self::Login(_) | Self::CdcLogin => 401,
             Self::Busy(_) => 503,
             Self::Throttled => 429,
         };
         text(status, &self.to_string())
     }
+}
+
+/// Marks the reply to a caller that was not recognised, and whose request has had no effect.
+pub(super) fn unrecognised(mut reply: Reply) -> Reply {
+    reply.headers.push((UNKNOWN_HEADER, "1".into()));
+    reply
 }
 
 pub(super) struct PeerAccess {
@@ -97,9 +98,6 @@ pub(super) struct PeerAccess {
     pub(super) verifies_certificates: bool,
     /// Whether `/node/cdc` requires a login.
     guards_cdc: bool,
-    /// Whether a member had a release without cluster keys at `asked_at`.
-    has_older_member: AtomicBool,
-    asked_at: Mutex<Option<Instant>>,
 }
 
 impl PeerAccess {
@@ -112,8 +110,6 @@ impl PeerAccess {
             has_users_file: components.users.is_some(),
             verifies_certificates: tls.identity.is_some() && tls.verifies_clients,
             guards_cdc: components.cdc_as.is_some(),
-            has_older_member: AtomicBool::new(false),
-            asked_at: Mutex::default(),
         }
     }
 
@@ -123,52 +119,27 @@ impl PeerAccess {
             self.own.complain(request.peer.ip(), secret);
             return Err(Refusal::Secret);
         }
-        // This comes first, because an open node must adopt a missing key too.
-        let has_key = self.own.key().admits(&self.own.cluster(), request.header(KEY_HEADER));
         let has_secret = secret.is_some() && self.own.secret().is_some();
-        Ok(if has_secret || self.verifies_certificates || !self.users.requires_login() {
-            PeerTrust::Trusted
-        } else if has_key || self.may_be_older_member(request) {
-            PeerTrust::Member
-        } else {
-            PeerTrust::Stranger
+        let is_trusted = has_secret || self.verifies_certificates || !self.users.requires_login();
+        // Even an open node checks the keys, because during an upgrade it may have to adopt the
+        // shared key. The timeout of `info` is too short for a call in the other direction.
+        let is_urgent = is_trusted || request.path == "/node/info";
+        let is_member =
+            request.path != HELLO_PATH && self.neighbours.is_from_member(request, is_urgent);
+        Ok(match (is_trusted, is_member) {
+            (true, _) => PeerTrust::Trusted,
+            (false, true) => PeerTrust::Member,
+            (false, false) => PeerTrust::Stranger,
         })
-    }
-
-    fn may_be_older_member(&self, request: &Request<'_>) -> bool {
-        if request.header(KEY_HEADER).is_some() {
-            false
-        } else if request.path == "/node/info" {
-            // The caller's timeout is too short to wait for a member that is down.
-            self.has_older_member.load(Ordering::Relaxed)
-        } else {
-            self.find_older_member()
-        }
-    }
-
-    /// Asks the members for their releases, unless that was done a moment ago.
-    fn find_older_member(&self) -> bool {
-        let mut asked_at = os::lock(&self.asked_at);
-        if asked_at.is_none_or(|at| at.elapsed() >= ASK_EVERY) {
-            self.has_older_member.store(self.neighbours.has_keyless_member(), Ordering::Relaxed);
-            *asked_at = Some(Instant::now());
-        }
-        self.has_older_member.load(Ordering::Relaxed)
     }
 
     /// Whether a caller without any credentials can act as a member.
     pub(super) fn is_open(&self) -> bool {
         let cluster = self.own.cluster();
-        let has_key = cluster.is_empty() || self.own.key().of(&cluster).is_some();
+        let has_keys = cluster.is_empty() || self.neighbours.current_keys().can_refuse(&cluster);
         !self.verifies_certificates
             && self.own.admits(None)
-            && !(has_key && self.users.requires_login() && !self.find_older_member())
-    }
-
-    /// The Raft ids of the removed nodes whose copy of the cluster key is all that a caller needs.
-    pub(super) fn removed_with_access(&self) -> Vec<String> {
-        let needs_more = self.verifies_certificates || !self.own.admits(None);
-        if needs_more { Vec::new() } else { self.neighbours.removed_nodes() }
+            && !(has_keys && self.users.requires_login())
     }
 
     /// Checks the call `/node/<name>`.
@@ -195,8 +166,12 @@ impl PeerAccess {
             PeerTrust::Member => self.neighbours.is_about_member(question),
             PeerTrust::Stranger => false,
         };
-        if self.has_users_file || !is_exempt {
-            self.check_login(request, Needed::OneOf(permissions), Refusal::Login(shown))?;
+        // The founder has no `-join-as`, and must still get its key recorded after an upgrade.
+        let needs_login = self.has_users_file && !self.neighbours.is_only_about_key(name, question);
+        if needs_login || !is_exempt {
+            let removal = self.neighbours.explain_removal(question);
+            let refusal = removal.map_or(Refusal::Login(shown), Refusal::Removed);
+            self.check_login(request, Needed::OneOf(permissions), refusal)?;
         }
         Ok(())
     }

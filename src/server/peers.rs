@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::components::Components;
 use super::error::{ServerError, to_error};
-use super::peer_access::{self, PeerAccess, PeerTrust};
+use super::peer_access::{PeerAccess, PeerTrust, Refusal, unrecognised};
 use super::settings;
 use super::setup::SetupHandler;
 use crate::api;
@@ -25,7 +25,7 @@ use crate::common::util::streams;
 use crate::integrations::cdc;
 use crate::node::{self, Node};
 use crate::recovery::backup;
-use crate::replication::transport::{self, Inbound, KEY_HEADER};
+use crate::replication::transport::{self, Inbound, SHARED_KEY_HEADER};
 
 /// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
@@ -129,8 +129,8 @@ impl Handler for PeerHandler {
         match request.path.strip_prefix("/node/").map(str::to_owned) {
             Some(name) => self.answer_question(&name, trust, request),
             None if trust == PeerTrust::Stranger => {
-                self.inbound.observe_refused(request);
-                peer_access::Refusal::Stranger.reply()
+                let removal = self.inbound.answer_stranger(request);
+                removal.unwrap_or_else(|| unrecognised(Refusal::Stranger.reply()))
             }
             None => self.gate.answer(request),
         }
@@ -143,24 +143,27 @@ impl PeerHandler {
             return text(400, "the request body is too large or not JSON");
         };
         count_question(name);
-        if trust == PeerTrust::Stranger && name == "info" {
-            let answer = self.neighbours.answer_stranger(&question);
-            return reply(200, "application/json", answer.to_string());
+        if name == "hello" {
+            return json_reply(&self.neighbours.current_keys().answer_hello(&question));
+        }
+        let is_stranger = trust == PeerTrust::Stranger;
+        if is_stranger && name == "info" {
+            return unrecognised(json_reply(&self.neighbours.answer_stranger(&question)));
         }
         if let Err(refusal) = self.access.authorize(trust, name, &question, request) {
-            return refusal.reply();
+            return if is_stranger { unrecognised(refusal.reply()) } else { refusal.reply() };
         }
         if name == "work" {
             return self.api.answer_work(&question, request);
         }
         match self.answer_to(name, &question) {
             Ok(answer) => {
-                // A node that has accepted a founder's claim uses that founder's key.
-                if let ("claim", Some(key)) = (name, request.header(KEY_HEADER)) {
+                // A founder of release 0.8.0 sends its new shared key with its claim.
+                if let ("claim", Some(key)) = (name, request.header(SHARED_KEY_HEADER)) {
                     let own = self.neighbours.own();
-                    own.key().replace(&own.cluster(), key);
+                    own.keys().replace_shared_key(&own.cluster(), key);
                 }
-                reply(200, "application/json", answer.to_string())
+                json_reply(&answer)
             }
             Err(error) => text(node::Neighbours::error_status(&*error), &error.to_string()),
         }
@@ -222,6 +225,10 @@ pub(super) fn is_browser(request: &Request<'_>) -> bool {
 pub(super) fn read_question(request: &mut Request<'_>) -> Option<Value> {
     let body = streams::read_prefix(&mut request.body, QUESTION_BYTES_MAX + 1).ok();
     serde_json::from_slice(&body.filter(|body| body.len() as u64 <= QUESTION_BYTES_MAX)?).ok()
+}
+
+pub(super) fn json_reply(answer: &Value) -> Reply {
+    reply(200, "application/json", answer.to_string())
 }
 
 pub(super) fn reply(status: u16, content_type: &'static str, body: String) -> Reply {

@@ -11,12 +11,15 @@ use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::error::{ServerError, to_error};
-use super::peers::{is_browser, read_question, reply, text};
+use super::peer_access::unrecognised;
+use super::peers::{is_browser, json_reply, read_question, text};
 use super::restart::AfterStop;
 use super::supervisor;
 use crate::common::http::{Handler, Listener, Reply, Request};
 use crate::node::{Refill, Settings};
-use crate::replication::transport::{self, KEY_HEADER, LocalNode, SECRET_HEADER};
+use crate::replication::transport::{self, LocalNode, Proved, SECRET_HEADER};
+
+const RECOVERING: &str = "this node is recovering lost files from its peers";
 
 /// Runs a refill if one is needed. Returns `None` if startup can continue. A signal interrupts the
 /// refill with `Stop`, and a change of this host's address interrupts it with `Restart`.
@@ -28,7 +31,7 @@ pub(super) fn run(
 ) -> Result<Option<AfterStop>, ServerError> {
     let Some((refill, _lock)) = Refill::if_needed(settings) else { return Ok(None) };
     let own = LocalNode::new(String::new(), settings.cluster.secret.clone());
-    let own = own.with_key(settings.cluster.key.clone());
+    let own = own.with_keys(settings.cluster.keys.clone());
     let handler = Arc::new(RefillHandler { refill, own });
     let server = bind()?.start("node", handler.clone()).map_err(to_error)?;
     let mut end = None;
@@ -49,26 +52,30 @@ pub(super) fn run(
 
 struct RefillHandler {
     refill: Refill,
-    /// Checks the cluster's secret and key in each request.
+    /// Checks the cluster's secret and keys in each request.
     own: LocalNode,
+}
+
+impl RefillHandler {
+    fn answer_peer(&self, request: &mut Request<'_>) -> Option<Reply> {
+        let name = request.path.strip_prefix("/node/")?.to_owned();
+        let (question, keys) = (read_question(request)?, self.own.keys());
+        if name == "hello" {
+            return Some(json_reply(&keys.answer_hello(&question)));
+        }
+        // `info` gives this node the address of a source for its database.
+        let cluster = self.refill.cluster().unwrap_or_default();
+        if name != "ticket" && keys.check(&cluster, request) != Proved::Member {
+            return Some(unrecognised(text(503, RECOVERING)));
+        }
+        Some(json_reply(&self.refill.answer(&name, &question)?))
+    }
 }
 
 impl Handler for RefillHandler {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let is_peer = self.own.admits(request.header(SECRET_HEADER)) && !is_browser(request);
-        // `info` makes this node call an address, and so reveal the key to it.
-        let cluster = self.refill.cluster().unwrap_or_default();
-        let answer = if is_peer
-            && (self.own.key().admits(&cluster, request.header(KEY_HEADER))
-                || request.path == "/node/ticket")
-            && let Some(name) = request.path.strip_prefix("/node/").map(str::to_owned)
-            && let Some(question) = read_question(request)
-            && let Some(answer) = self.refill.answer(&name, &question)
-        {
-            reply(200, "application/json", answer.to_string())
-        } else {
-            text(503, "this node is recovering lost files from its peers")
-        };
-        transport::marked(answer)
+        let answer = if is_peer { self.answer_peer(request) } else { None };
+        transport::marked(answer.unwrap_or_else(|| text(503, RECOVERING)))
     }
 }

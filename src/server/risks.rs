@@ -14,7 +14,6 @@ use crate::common::config::{Config, remembered};
 use crate::common::findings::{self, Finding, FindingKind};
 use crate::common::os::{self, fs};
 use crate::common::util::advice::{absolute, advice};
-use crate::replication::transport::id_of;
 
 /// Returns a function that lists the current findings. The API calls it on demand.
 pub(super) fn source(
@@ -30,8 +29,6 @@ pub(super) fn source(
         all.extend(flag_findings.clone());
         if access.is_open() {
             all.extend(open_raft.clone());
-        } else if open_raft.is_some() {
-            all.extend(removed_key_holders(&access.removed_with_access()));
         }
         all.extend(readable_directory(&dir));
         for finding in
@@ -64,8 +61,8 @@ fn open_raft(config: &Config) -> Option<Finding> {
     let fix = if config.cluster.secret.is_some() {
         "once all nodes have the secret, restart this one without -cluster-secret-also"
     } else {
-        "require a login (quorlite help users), and upgrade any member that runs a release before \
-         0.8.0; or restart all nodes with the same -cluster-secret FILE"
+        "require a login (quorlite help users), and upgrade any member that runs an older \
+         release; or restart all nodes with the same -cluster-secret FILE"
     };
     let text = format!(
         "whoever reaches the Raft address {address} can pose as a node, and read or change all \
@@ -74,36 +71,9 @@ fn open_raft(config: &Config) -> Option<Finding> {
     Some(Finding::new(FindingKind::OpenRaft, &text, fix))
 }
 
-/// The finding for the cluster key on the disks of the nodes with these Raft ids.
-fn removed_key_holders(nodes: &[String]) -> Option<Finding> {
-    let newest = nodes.last()?;
-    let text = format!(
-        "the disk of the former node {} holds the cluster key, with which anybody can read or \
-         change all data through the Raft address",
-        id_of(newest)
-    );
-    let fix = "restart all nodes with the same -cluster-secret FILE (quorlite help users), or \
-               accept this once the disks of all former nodes are erased";
-    Some(Finding::new(FindingKind::OpenRaft, &text, fix).identified_by(format!("key of {newest}")))
-}
-
 pub(super) fn readable_directory(dir: &Path) -> Option<Finding> {
     fs::metadata(dir).ok().filter(|metadata| metadata.permissions().mode() & 0o077 != 0)?;
     let text = "other users of this machine have access to the data";
     let fix = advice!("chmod 700 {}", absolute(dir)).to_string();
     Some(Finding::new(FindingKind::ReadableFile, text, &fix))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_removal_is_a_new_risk_to_accept() {
-        assert!(removed_key_holders(&[]).is_none());
-        let nodes = ["db1/a1".to_owned(), "db1/b2".to_owned()];
-        let [first, second] = [1, 2].map(|count| removed_key_holders(&nodes[..count]).unwrap());
-        assert!(first.text.contains("former node db1 holds"), "{}", first.text);
-        assert_ne!(first.id("db2"), second.id("db2"));
-    }
 }

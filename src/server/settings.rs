@@ -132,7 +132,7 @@ fn cluster(config: &Config, components: &Components) -> node::ClusterSettings {
         reap_replicas_after: config.reap_replicas_after,
         connect_timeout: config.connect_timeout,
         secret: config.secret.as_ref().map(secret),
-        key: components.key.clone(),
+        keys: components.keys.clone(),
         allows_cleartext: config.allows_cleartext,
         tls: components.caller.clone(),
         join_as: components.join_as.clone(),

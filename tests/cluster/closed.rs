@@ -10,11 +10,12 @@ use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::node::Node;
 use crate::support::client::{Client, Reply};
 use crate::support::eventually;
+use crate::support::member::{PROOF_HEADER, key_file, proof};
 use crate::support::server::{basic, run};
 
 const MEMBERSHIP_CALLS: [&str; 5] = ["join", "notify", "claim", "recall", "leave"];
 
-/// The other calls except `info`. The last one stands for calls that are added later.
+/// The other calls except `hello` and `info`. The last one stands for calls that are added later.
 const OTHER_CALLS: &str = "greet rank digest page sound body state offer delta ticket work trial \
     founder backups cdc secret in-effect settings flush rollback past overview future";
 
@@ -41,6 +42,44 @@ pub(super) fn require_login(cluster: &Cluster) {
 fn ask(node: &Node, path: &str, headers: &[(&str, &str)], body: &Value) -> Reply {
     let mut client = Client::connect(node.raft).expect("it listens");
     client.request("POST", path, headers, body.to_string().as_bytes()).expect("it answers")
+}
+
+/// Whether `node` admits a caller that has the key in the data directory of `owner`.
+pub(super) fn has_access(owner: &Node, node: &Node) -> bool {
+    let proof = proof(owner.directory(), node.raft);
+    ask(node, "/node/offer", &[(PROOF_HEADER, &proof)], &Value::Null).status() == 200
+}
+
+/// Checks that the key of `removed` lets it neither read, write nor join at `node`.
+fn assert_revoked(removed: &Node, node: &Node) {
+    eventually("the key is revoked", CONVERGE_MAX, || (!has_access(removed, node)).then_some(()));
+    let proof = proof(removed.directory(), node.raft);
+    let member = ask(node, "/node/info", &[], &Value::Null).json()["member"].clone();
+    let claim = json!({ "member": member, "known": true, "left": true });
+    let status = |path: &str| ask(node, path, &[(PROOF_HEADER, &proof)], &claim).status();
+    assert!(OTHER_CALLS.split(' ').all(|call| status(&format!("/node/{call}")) == 403));
+    assert!(OTHER_PATHS.split(' ').all(|path| status(path) == 403));
+    assert!(MEMBERSHIP_CALLS.iter().all(|call| status(&format!("/node/{call}")) == 401));
+}
+
+/// Lets the node `number` join with a new login.
+fn allow_join(cluster: &mut Cluster, number: usize) {
+    let file = cluster.temp_dir().join("node.password");
+    if !file.exists() {
+        let add = ["users", "add", "node", "--perms", "join"];
+        std::fs::write(&file, client(cluster, cluster.leader(), ADMIN, &add).expect()).unwrap();
+    }
+    let flags = ["-join-as", "node", "-join-password-file", file.to_str().unwrap()];
+    cluster.node_mut(number).launch_options.flags.extend(flags.map(str::to_owned));
+    cluster.node_mut(number).join_attempts = 100;
+}
+
+fn remove(cluster: &Cluster, number: usize) {
+    eventually("the node is removed", CONVERGE_MAX, || {
+        let words = ["remove", &cluster.node(number).id()];
+        let output = client(cluster, cluster.current_leader()?, ADMIN, &words);
+        (output.status == Some(0)).then_some(())
+    });
 }
 
 pub(super) fn await_closed(node: &Node) {
@@ -96,9 +135,8 @@ fn a_stranger_gets_nothing_from_any_endpoint() {
         let info = ask(other, "/node/info", &[], &Value::Null).json();
         assert!(info["member"].is_object() && info["extensions"].is_null(), "{info}");
         let name = info["cluster"].as_str().unwrap();
-        let key = std::fs::read_to_string(node.directory().join("cluster.key")).unwrap();
-        let key = key.lines().next().unwrap();
-        assert!(!info.to_string().contains(&key[name.len() + 1..]));
+        let seed = key_file(other.directory())["seed"].to_string();
+        assert!(!info.to_string().contains(&seed));
         let takeover =
             json!({ "cluster": name, "history": "x", "raft": trap.local_addr().unwrap() });
         assert_eq!(ask(node, "/node/info", &[], &takeover).status(), 200);
@@ -107,7 +145,10 @@ fn a_stranger_gets_nothing_from_any_endpoint() {
             json!({ "member": info["member"], "cluster": name, "known": true, "left": true });
         let (guess, login) =
             (format!("{name}:{}", "0".repeat(32)), basic("admin", "a long password"));
-        let guesses = [("x-quorlite-key", &*guess), ("x-quorlite-secret", "x")];
+        // This is what a removed node learns if a member calls it.
+        let replayed = proof(node.directory(), other.raft);
+        let guesses =
+            [("x-quorlite-key", &*guess), ("x-quorlite-secret", "x"), (PROOF_HEADER, &replayed)];
         let paths = OTHER_CALLS.split(' ').map(|call| format!("/node/{call}"));
         for path in paths.chain(OTHER_PATHS.split(' ').map(str::to_owned)) {
             for headers in [&[][..], &guesses, &[("Authorization", &login)]] {
@@ -124,11 +165,11 @@ fn a_stranger_gets_nothing_from_any_endpoint() {
                 );
             }
         }
-        assert_eq!(ask(node, "/node/offer", &[("x-quorlite-key", key)], &claim).status(), 200);
+        assert!(has_access(other, node));
     }
     await_working(&cluster, 2);
     await_voters(&cluster, 2);
-    assert!(trap.accept().is_err(), "a node has called the stranger, and so revealed the key");
+    assert!(trap.accept().is_err(), "a node has called the stranger");
 }
 
 #[test]
@@ -150,10 +191,83 @@ fn members_that_were_offline_have_moved_or_lost_their_disk_need_no_login() {
     }
     await_voters(&cluster, 3);
     cluster.kill9(2);
-    std::fs::write(cluster.node(2).directory().join("cluster.key"), "damaged").unwrap();
+    std::fs::write(cluster.node(2).directory().join("member.key"), "damaged").unwrap();
     cluster.spawn(2);
     await_closed(cluster.node(2));
     await_working(&cluster, 2);
+
+    // No leader can record the new keys before the members have recognised each other.
+    for node in &mut cluster.nodes {
+        node.kill9();
+        std::fs::remove_file(node.directory().join("member.key")).unwrap();
+    }
+    (1..=3).for_each(|number| cluster.spawn(number));
+    (1..=3).for_each(|number| await_working(&cluster, number));
+    cluster.nodes.iter().for_each(await_closed);
+}
+
+#[test]
+fn a_removed_node_has_no_access_also_after_a_restart_and_a_takeover() {
+    let mut cluster = Cluster::start(Plan::default()).unwrap();
+    require_login(&cluster);
+    await_closed(cluster.node(1));
+    assert!(has_access(cluster.node(3), cluster.node(1)));
+    remove(&cluster, 3);
+    cluster.node(3).await_line("this node has been removed from its cluster");
+    for number in [1, 2] {
+        assert_revoked(cluster.node(3), cluster.node(number));
+    }
+    for number in [1, 2] {
+        cluster.kill9(number);
+    }
+    cluster.spawn(2);
+    await_closed(cluster.node(2));
+    assert!(!has_access(cluster.node(3), cluster.node(2)));
+    eventually("the node takes over", CONVERGE_MAX, || {
+        (client(&cluster, 2, ADMIN, &["takeover", "--yes"]).status == Some(0)).then_some(())
+    });
+    await_working(&cluster, 2);
+    assert_revoked(cluster.node(3), cluster.node(2));
+    assert!(has_access(cluster.node(1), cluster.node(2)), "it may still rejoin");
+    remove(&cluster, 1);
+    assert_revoked(cluster.node(1), cluster.node(2));
+}
+
+#[test]
+fn a_lagging_member_follows_a_cluster_in_which_it_knows_nobody() {
+    let mut cluster = Cluster::start(Plan::default()).unwrap();
+    require_login(&cluster);
+    await_working(&cluster, 3);
+    cluster.node_mut(3).terminate();
+    for old in [1, 2] {
+        let new = cluster.add_node();
+        cluster.node_mut(new).join = vec![cluster.node(cluster.leader()).advertised];
+        allow_join(&mut cluster, new);
+        cluster.spawn(new);
+        await_voters(&cluster, 3);
+        remove(&cluster, old);
+        cluster.kill9(old);
+    }
+    cluster.spawn(3);
+    await_working(&cluster, 3);
+    assert_revoked(cluster.node(1), cluster.node(3));
+}
+
+#[test]
+fn a_node_that_leaves_at_its_shutdown_returns_until_it_is_removed() {
+    let mut cluster = Cluster::start(Plan { nodes: 2, ..Plan::steady() }).unwrap();
+    require_login(&cluster);
+    cluster.node_mut(2).terminate();
+    cluster.node_mut(2).launch_options.flags.push("-raft-cluster-remove-shutdown".to_owned());
+    for _ in 0..2 {
+        cluster.spawn(2);
+        await_working(&cluster, 2);
+        await_voters(&cluster, 2);
+        cluster.node_mut(2).terminate();
+        await_working(&cluster, 1);
+    }
+    remove(&cluster, 2);
+    assert_revoked(cluster.node(2), cluster.node(1));
 }
 
 #[test]
@@ -169,12 +283,7 @@ fn a_new_or_removed_node_joins_only_with_a_login() {
     assert_join_is_refused(&mut cluster, new);
     assert_join_is_refused(&mut cluster, removed);
 
-    let file = cluster.temp_dir().join("node.password");
-    let password = client(&cluster, leader, ADMIN, &["users", "add", "node", "--perms", "join"]);
-    std::fs::write(&file, password.expect()).unwrap();
-    let flags = ["-join-as", "node", "-join-password-file", file.to_str().unwrap()];
-    cluster.node_mut(new).launch_options.flags.extend(flags.map(str::to_owned));
-    cluster.node_mut(new).join_attempts = 100;
+    allow_join(&mut cluster, new);
     cluster.spawn(new);
     await_voters(&cluster, 3);
     await_working(&cluster, new);

@@ -8,6 +8,7 @@ use crate::cluster::closed::{await_closed, await_working, require_login};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::node::Node;
 use crate::cluster::scenario::{Scenario, seed};
+use crate::support::client::Client;
 use crate::support::eventually;
 
 /// The path of the last release's server, if it is specified.
@@ -169,9 +170,12 @@ fn a_read_between_the_two_releases_is_linearizable() {
 }
 
 /// Upgrades a cluster that requires a login. At every stage, each node forwards writes and refuses
-/// strangers.
+/// strangers. In the end, the shared key of the last release, which a removed node keeps, is void.
 fn upgrade_closed(mut cluster: Cluster) {
     let image = cluster.temp_dir().join("image");
+    let shared_key =
+        std::fs::read_to_string(cluster.node(1).directory().join("cluster.key")).unwrap();
+    let shared_key = shared_key.lines().next().unwrap();
     for upgraded in 1..=3 {
         cluster.node_mut(upgraded).terminate();
         if upgraded == 3 {
@@ -195,15 +199,15 @@ fn upgrade_closed(mut cluster: Cluster) {
         cluster.nodes.iter().for_each(await_closed);
     }
 
-    // A member can return to the last release.
-    cluster.node_mut(2).terminate();
-    cluster.node_mut(2).launch_options.program = old_server();
-    cluster.spawn(2);
-    await_working(&cluster, 2);
-    cluster.node_mut(2).terminate();
-    cluster.node_mut(2).launch_options.program = None;
-    cluster.spawn(2);
-    cluster.nodes.iter().for_each(await_closed);
+    for node in &cluster.nodes {
+        eventually("the shared key is retired", CONVERGE_MAX, || {
+            (!node.directory().join("cluster.key").exists()).then_some(())
+        });
+        let mut client = Client::connect(node.raft).unwrap();
+        let reply =
+            client.request("POST", "/node/offer", &[("x-quorlite-key", shared_key)], b"null");
+        assert_eq!(reply.unwrap().status(), 403);
+    }
 
     // A member can start from an image of before the upgrade.
     cluster.node_mut(3).terminate();

@@ -10,6 +10,7 @@ pub(crate) mod faults;
 pub(crate) mod files;
 pub(crate) mod golden;
 pub(crate) mod hrana;
+pub(crate) mod member;
 pub(crate) mod memory;
 mod names;
 mod node_files;

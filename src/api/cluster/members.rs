@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::messages::{ListedMember, MemberList, RecoveryResponse, RecoveryStage};
+use super::messages::{ListedMember, MemberList, RecoveryResponse, RecoveryStage, RemovalResponse};
 use super::peers::{ASK_MAX, MemberProbe, ProbeError, ProbeResponse};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
@@ -52,7 +52,8 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Ok(call.json(&nodes.into_iter().map(entry).collect::<Value>()));
     }
     let settings_differ = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
-    Ok(call.json(&json!(MemberList { nodes, superseded: call.node.superseded(), settings_differ })))
+    let (superseded, absent) = (call.node.superseded(), call.node.absent_nodes());
+    Ok(call.json(&json!(MemberList { nodes, superseded, absent, settings_differ })))
 }
 
 /// Probes members, and describes them in the same order.
@@ -146,7 +147,14 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
     let id = only_id(&body).ok_or_else(|| reply::empty(400))?;
     if call.has(QueryFlag::Force) { call.node.force_out(&id) } else { call.node.remove(&id) }?;
-    Ok(call.served(reply::empty(200)))
+    if !call.node.is_set_up() {
+        return Ok(call.served(reply::empty(200)));
+    }
+    let warning = format!(
+        "the disk of node {id} still holds this cluster's certificate authority and passwords. \
+         Erase it, or replace them with `quorlited rekey`: see quorlite help disaster"
+    );
+    Ok(call.served(call.json(&json!(RemovalResponse { warning }))))
 }
 
 /// Resets the timestamp for new entries to the leader's clock.

@@ -14,9 +14,18 @@ pub(crate) struct MemberList {
     /// explains what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) superseded: Option<String>,
+    /// The ids of the nodes that are no members now, but keep their access until they are removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) absent: Vec<String>,
     /// The differences between the members' users, backup targets and settings.
     #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
     pub(crate) settings_differ: Vec<Finding>,
+}
+
+/// The response to `/remove` if the removed node keeps secrets of the cluster. Otherwise it is empty.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RemovalResponse {
+    pub(crate) warning: String,
 }
 
 /// A member in `/nodes`, and the response to `/leader`.

@@ -16,12 +16,14 @@ use super::retry::{AttemptFacts, Fate};
 use super::{ForwardOptions, Outgoing, SecretHeader, Upload, headers};
 use crate::common::http::{Content, Method, Reply};
 use crate::common::tls;
-use crate::node::KEY_HEADER;
+use crate::node::{CallError, ClusterSettings, KeyHeaders, UNKNOWN_HEADER};
 
 /// Connect timeout. A running machine responds within one round trip.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Timeout for sending the request head, and for the leader's `100 Continue`.
 const CONTINUE_MAX: Duration = Duration::from_secs(20);
+/// Timeout of the call that precedes the first request to a node.
+const HELLO_MAX: Duration = Duration::from_secs(5);
 /// A timeout that is long enough to mean no limit.
 const UNLIMITED: Duration = Duration::from_secs(u32::MAX as u64);
 /// Responses up to this size are buffered before relaying. That frees the connection early, and a
@@ -39,15 +41,27 @@ pub(super) struct ForwardAttempt<'r> {
     /// The leader's Raft address.
     pub(super) address: &'r str,
     pub(super) secret: Option<&'r SecretHeader>,
-    /// The cluster key.
-    pub(super) key: Option<Arc<str>>,
+    /// The keys with which this node proves that it is a member.
+    pub(super) member: Option<&'r ClusterSettings>,
     pub(super) outgoing: Outgoing<'r>,
     pub(super) options: &'r ForwardOptions,
+}
+
+/// Returns the headers that prove this node's membership at `address`, or the error message.
+pub(super) fn key_headers(
+    member: Option<&ClusterSettings>,
+    address: &str,
+    timeout: Duration,
+) -> Result<KeyHeaders, String> {
+    let Some(member) = member else { return Ok(KeyHeaders::default()) };
+    member.key_headers(address, timeout.min(HELLO_MAX)).map_err(CallError::reason)
 }
 
 impl ForwardAttempt<'_> {
     /// Sends the request and waits for the response to start.
     pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, AttemptError> {
+        let keys = key_headers(self.member, self.address, self.options.timeout)
+            .map_err(|message| AttemptError { fate: Fate::Unsent, message })?;
         let link = if self.options.is_transfer {
             self.pool.new_agent(true)
         } else {
@@ -57,7 +71,7 @@ impl ForwardAttempt<'_> {
         let watch = self.options.watch.clone();
         link.signals.begin(is_upload, watch.map(|watch| (watch, self.address.to_owned())));
         let mut sent = SendProgress::default();
-        let response = match self.send(&link, upload, &mut sent) {
+        let response = match self.send(&link, &keys, upload, &mut sent) {
             Ok(response) => response,
             Err(error) => {
                 super::counts::count_timeout(&error);
@@ -72,6 +86,16 @@ impl ForwardAttempt<'_> {
         if is_refused {
             return Err(sent.failed(&link, true, "it does not lead".to_owned()));
         }
+        if let Some(member) = self.member
+            && response.headers().contains_key(UNKNOWN_HEADER)
+        {
+            member.keys.forget_proof(self.address);
+            return Err(sent.failed(
+                &link,
+                true,
+                "it does not know this node as a member".to_owned(),
+            ));
+        }
         let relayed = self.relay(response, link);
         relayed.map_err(|error| AttemptError { fate: Fate::Unknown, message: error.to_string() })
     }
@@ -79,6 +103,7 @@ impl ForwardAttempt<'_> {
     fn send(
         &self,
         link: &PooledAgent,
+        keys: &KeyHeaders,
         upload: &mut Upload<'_>,
         sent: &mut SendProgress,
     ) -> Result<Response<Body>, Error> {
@@ -89,7 +114,7 @@ impl ForwardAttempt<'_> {
             sent.is_whole = true;
             let is_head = *method == Method::Head;
             let builder = if is_head { agent.head(uri) } else { agent.get(uri) };
-            return self.prepare(builder, None).call();
+            return self.prepare(builder, keys, None).call();
         }
         let builder = match method {
             Method::Delete => agent.delete(uri).force_send_body(),
@@ -98,13 +123,13 @@ impl ForwardAttempt<'_> {
         match upload {
             Upload::Bytes(bytes, content_type) => {
                 sent.is_whole = bytes.is_empty();
-                let builder = self.prepare(builder, *content_type);
+                let builder = self.prepare(builder, keys, *content_type);
                 let builder = builder.header("Content-Length", bytes.len().to_string());
                 let mut source = BytesUpload { rest: bytes, sent };
                 builder.send(SendBody::from_reader(&mut source))
             }
             Upload::Stream(body) => {
-                let builder = self.prepare(builder, None).header("Expect", "100-continue");
+                let builder = self.prepare(builder, keys, None).header("Expect", "100-continue");
                 let mut source = StreamUpload { body: *body, sent, signals: &link.signals };
                 builder.send(SendBody::from_reader(&mut source))
             }
@@ -115,6 +140,7 @@ impl ForwardAttempt<'_> {
     fn prepare<B>(
         &self,
         mut builder: RequestBuilder<B>,
+        keys: &KeyHeaders,
         content_type: Option<&'static str>,
     ) -> RequestBuilder<B> {
         for (name, value) in self.outgoing.headers {
@@ -132,8 +158,8 @@ impl ForwardAttempt<'_> {
         if let Some(secret) = self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
         }
-        if let Some(key) = &self.key {
-            builder = builder.header(KEY_HEADER, &**key);
+        for (name, value) in keys.iter().flatten() {
+            builder = builder.header(*name, &**value);
         }
         let remaining = self.options.timeout;
         let total = (!self.options.is_transfer).then_some(remaining);

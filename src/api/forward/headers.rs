@@ -19,7 +19,7 @@ pub(in crate::api) const NOT_LEADER_STATUS: u16 = 421;
 
 /// Request headers that are not forwarded: hop-by-hop headers, headers that the forwarder sets
 /// itself, and browser headers that this node has already checked.
-const NOT_FORWARDED: [&str; 15] = [
+const NOT_FORWARDED: [&str; 16] = [
     "connection",
     "content-length",
     "expect",
@@ -34,6 +34,7 @@ const NOT_FORWARDED: [&str; 15] = [
     "transfer-encoding",
     "upgrade",
     "x-quorlite-key",
+    "x-quorlite-proof",
     "x-quorlite-secret",
 ];
 

@@ -37,7 +37,7 @@ use crate::common::http::{Client, Method, Reply};
 use crate::common::os;
 use crate::common::tls::Caller;
 use crate::common::util::streams;
-use crate::node::{ClusterKey, Handle, KEY_HEADER};
+use crate::node::{ClusterSettings, Handle, UNKNOWN_HEADER};
 use attempt::{AttemptError, ForwardAttempt};
 use pool::LeaderPool;
 use retry::RetryBudget;
@@ -159,7 +159,7 @@ pub(crate) enum NodeCallError {
 pub struct Forwarder {
     pool: Arc<LeaderPool>,
     secret: Option<SecretHeader>,
-    key: ClusterKey,
+    member: Option<ClusterSettings>,
 }
 
 impl Forwarder {
@@ -174,10 +174,10 @@ impl Forwarder {
         Self { pool: Arc::new(LeaderPool::new(caller)), ..self }
     }
 
-    /// Adds the cluster key to each request.
+    /// Adds the proof of this node's membership to each request.
     #[must_use]
-    pub(crate) fn with_key(self, key: ClusterKey) -> Self {
-        Self { key, ..self }
+    pub(crate) fn for_member(self, settings: ClusterSettings) -> Self {
+        Self { member: Some(settings), ..self }
     }
 
     /// Forwards a request to the leader that `find` returns, retrying when that is safe.
@@ -202,7 +202,7 @@ impl Forwarder {
                 pool: &self.pool,
                 address: &leader.raft_address,
                 secret: self.secret.as_ref(),
-                key: self.key.header(),
+                member: self.member.as_ref(),
                 outgoing,
                 options: &ForwardOptions { timeout: remaining, ..options.clone() },
             };
@@ -234,23 +234,33 @@ impl Forwarder {
         wait: Duration,
         credentials: Option<&str>,
     ) -> NodeCallResult {
-        // `false`: small buffers, since this is not a database transfer.
-        let mut builder =
-            self.pool.new_agent(false).agent.post(format!("http://{address}/node/{name}"));
-        if let Some(secret) = &self.secret {
-            builder = builder.header(secret.name, secret.value.as_str());
+        let send = || {
+            let keys = attempt::key_headers(self.member.as_ref(), address, wait)?;
+            // `false`: small buffers, since this is not a database transfer.
+            let mut builder =
+                self.pool.new_agent(false).agent.post(format!("http://{address}/node/{name}"));
+            if let Some(secret) = &self.secret {
+                builder = builder.header(secret.name, secret.value.as_str());
+            }
+            for (name, value) in keys.iter().flatten() {
+                builder = builder.header(*name, &**value);
+            }
+            if let Some(credentials) = credentials {
+                builder = builder.header("Authorization", credentials);
+            }
+            let builder = builder.header("Content-Type", "application/json");
+            let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
+            let response = builder.build().send(request.to_string().as_bytes());
+            response.map_err(|error| attempt::describe(&error))
+        };
+        let mut response = send().map_err(NodeCallError::Connection)?;
+        // Another node may have taken the address since this node made its proof.
+        if let Some(member) = &self.member
+            && response.headers().contains_key(UNKNOWN_HEADER)
+        {
+            member.keys.forget_proof(address);
+            response = send().map_err(NodeCallError::Connection)?;
         }
-        if let Some(key) = self.key.header() {
-            builder = builder.header(KEY_HEADER, &*key);
-        }
-        if let Some(credentials) = credentials {
-            builder = builder.header("Authorization", credentials);
-        }
-        let builder = builder.header("Content-Type", "application/json");
-        let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
-        let response = builder.build().send(request.to_string().as_bytes());
-        let response =
-            response.map_err(|error| NodeCallError::Connection(attempt::describe(&error)))?;
         if response.status() != 200 {
             return Err(NodeCallError::Status(response.status().as_u16()));
         }

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::api::cluster::messages::{ListedMember, MemberList, RecoveryResponse, RecoveryStage};
+use crate::api::cluster::messages::{
+    ListedMember, MemberList, RecoveryResponse, RecoveryStage, RemovalResponse,
+};
 use crate::client::answers::read;
 use crate::client::command_line::values::{BadValue, read_duration};
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
@@ -84,7 +86,14 @@ impl RemoveCommand {
             Ok(_) | Err(_) => {}
         }
         let target = if self.force { "remove?force" } else { "remove" };
-        send_change(session, "DELETE", target, &json!({ "id": self.id }))
+        let body = json!({ "id": self.id }).to_string();
+        let call = ClientCall::post(target, CallBody::Json(body.as_bytes()), SideEffect::Some);
+        let response =
+            session.client.send(ClientCall { method: "DELETE", ..call })?.successful()?;
+        if let Ok(RemovalResponse { warning }) = serde_json::from_slice(&response.bytes()?) {
+            warn(format_args!("{warning}"));
+        }
+        Ok(())
     }
 }
 
@@ -102,9 +111,9 @@ impl StepdownCommand {
         let target = if self.wait { "leader?wait" } else { "leader" };
         let body = self.id.as_ref().map_or_else(|| json!({}), |id| json!({ "id": id }));
         let before = if self.wait { leader(session)? } else { None };
-        let Some(mut leader) = before else { return send_change(session, "POST", target, &body) };
+        let Some(mut leader) = before else { return send_change(session, target, &body) };
         for _ in 0..=STEPDOWN_RETRIES_MAX {
-            send_change(session, "POST", target, &body)?;
+            send_change(session, target, &body)?;
             let Some(winner) = self.wait_for_new_leader(session, &leader)? else { return Ok(()) };
             leader = winner;
         }
@@ -165,15 +174,10 @@ impl SnapshotCommand {
     }
 }
 
-fn send_change(
-    session: &mut Session,
-    method: &'static str,
-    target: &str,
-    body: &Value,
-) -> Result<(), Failure> {
+fn send_change(session: &mut Session, target: &str, body: &Value) -> Result<(), Failure> {
     let body = body.to_string();
     let call = ClientCall::post(target, CallBody::Json(body.as_bytes()), SideEffect::Some);
-    session.client.send(ClientCall { method, ..call })?.successful().map(drop)
+    session.client.send(call)?.successful().map(drop)
 }
 
 fn read_count(text: &str) -> Result<u64, BadValue> {
@@ -182,12 +186,12 @@ fn read_count(text: &str) -> Result<u64, BadValue> {
 
 /// Returns the members' ids and addresses for an error message, if `id` is certainly not a member.
 fn members_if_missing(members: &Value, id: &str) -> Option<String> {
-    let MemberList { nodes, .. } = read(members).ok()?;
+    let MemberList { nodes, absent, .. } = read(members).ok()?;
     let described = |node: &ListedMember| match &node.api_addr {
         Some(address) => format!("{} (at {address})", node.id),
         None => node.id.clone(),
     };
-    let is_missing = nodes.iter().all(|node| node.id != id);
+    let is_missing = nodes.iter().map(|node| &node.id).chain(&absent).all(|known| known != id);
     is_missing.then(|| nodes.iter().map(described).collect::<Vec<_>>().join(", "))
 }
 

@@ -79,6 +79,11 @@ impl Client {
         self.socket.is_gone()
     }
 
+    /// The address of this host at which the client has connected.
+    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
+        self.socket.tcp.local_addr().ok()
+    }
+
     /// Interrupts a read that is waiting for more of the request. The response can still be sent.
     pub(crate) fn stop_reading(&self) {
         self.socket.tcp.shutdown(std::net::Shutdown::Read).ok();

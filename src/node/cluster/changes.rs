@@ -17,8 +17,9 @@
 //! | join | another member has its Raft address | that member is removed first |
 //! | join | the same, but the id is known or the node returns | both stay: DHCP may swap addresses |
 //! | join | the same, with discovery, or a replica at a voter's address | both stay |
-//! | remove | unknown id | no change |
-//! | remove | known id | removed, unless it is the last voter |
+//! | remove, leave | unknown id | no change |
+//! | remove, leave | known id | removed, unless it is the last voter |
+//! | remove | a node that has left, or that a takeover has left out | its key is revoked |
 //! | any, not forced | the new voters would have no responsive majority | refused |
 //! | promote | joining learner | becomes a voter |
 //! | assign | known id | becomes a voter if it responds, or a replica unless it is the last voter |
@@ -45,6 +46,8 @@ pub(in crate::node) enum ChangeRequest {
     },
     /// Removes a member. If forced, it does so even if the cluster loses its quorum.
     Remove { id: String, is_forced: bool },
+    /// Removes a member at its own request. It keeps its key, with which it can return.
+    Leave { id: String },
     /// Turns a learner that has caught up into a voter.
     Promote { id: String },
     /// Makes a member a voter or a read replica, at an operator's request.
@@ -93,6 +96,7 @@ pub(in crate::node) fn next_change(
             join(membership, member, *may_replace && cluster.is_none(), &is_responsive)?
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
+        ChangeRequest::Leave { id } => leave(membership, id)?,
         ChangeRequest::Promote { id } => promote(membership, id),
         ChangeRequest::Assign { id, is_voter } => {
             assign(membership, id, *is_voter, &is_responsive)?
@@ -161,6 +165,13 @@ fn join(
     is_responsive: &impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     validate(member)?;
+    // Such a node could not tell members from strangers, and would serve its copy to anybody.
+    if member.key.is_none() && membership.members.values().all(|member| member.key.is_some()) {
+        return Err(ChangeRefused(format!(
+            "node {} runs an older release than this cluster: upgrade it, and start it again",
+            member.id
+        )));
+    }
     let same_address =
         |other: &&Member| other.id != member.id && other.raft_address == member.raft_address;
     let known = membership.members.get(&member.id);
@@ -231,17 +242,30 @@ fn update_addresses(membership: &Membership, known: &Member, member: &Member) ->
 }
 
 fn remove(membership: &Membership, id: &str) -> Result<NextChange, ChangeRefused> {
-    let Some(member) = membership.members.get(id) else { return Ok(NextChange::Nothing) };
-    if member.is_voter && membership.voters() == 1 {
+    if membership.with_access().all(|member| member.id != id) {
+        return Ok(NextChange::Nothing);
+    }
+    if membership.members.get(id).is_some_and(|member| member.is_voter) && membership.voters() == 1
+    {
         return Err(last_voter_error());
     }
     let mut after = membership.clone();
     after.members.remove(id);
+    after.away.retain(|away| away.id != id);
     // Also drop the node from the members that the last takeover (manual failover) left out.
     // Otherwise a node that has rejoined since would count as left out again, and the leader would
     // ask it to rejoin.
     after.takeover.iter_mut().for_each(|takeover| takeover.former.retain(|former| former.id != id));
     Ok(NextChange::Propose(after))
+}
+
+fn leave(membership: &Membership, id: &str) -> Result<NextChange, ChangeRefused> {
+    let Some(member) = membership.members.get(id) else { return Ok(NextChange::Nothing) };
+    let mut change = remove(membership, id)?;
+    if let NextChange::Propose(after) = &mut change {
+        after.record_away(member.clone());
+    }
+    Ok(change)
 }
 
 fn promote(membership: &Membership, id: &str) -> NextChange {
@@ -280,6 +304,7 @@ fn assign(
 
 fn propose_with(membership: &Membership, member: Member) -> NextChange {
     let mut after = membership.clone();
+    after.away.retain(|away| away.id != member.id);
     after.members.insert(member.id.clone(), member);
     NextChange::Propose(after)
 }
@@ -302,6 +327,7 @@ mod tests {
             is_voter,
             is_joining: false,
             writes_pages: true,
+            key: None,
         }
     }
 
@@ -472,6 +498,23 @@ mod tests {
         assert_eq!(run_to_end(&cluster(&["a"]), &remove("x"), &[]).0, [""; 0], "as if it had been");
         let (steps, _) = run_to_end(&cluster(&["a"]), &remove("a"), &[]);
         assert_eq!(steps, ["need at least one voter in configuration: {[]}"]);
+    }
+
+    #[test]
+    fn a_node_that_has_left_keeps_its_key_until_it_is_removed() {
+        let with_key = |id: &str| Member { key: Some(id.to_owned()), ..member(id, "i", true) };
+        let members = ["a", "b"].map(|id| (id.to_owned(), with_key(id))).into();
+        let (two, all) = (Membership { members, ..cluster(&[]) }, ["a/i", "b/i"]);
+        let keys = |membership: &Membership| Vec::from_iter(membership.key_ring(0, "a").keys);
+        let (steps, left) = run_to_end(&two, &ChangeRequest::Leave { id: "b".to_owned() }, &all);
+        assert_eq!((steps.len(), left.members.len(), keys(&left)), (1, 1, keys(&two)));
+        assert_eq!(run_to_end(&left, &join_request(&with_key("b")), &all).1.away, []);
+        let remove = ChangeRequest::Remove { id: "b".to_owned(), is_forced: false };
+        for before in [&two, &left] {
+            assert_eq!(keys(&run_to_end(before, &remove, &all).1), ["a"]);
+        }
+        let (steps, _) = run_to_end(&two, &join_request(&member("old", "i", true)), &all);
+        assert!(steps[0].contains("runs an older release"), "{steps:?}");
     }
 
     #[test]

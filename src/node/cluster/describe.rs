@@ -36,6 +36,7 @@ pub(in crate::node) fn reason(
         ChangeRequest::Remove { is_forced: true, .. } => "the removal was forced".to_owned(),
         ChangeRequest::Remove { .. } if is_external => "its removal was requested".to_owned(),
         ChangeRequest::Remove { .. } => "it has not answered for too long".to_owned(),
+        ChangeRequest::Leave { .. } => "its removal was requested".to_owned(),
         ChangeRequest::Promote { .. } => "it has caught up".to_owned(),
         ChangeRequest::Assign { is_voter: true, .. } => "its promotion was requested".to_owned(),
         ChangeRequest::Assign { is_voter: false, .. } => "its demotion was requested".to_owned(),

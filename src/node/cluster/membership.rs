@@ -12,7 +12,7 @@
 //! `"joining":true` marks a learner that becomes a voter once it has caught up. `"pages":true`
 //! marks a node that supports page entries. `"since"` appears in a membership that a manual
 //! recovery has forced, and in its successors; see [`Membership::since`]. `"why"` is the reason for
-//! the change; see `describe`.
+//! the change; see `describe`. `"key"` is a member's public key; see `transport::keys`.
 //!
 //! The membership also records the last *takeover*, a manual failover in which one surviving node
 //! continues alone. A takeover begins a new *timeline*, a named series of database states, so that
@@ -28,6 +28,7 @@ use serde_json::json;
 use crate::engine::files::fork::Fork;
 use crate::replication::raft::{Configuration, Index, NodeId, Term};
 pub(in crate::node) use crate::replication::transport::id_of;
+use crate::replication::transport::{KeyRing, NodeKeys, PublicKey, VOUCHERS_MAX, Voucher};
 
 /// Limit on an address's length, because every membership entry holds all addresses.
 const ADDRESS_BYTES_MAX: usize = 512;
@@ -65,6 +66,12 @@ pub(in crate::node) struct Membership {
     /// of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::node) removed: Vec<NodeId>,
+    /// The nodes that have left at their shutdown, and may return without a login; oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::node) away: Vec<Member>,
+    /// The leaders' signatures of the newest keys, with which a lagging node can verify them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::node) vouchers: Vec<Voucher>,
 }
 
 /// A manual recovery that has begun a new timeline; see `identity::commands`.
@@ -123,6 +130,49 @@ impl Membership {
     pub(in crate::node) fn left_out(&self) -> impl Iterator<Item = &Member> {
         let former = self.takeover.iter().flat_map(|takeover| &takeover.former);
         former.filter(|member| !self.members.contains_key(&member.id))
+    }
+
+    /// The nodes that are no members now, but may return without a login until they are removed.
+    pub(in crate::node) fn absent(&self) -> impl Iterator<Item = &Member> {
+        self.left_out().chain(&self.away)
+    }
+
+    /// The nodes that have access to the cluster.
+    pub(in crate::node) fn with_access(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().chain(self.absent())
+    }
+
+    /// Records that `member` has left at its shutdown.
+    pub(in crate::node) fn record_away(&mut self, member: Member) {
+        self.away.push(member);
+        self.away.drain(..self.away.len().saturating_sub(REMOVED_MAX));
+    }
+
+    /// Signs the keys that this membership, in the entry at `index`, adds to those of `before`.
+    pub(in crate::node) fn vouch_for_new_keys(
+        &mut self,
+        before: &Self,
+        index: Index,
+        keys: &NodeKeys,
+    ) {
+        let known = before.key_ring(0, "").keys;
+        let new = self.members.values().filter_map(|member| member.key.as_ref());
+        let new = new.filter(|key| !known.is_empty() && !known.contains(*key));
+        self.vouchers
+            .extend(new.filter_map(|key| keys.vouch(&self.cluster, key, (self.since, index))));
+        self.vouchers.drain(..self.vouchers.len().saturating_sub(VOUCHERS_MAX));
+    }
+
+    /// Returns the keys that the node `own_id` accepts, if this membership is in force at `index`.
+    pub(in crate::node) fn key_ring(&self, index: Index, own_id: &str) -> KeyRing {
+        let mut others = self.members.values().filter(|member| member.id != own_id);
+        KeyRing {
+            cluster: self.cluster.clone(),
+            at: (self.since, index),
+            keys: self.with_access().filter_map(|member| member.key.clone()).collect(),
+            vouchers: self.vouchers.clone(),
+            is_upgrading: others.any(|member| member.key.is_none()),
+        }
     }
 
     /// Parses the output of [`Membership::encode`].
@@ -200,11 +250,12 @@ impl Member {
         format!("{}/{}", self.id, self.incarnation)
     }
 
-    /// Whether both members have the same addresses, and agree in their support for page entries.
+    /// Whether both members have the same addresses and key, and agree in their support for page entries.
     pub(in crate::node) fn is_set_up_like(&self, other: &Self) -> bool {
         self.raft_address == other.raft_address
             && self.http_address == other.http_address
             && self.writes_pages == other.writes_pages
+            && self.key == other.key
     }
 }
 
@@ -242,6 +293,9 @@ pub struct Member {
     /// Set by every release after 0.1.0. Without it, a leader of 0.7.0 logs SQL instead of pages.
     #[serde(rename = "pages", default, skip_serializing_if = "is_default")]
     pub writes_pages: bool,
+    /// Its public key. Releases up to 0.8.0 have none, and their leaders drop those of others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PublicKey>,
 }
 
 type Members = BTreeMap<String, Member>;
@@ -284,6 +338,7 @@ mod tests {
             is_voter: true,
             is_joining: false,
             writes_pages: true,
+            key: None,
         };
         let learner =
             Member { id: "2".to_owned(), is_voter: false, is_joining: true, ..voter.clone() };

@@ -267,6 +267,7 @@ mod tests {
             is_voter: true,
             is_joining: false,
             writes_pages: true,
+            key: None,
         }
     }
 

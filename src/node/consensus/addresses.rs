@@ -70,6 +70,7 @@ mod tests {
             is_voter: true,
             is_joining: false,
             writes_pages: true,
+            key: None,
         };
         let members = |address| Membership::alone("c".to_owned(), member(address));
         let mut addresses = AddressOverrides::default();

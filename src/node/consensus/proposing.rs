@@ -286,6 +286,7 @@ mod tests {
             is_voter: true,
             is_joining: false,
             writes_pages: true,
+            key: None,
         };
         let membership = Membership::alone("c".to_owned(), member.clone());
         let core = Core::new(Start {

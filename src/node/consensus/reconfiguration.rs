@@ -109,7 +109,9 @@ impl Consensus {
             let Some((request, _)) = self.changes.waiting.front() else { return };
             let needs_liveness = matches!(
                 request,
-                ChangeRequest::Remove { is_forced: false, .. } | ChangeRequest::Assign { .. }
+                ChangeRequest::Remove { is_forced: false, .. }
+                    | ChangeRequest::Leave { .. }
+                    | ChangeRequest::Assign { .. }
             );
             if needs_liveness && !self.is_liveness_known() {
                 return;
@@ -159,7 +161,7 @@ impl Consensus {
         let request = pending.or_else(|| self.changes.waiting.front().map(|(request, _)| request));
         matches!(
             request,
-            Some(ChangeRequest::Assign { id, is_voter: false } | ChangeRequest::Remove { id, .. })
+            Some(ChangeRequest::Assign { id, is_voter: false } | ChangeRequest::Remove { id, .. } | ChangeRequest::Leave { id })
                 if *id == self.own_member.id
         )
     }
@@ -270,6 +272,7 @@ impl Consensus {
         members.upgraded = members.members.values().map(Member::node_id).collect();
         members.tagging = members.configuration().voters().iter().cloned().collect();
         let before = self.memberships.latest();
+        members.vouch_for_new_keys(before, id.index, self.transport.keys());
         let is_same = before.configuration() == members.configuration();
         members.changed = if is_same { before.changed_by(id.index) } else { id.index };
         self.accept(id, describe::encode_with_reason(&members, reason), None);

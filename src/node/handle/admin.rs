@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::Handle;
+use crate::common::os::fs;
 use crate::engine::running::QUEUED;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::Member;
@@ -16,6 +17,18 @@ impl Handle {
     /// Removes a member and waits for the commit. Succeeds for an unknown id.
     pub fn remove(&self, id: &str) -> Result<(), MemberError> {
         self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: false })
+    }
+
+    /// The ids of the nodes that are no members, but keep their access until they are removed: those
+    /// that have left at their shutdown, and those that a takeover has left out.
+    pub(crate) fn absent_nodes(&self) -> Vec<String> {
+        let consensus = &self.inner.shared.consensus;
+        consensus.with_raft(|view| view.membership.absent().map(|node| node.id.clone()).collect())
+    }
+
+    /// Whether the `init` or `join` command has set this node up.
+    pub(crate) fn is_set_up(&self) -> bool {
+        fs::is_dir(&self.folder().join("setup"))
     }
 
     /// Removes a member even if most of the remaining voters are unreachable. The cluster is then

@@ -122,8 +122,6 @@ struct BootstrapPoll {
     binding: Option<ClusterBinding>,
     /// Voters without a membership, by incarnation: one node may respond at several addresses.
     candidates: BTreeMap<String, Member>,
-    /// Whether a candidate runs a release without cluster keys.
-    has_keyless_release: bool,
     /// The cluster that each incarnation is bound to.
     bound: BTreeMap<String, Option<String>>,
     /// The response and the address of each node that is in a cluster, except for unused
@@ -161,7 +159,6 @@ impl BootstrapPoll {
             } else if info.members > 0 {
                 poll.in_cluster.push((info, address));
             } else if info.member.is_voter {
-                poll.has_keyless_release |= info.has_key.is_none();
                 poll.candidates.insert(info.member.incarnation.clone(), info.member);
             }
         }
@@ -235,7 +232,7 @@ impl BootstrapPoll {
         }
         match join_state.check_no_cluster_seen().map_err(JoinError::from).and(voters) {
             Ok(voters) => {
-                claim(&voters, self, node)?;
+                claim(&voters, node)?;
                 Ok(RoundOutcome::Done)
             }
             Err(error) => {
@@ -307,17 +304,9 @@ fn initial_voters(expected: usize, mut candidates: Vec<Member>) -> Result<Vec<Me
 }
 
 /// Carries out steps 1 to 3 of the module documentation.
-fn claim(
-    voters: &[Member],
-    poll: &BootstrapPoll,
-    node: BootstrapNode<'_>,
-) -> Result<(), JoinError> {
+fn claim(voters: &[Member], node: BootstrapNode<'_>) -> Result<(), JoinError> {
     let cluster = node.join_state.own().incarnation.clone();
     node.join_state.bind(&cluster, node.host)?;
-    // Each claim carries the key to its receiver.
-    if !poll.has_keyless_release {
-        node.host.key().create(&cluster);
-    }
     for voter in &voters[1..] {
         let question = MemberRequest {
             cluster: Some(cluster.clone()),

@@ -14,7 +14,7 @@
 //! cluster that its identity file specifies.
 //!
 //! The response to `join` also includes the version of the cluster's `settings`, if there are any.
-//! From 0.8.0 on, it also includes the cluster `key`.
+//! It also includes the members' public keys, and during an upgrade from 0.8.0 the shared `key`.
 //!
 //! Other modules handle further calls. `scrub::compare` handles `digest`. `scrub::repair` handles
 //! `state` and `body`, which request the whole database or a detached body (an entry's payload that
@@ -45,7 +45,7 @@ use crate::node::cluster::routes::PeerRoutes;
 use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::replication::raft::{Index, LogSummary, NodeId};
-use crate::replication::transport::ClusterKey;
+use crate::replication::transport::NodeKeys;
 
 /// How long an address from a `notify` call is remembered.
 const NOTIFIED_AGE_MAX: Duration = Duration::from_secs(30);
@@ -74,8 +74,9 @@ pub(in crate::node) trait JoinHost {
     /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
     fn set_cluster(&self, cluster: &str);
 
-    fn key(&self) -> ClusterKey {
-        ClusterKey::default()
+    /// Returns this node's keys, brought up to date with its membership.
+    fn keys(&self) -> NodeKeys {
+        NodeKeys::default()
     }
 
     /// Calls `info` at `address` with a short timeout. Returns `None` if there is no answer.
@@ -353,9 +354,10 @@ fn join(
         if !is_known {
             log::info!("node {id} at {address} belongs to the cluster");
         }
-        let cluster = host.membership().cluster;
+        let (cluster, keys) = (host.membership().cluster, host.keys());
         MemberAnswer {
-            key: host.key().of(&cluster).map(|key| key.to_string()),
+            ring: keys.ring(&cluster),
+            key: keys.shared_key().map(|key| key.to_string()),
             cluster: Some(cluster),
             settings: Some(host.settings_version()).filter(|version| *version > 0),
             ..MemberAnswer::default()
@@ -371,7 +373,7 @@ fn leave(question: &Value, host: &dyn JoinHost) -> Result<MemberAnswer, CallRefu
     if known.as_ref().is_some_and(|known| known.incarnation != member.incarnation) {
         return Ok(MemberAnswer { absent: Some(true), ..MemberAnswer::default() });
     }
-    change(host, ChangeRequest::Remove { id: member.id.clone(), is_forced: false }, || {
+    change(host, ChangeRequest::Leave { id: member.id.clone() }, || {
         log::info!("node {} has left the cluster", member.id);
         MemberAnswer { absent: Some(known.is_none()), ..MemberAnswer::default() }
     })
@@ -445,7 +447,7 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
         superseded: host.is_superseded(),
         in_doubt: host.distrusts_log(),
         upgraded: true,
-        has_key: Some(host.key().of(&membership.cluster).is_some()),
+        has_key: Some(host.keys().can_refuse(&membership.cluster)),
         log: log.as_ref().map(LogInfo::new),
         membership: Some(membership.clone()),
     })

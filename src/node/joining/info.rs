@@ -88,7 +88,7 @@ pub(in crate::node) struct NodeInfo {
     /// Only release 0.7.0 reads this. It takes a node without it for 0.4.0 or older.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) upgraded: bool,
-    /// Whether the node has its cluster's key. Releases up to 0.7.0, which have no keys, omit it.
+    /// Only release 0.8.0 reads this. It admits strangers while a member omits it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) has_key: Option<bool>,
     /// A summary of the node's log, for detecting forks. Releases up to 0.6.0 omit it.

@@ -80,7 +80,7 @@ impl LeaveMarker {
             None => b"",
         };
         durable::replace(&self.path, role)?;
-        let failure = match host.change(ChangeRequest::Remove { id, is_forced: false }) {
+        let failure = match host.change(ChangeRequest::Leave { id }) {
             Ok(()) => return Ok(()),
             Err(error @ MemberError::Unknown(_)) => return Err(LeaveError::Change(error)),
             Err(error @ (MemberError::Refused(_) | MemberError::TransferTimedOut)) => {

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::error::{CallRefusal, JoinError};
 use crate::node::cluster::membership::Member;
+use crate::replication::transport::KeyRing;
 
 /// A request that identifies the calling node.
 #[derive(Serialize, Deserialize)]
@@ -59,7 +60,10 @@ pub(super) struct MemberAnswer {
     /// The version of that cluster's settings, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) settings: Option<u64>,
-    /// That cluster's key, if it has one.
+    /// The public keys of that cluster's members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ring: Option<KeyRing>,
+    /// That cluster's shared key, while it has members of release 0.8.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key: Option<String>,
     /// In response to `leave`, whether the caller was already absent from the membership.

@@ -296,7 +296,7 @@ impl Joiner<'_> {
     pub(super) fn check_record(&self, watch: &mut MembershipWatch) {
         let own = self.join_state.own();
         let membership = self.host.membership();
-        let listed_as = ListedAs::new(own, &membership);
+        let listed_as = ListedAs::new(&self.as_recordable(&membership), &membership);
         let is_lost = watch.is_announcement_due(self.host.leader().is_some());
         if watch.was_member && listed_as == ListedAs::Current && self.host.leader().is_some() {
             self.leave_marker.clear();
@@ -346,6 +346,15 @@ impl Joiner<'_> {
                 }
             }
         }
+    }
+
+    /// Returns this node's record, as far as the leader can store it. A leader of release 0.8.0,
+    /// which has no key itself, would be asked in vain to record this node's key.
+    fn as_recordable(&self, membership: &Membership) -> Member {
+        let own = self.join_state.own().clone();
+        let key_of = |id: &String| membership.members.get(id)?.key.clone();
+        let is_recordable = self.host.leader().as_ref().and_then(key_of).is_some();
+        if is_recordable { own } else { Member { key: key_of(&own.id), ..own } }
     }
 
     /// Sends the request to the addresses in turn. Returns true once a leader has accepted it, or
@@ -409,7 +418,7 @@ impl Joiner<'_> {
                 return Err(JoinError::OwnAddress);
             }
             let answer = self.caller.call(&address, "join", &json!(question))?;
-            let MemberAnswer { cluster, settings, leader, key, .. } =
+            let MemberAnswer { cluster, settings, leader, ring, key, .. } =
                 MemberAnswer::from_json(&answer)?;
             if let Some(cluster) = cluster {
                 if !question.known
@@ -418,7 +427,11 @@ impl Joiner<'_> {
                     self.join_state.identity().record_settings_version(version)?;
                 }
                 self.join_state.bind(&cluster, self.host)?;
-                key.inspect(|key| self.host.key().replace(&cluster, key));
+                // A member takes keys only from its log, because a removed node may answer here.
+                if !question.known {
+                    ring.into_iter().for_each(|ring| self.host.keys().set_ring(ring));
+                    key.inspect(|key| self.host.keys().replace_shared_key(&cluster, key));
+                }
                 return Ok(address);
             }
             address = leader.ok_or(JoinError::InvalidResponse)?;

@@ -11,7 +11,7 @@
 use std::error::Error;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
@@ -40,14 +40,14 @@ use crate::node::refill::watch::FreeSpaceWatch;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{DigestJobs, repair};
 use crate::node::settings::ClusterSettings;
-use crate::replication::raft::{Index, LogSummary};
-use crate::replication::transport::{self, ClusterKey, Way};
+use crate::replication::raft::{Index, LogSummary, Term};
+use crate::replication::transport::{self, NodeKeys, Way};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Timeout of a quick `info` call. A starting node waits this long if the other host is down.
-const ASK_MAX: Duration = Duration::from_secs(1);
+pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// How many times a member's old address is tried before the member counts as moved. Each
 /// announcement waits for all tries if that host is down, so their total must stay well below
@@ -62,12 +62,15 @@ pub struct Neighbours {
     digests: Arc<DigestJobs>,
     /// The snapshots from which starting members fetch the database; see `refill`.
     deltas: DeltaSource,
+    /// The log position of the committed membership that the key ring was last compared with.
+    pub(super) ring_position: Mutex<Option<(Term, Index)>>,
 }
 
 impl Neighbours {
     pub(in crate::node) fn new(handle: Handle) -> Self {
         let leave_marker = LeaveMarker::read(handle.folder());
-        Self { handle, leave_marker, digests: Arc::default(), deltas: DeltaSource::default() }
+        let (digests, deltas, ring_position) = Default::default();
+        Self { handle, leave_marker, digests, deltas, ring_position }
     }
 
     pub(super) fn join_state(&self) -> &JoinState {
@@ -150,7 +153,7 @@ impl Neighbours {
             let mut space_watch = FreeSpaceWatch::new(&node.handle);
             let mut poll = || {
                 node.handle.monitor().poll(&mut poll_state);
-                node.maintain_key();
+                node.keys().store();
                 node.deltas.expire();
                 space_watch.poll(&node.handle);
             };
@@ -255,8 +258,9 @@ impl JoinHost for Neighbours {
         self.handle.inner.transport.set_cluster(cluster);
     }
 
-    fn key(&self) -> ClusterKey {
-        self.handle.cluster_settings().key.clone()
+    fn keys(&self) -> NodeKeys {
+        self.update_ring();
+        self.handle.cluster_settings().keys.clone()
     }
 
     fn info_at(&self, address: &str) -> Option<NodeInfo> {
@@ -294,7 +298,7 @@ impl JoinHost for Neighbours {
     }
 
     fn is_set_up(&self) -> bool {
-        os::fs::is_dir(&self.handle.folder().join("setup"))
+        self.handle.is_set_up()
     }
 
     fn membership_and_log(&self) -> (Membership, Option<LogSummary>) {

@@ -119,7 +119,7 @@ impl Refill {
 
     /// The id of this node's cluster, if that is not lost.
     pub(crate) fn cluster(&self) -> Option<String> {
-        self.own.cluster.clone().or_else(|| self.settings.cluster.key.cluster())
+        self.own.cluster.clone().or_else(|| self.settings.cluster.keys.cluster())
     }
 
     /// Answers a call on the Raft address during the refill, or returns `None` for any call but

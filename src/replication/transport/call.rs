@@ -10,8 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::client::{PeerHttpClient, PostError, PostOptions};
-use super::cluster_key::ClusterKey;
-use super::limits::CALL_BYTES_MAX;
+use super::keys::{KeyHeaders, NodeKeys};
 use super::local_node::Secret;
 use crate::common::http::{Header, Reply};
 use crate::common::tls::Caller;
@@ -79,13 +78,33 @@ pub enum CallError {
     },
 }
 
+impl CallError {
+    fn new(address: String, failure: PostError) -> Self {
+        match failure {
+            PostError::Refused => Self::ConnectionRefused { address },
+            PostError::Unreachable(why) => Self::Unreachable { address, why },
+            PostError::Broken(why) => Self::NoAnswer { address, why },
+            PostError::Foreign => Self::Foreign { address },
+        }
+    }
+
+    /// The message without the address.
+    pub(crate) fn reason(self) -> String {
+        match self {
+            Self::ConnectionRefused { .. } => "connection refused".to_owned(),
+            Self::Unreachable { why, .. } | Self::NoAnswer { why, .. } => why,
+            other => other.to_string(),
+        }
+    }
+}
+
 /// The credentials and TLS settings for a call.
 #[derive(Clone, Copy, Default)]
 pub struct Way<'w> {
     /// The cluster secret.
     pub secret: Option<&'w Secret>,
-    /// The cluster key.
-    pub key: Option<&'w ClusterKey>,
+    /// The keys with which this node proves that it is a member.
+    pub keys: Option<&'w NodeKeys>,
     /// The TLS client settings; `None` for plaintext.
     pub tls: Option<&'w Arc<Caller>>,
     /// The value of the `Authorization` header.
@@ -101,6 +120,22 @@ pub fn call(
     timeout: Duration,
 ) -> Result<Value, CallError> {
     CallConnection::new(address, credentials, timeout).call(name, request)
+}
+
+/// Returns the headers that prove this node's membership at `address`, for a request that another
+/// HTTP client sends. The first use of an address costs a call.
+pub(crate) fn key_headers(
+    address: &str,
+    Way { secret, keys, tls, .. }: Way<'_>,
+    timeout: Duration,
+) -> Result<KeyHeaders, CallError> {
+    let Some(keys) = keys else { return Ok(KeyHeaders::default()) };
+    if let Some(headers) = keys.headers_for(address) {
+        return Ok(headers);
+    }
+    let mut client = PeerHttpClient::new(Arc::from(address), tls);
+    let headers = client.key_headers(keys, &PostOptions::plain(secret, timeout));
+    headers.map_err(|failure| CallError::new(address.to_owned(), failure))
 }
 
 /// A connection for many calls to one node, which avoids a handshake per call.
@@ -124,26 +159,14 @@ impl<'a> CallConnection<'a> {
     pub(crate) fn call(&mut self, name: &str, request: &Value) -> Result<Value, CallError> {
         let Self { ref mut client, address, credentials, timeout } = *self;
         let options = PostOptions {
-            secret: credentials.secret,
-            key: credentials.key,
-            recovery: None,
-            tag: None,
+            keys: credentials.keys,
             authorization: credentials.user,
-            offers_quiesce: false,
-            silence_max: timeout,
-            response_max: CALL_BYTES_MAX,
+            ..PostOptions::plain(credentials.secret, timeout)
         };
         let body = request.to_string();
         let result = client.post(&format!("/node/{name}"), body.as_bytes(), &options);
         let peer = || address.to_owned();
-        let response = result.map_err(|failure| match failure {
-            PostError::Refused => CallError::ConnectionRefused { address: peer() },
-            PostError::Unreachable(reason) => {
-                CallError::Unreachable { address: peer(), why: reason }
-            }
-            PostError::Broken(reason) => CallError::NoAnswer { address: peer(), why: reason },
-            PostError::Foreign => CallError::Foreign { address: peer() },
-        })?;
+        let response = result.map_err(|failure| CallError::new(peer(), failure))?;
         if !response.is_from_raft {
             return Err(CallError::ServesHttp { address: peer() });
         }

@@ -2,7 +2,8 @@
 //! a time.
 //!
 //! It uses ureq without environment proxies, redirects or a DNS lookup per request. It never
-//! retries a request or reuses a connection after a failure.
+//! reuses a connection after a failure, and repeats a request only if the receiver has refused an
+//! outdated proof of membership (see `keys`).
 //!
 //! A large message needs a long timeout on a slow link, so request timeouts would detect a dead
 //! peer too late. The socket therefore has TCP keepalive and a user timeout, with which the kernel
@@ -13,14 +14,16 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use serde_json::json;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectionDetails, Connector, ShutdownHandle};
 use ureq::{Agent, Error, Timeout};
 
 use super::call::MARK;
-use super::cluster_key::{ClusterKey, KEY_HEADER};
+use super::keys::{HELLO_PATH, Hello, KeyHeaders, NodeKeys, UNKNOWN_HEADER};
 use super::limits::{
-    CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
+    CALL_BYTES_MAX, CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN,
+    UNACKNOWLEDGED_MAX,
 };
 use super::local_node::{HISTORY_HEADER, RECOVERY_HEADER, SECRET_HEADER, Secret};
 use super::quiescence::QUIESCE_HEADER;
@@ -40,6 +43,8 @@ pub(super) struct PeerResponse {
     pub(super) agrees_to_quiesce: bool,
     /// The summary of the peer's log history, with which Raft detects forked logs.
     pub(super) tag: Option<ProvenanceTag>,
+    /// Whether the response has `UNKNOWN_HEADER`.
+    is_unrecognised: bool,
 }
 
 /// Why a request got no response.
@@ -64,14 +69,14 @@ pub(super) struct PeerHttpClient {
     pub(super) address: Arc<str>,
     agent: Agent,
     scheme: &'static str,
-    /// The base URL with the resolved IP address, cached until a request fails.
-    base: Option<String>,
+    /// The resolved address and its URL, cached until a request fails.
+    base: Option<(SocketAddr, String)>,
 }
 
 /// The headers and limits of one request.
 pub(super) struct PostOptions<'a> {
     pub(super) secret: Option<&'a Secret>,
-    pub(super) key: Option<&'a ClusterKey>,
+    pub(super) keys: Option<&'a NodeKeys>,
     /// The value of `RECOVERY_HEADER`.
     pub(super) recovery: Option<Term>,
     pub(super) tag: Option<ProvenanceTag>,
@@ -82,6 +87,24 @@ pub(super) struct PostOptions<'a> {
     /// The timeout for each read and write. A large request adds its transfer time at `RATE_MIN`.
     pub(super) silence_max: Duration,
     pub(super) response_max: u64,
+}
+
+impl<'a> PostOptions<'a> {
+    /// The options of a small call without further credentials.
+    pub(super) fn plain(secret: Option<&'a Secret>, silence_max: Duration) -> Self {
+        let (keys, recovery, tag, authorization, offers_quiesce) = Default::default();
+        let response_max = CALL_BYTES_MAX;
+        Self {
+            secret,
+            keys,
+            recovery,
+            tag,
+            authorization,
+            offers_quiesce,
+            silence_max,
+            response_max,
+        }
+    }
 }
 
 impl PeerHttpClient {
@@ -123,10 +146,54 @@ impl PeerHttpClient {
         body: &[u8],
         options: &PostOptions<'_>,
     ) -> Result<PeerResponse, PostError> {
+        let Some(keys) = options.keys else { return self.send(path, body, &[None, None], options) };
+        let mut may_be_outdated = keys.has_proof_for(&self.address);
+        loop {
+            let headers = self.key_headers(keys, options)?;
+            let response = self.send(path, body, &headers, options)?;
+            if response.is_unrecognised {
+                keys.forget_proof(&self.address);
+            }
+            if !(response.is_unrecognised && std::mem::take(&mut may_be_outdated)) {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Calls `hello` if this node has no proof for the address yet.
+    pub(super) fn key_headers(
+        &mut self,
+        keys: &NodeKeys,
+        options: &PostOptions<'_>,
+    ) -> Result<KeyHeaders, PostError> {
+        if let Some(headers) = keys.headers_for(&self.address) {
+            return Ok(headers);
+        }
+        let question = json!(keys.hello()).to_string();
+        let options = PostOptions::plain(options.secret, options.silence_max);
+        let response = self.send(HELLO_PATH, question.as_bytes(), &[None, None], &options);
+        // The request itself has not been sent, so its outcome is known.
+        let response = response.map_err(|error| match error {
+            PostError::Broken(reason) => PostError::Unreachable(reason),
+            error => error,
+        })?;
+        // Release 0.8.0 responds with an error text.
+        let answer = serde_json::from_slice::<Hello>(&response.body).ok();
+        let (socket, _) = self.base.as_ref().expect("a request has just succeeded");
+        Ok(keys.prove(&self.address, *socket, answer.as_ref()))
+    }
+
+    fn send(
+        &mut self,
+        path: &str,
+        body: &[u8],
+        key_headers: &KeyHeaders,
+        options: &PostOptions<'_>,
+    ) -> Result<PeerResponse, PostError> {
         // Take the cached URL and restore it only on success, because after a failure the name may
         // resolve to another address.
         let base = self.base.take().map_or_else(|| self.find_base(), Ok)?;
-        let request = self.agent.post([&base, path].concat());
+        let request = self.agent.post([&base.1, path].concat());
         // Heartbeats are the only traffic of an idle cluster, so they omit the content type to save
         // bytes.
         let mut request = if options.offers_quiesce {
@@ -137,8 +204,8 @@ impl PeerHttpClient {
         if let Some(secret) = options.secret {
             request = request.header(SECRET_HEADER, secret.header());
         }
-        if let Some(key) = options.key.and_then(ClusterKey::header) {
-            request = request.header(KEY_HEADER, &*key);
+        for (name, value) in key_headers.iter().flatten() {
+            request = request.header(*name, &**value);
         }
         if let Some(since) = options.recovery {
             request = request.header(RECOVERY_HEADER, since.to_string());
@@ -159,6 +226,7 @@ impl PeerHttpClient {
         let status = response.status().as_u16();
         let is_from_raft = response.headers().contains_key(MARK);
         let agrees_to_quiesce = response.headers().contains_key(QUIESCE_HEADER);
+        let is_unrecognised = response.headers().contains_key(UNKNOWN_HEADER);
         let tag = response.headers().get(HISTORY_HEADER);
         let tag = tag.and_then(|value| ProvenanceTag::parse(value.to_str().ok()?));
         let body = response.body_mut().with_config().limit(options.response_max).read_to_vec();
@@ -168,15 +236,15 @@ impl PeerHttpClient {
             return Err(PostError::Unreachable(reason.to_owned()));
         }
         self.base = Some(base);
-        Ok(PeerResponse { status, body, is_from_raft, agrees_to_quiesce, tag })
+        Ok(PeerResponse { status, body, is_from_raft, agrees_to_quiesce, tag, is_unrecognised })
     }
 
-    fn find_base(&self) -> Result<String, PostError> {
+    fn find_base(&self) -> Result<(SocketAddr, String), PostError> {
         let address = match &self.resolve()?[..] {
             [only] => *only,
             several => first_listening(several, CONNECT_MAX)?,
         };
-        Ok(format!("{}://{address}", self.scheme))
+        Ok((address, format!("{}://{address}", self.scheme)))
     }
 
     /// Checks whether the address accepts a TCP connection. Sends no data.

@@ -106,7 +106,7 @@ impl PeerConnection {
         let frame = contents.encode(envelope, std::mem::take(&mut self.buffer));
         let options = PostOptions {
             secret: self.shared.local.secret(),
-            key: Some(self.shared.local.key()),
+            keys: Some(self.shared.local.keys()),
             recovery: Some(self.shared.local.recovery()),
             tag,
             authorization: None,

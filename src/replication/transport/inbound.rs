@@ -76,17 +76,17 @@ impl Inbound {
         Self { local, log, inbox, receiving, has_large: AtomicBool::new(false) }
     }
 
-    /// Looks only at the envelope of a request that is being refused. A member that has lost its
-    /// disk and founded a cluster of its own learns from it that its old cluster is calling.
-    pub(crate) fn observe_refused(&self, request: &mut Request<'_>) {
+    /// Looks only at the envelope of a stranger's request, and returns the reply that tells a former
+    /// member of its removal. A member that has lost its disk and founded a cluster of its own also
+    /// learns here that its old cluster is calling.
+    pub(crate) fn answer_stranger(&self, request: &mut Request<'_>) -> Option<Reply> {
         let mut bytes = Vec::new();
-        if request.path == MESSAGE_PATH
-            && read(request, HEAD_BYTES_MAX as u64, &mut bytes).is_ok()
-            && let Ok((envelope, _)) = frame::peek(&bytes)
-            && *envelope.cluster != *self.local.cluster()
-        {
-            self.local.warn_other_cluster(&envelope.from, &envelope.to);
+        if request.path != MESSAGE_PATH {
+            return None;
         }
+        read(request, HEAD_BYTES_MAX as u64, &mut bytes).ok()?;
+        let (envelope, _) = frame::peek(&bytes).ok()?;
+        Some(self.reply(&envelope, self.check_sender(&envelope).ok()??))
     }
 
     fn serve(&self, request: &mut Request<'_>) -> Result<Reply, InboundError> {

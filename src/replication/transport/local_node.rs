@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
-use super::cluster_key::ClusterKey;
+use super::keys::{NodeKeys, id_of};
 use super::limits::NAME_BYTES_MAX;
 use super::quiescence::Quiescence;
 use crate::common::os;
@@ -43,7 +43,7 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 pub struct LocalNode {
     id: NodeId,
     secret: Option<Secret>,
-    key: ClusterKey,
+    keys: NodeKeys,
     /// The TLS client settings; `None` for plaintext.
     tls: Option<Arc<Caller>>,
     /// The cluster ID; empty until the node belongs to a cluster.
@@ -72,7 +72,7 @@ impl LocalNode {
         Self {
             id,
             secret,
-            key: ClusterKey::default(),
+            keys: NodeKeys::default(),
             tls: None,
             cluster: Mutex::new(Arc::from("")),
             secret_warned_at: Mutex::default(),
@@ -90,14 +90,14 @@ impl LocalNode {
         Self { tls, ..self }
     }
 
-    /// Sets the key that requests to peers carry.
+    /// Sets the keys by which this node and its peers recognise each other.
     #[must_use]
-    pub(crate) fn with_key(self, key: ClusterKey) -> Self {
-        Self { key, ..self }
+    pub(crate) fn with_keys(self, keys: NodeKeys) -> Self {
+        Self { keys, ..self }
     }
 
-    pub(crate) fn key(&self) -> &ClusterKey {
-        &self.key
+    pub(crate) fn keys(&self) -> &NodeKeys {
+        &self.keys
     }
 
     /// The TLS client settings, if any.
@@ -198,11 +198,6 @@ impl LocalNode {
             );
         }
     }
-}
-
-/// Strips the incarnation (the random id of the data directory) from a Raft ID.
-pub(crate) fn id_of(node: &str) -> &str {
-    node.rsplit_once('/').map_or(node, |(id, _)| id)
 }
 
 /// Whether a warning may be logged now. If so, records the time.

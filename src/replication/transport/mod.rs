@@ -21,7 +21,7 @@
 //! |---|---|
 //! | `interfaces` | the traits between transport and node (read this first) |
 //! | `local_node` | this node's identity and the cluster secret |
-//! | `cluster_key` | the key by which members recognise each other |
+//! | `keys` | the keys by which members recognise each other |
 //! | `frame`, `contents` | the wire format: envelope, kinds, primitive fields |
 //! | `links`, `peer` | the outbound side: all peers; one peer's queues and status; the thread of the urgent connection |
 //! | `bulk`, `sending` | the thread of the bulk connection: appends; bodies; snapshots; adaptive request sizes |
@@ -36,7 +36,7 @@
 //! Each peer has an urgent connection for small, time-critical messages (heartbeats, votes, read
 //! rounds) and a bulk connection for large messages. Each connection has its own thread and sends
 //! one request at a time, so a slow peer or a long transfer delays neither other peers nor
-//! heartbeats. The HTTP client never retries a request or reuses a failed connection.
+//! heartbeats. The HTTP client never retries a request that may have had an effect.
 //!
 //! On the bulk connection, appends have priority over chunks of bodies and snapshots. A node
 //! refuses an append that refers to a detached body that it does not have. The sender then
@@ -61,7 +61,6 @@
 mod bulk;
 mod call;
 mod client;
-mod cluster_key;
 mod contents;
 mod exchange;
 mod frame;
@@ -69,6 +68,7 @@ mod frame;
 pub(crate) mod fuzz;
 mod inbound;
 mod interfaces;
+mod keys;
 mod limits;
 mod links;
 mod local_node;
@@ -81,10 +81,8 @@ mod tests;
 
 #[cfg(test)]
 pub(crate) use bulk::gather;
-pub(crate) use call::CallConnection;
+pub(crate) use call::{CallConnection, key_headers};
 pub use call::{CallError, MARK, Way, call, marked};
-pub use cluster_key::ClusterKey;
-pub(crate) use cluster_key::KEY_HEADER;
 pub use inbound::Inbound;
 #[cfg(test)]
 pub(crate) use interfaces::ReplyReceiver;
@@ -92,9 +90,13 @@ pub use interfaces::{
     BodySource, Events, Inbox, Known, Outbound, PeerStatus, ReceivedSnapshot, ReplySlot,
     SnapshotSource, SnapshotStream,
 };
+pub(crate) use keys::{
+    HELLO_PATH, Hello, KeyHeaders, KeyRing, Proved, SHARED_KEY_HEADER, UNKNOWN_HEADER,
+    VOUCHERS_MAX, Voucher, id_of,
+};
+pub use keys::{NodeKeys, PublicKey};
 pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
 pub use links::Links;
-pub(crate) use local_node::id_of;
 pub use local_node::{LocalNode, SECRET_HEADER, Secret};
 
 #[cfg(test)]

@@ -181,7 +181,8 @@ fn a_removed_host_gets_no_token_and_joins_only_as_a_new_node() {
     // On a busy machine, an election may interrupt a removal.
     for id in ["2", "0"] {
         eventually("the removal", TIMEOUT, || {
-            stays.try_client(&["remove", id]);
+            let (status, _, warning) = stays.try_client(&["remove", id]);
+            assert!(status != Some(0) || warning.contains("quorlited rekey"), "{warning}");
             let (_, all, _) = stays.try_client(&["nodes", "--all"]);
             (all.contains("\n1 ") && !all.contains(&format!("\n{id} "))).then_some(())
         });

@@ -22,7 +22,7 @@ use crate::support::server::Server;
 struct RotatingClient {
     address: SocketAddr,
     prefix: &'static str,
-    /// The cluster key, which the Raft address requires.
+    /// The proof of membership, which the Raft address requires.
     key: Option<String>,
     client: Client,
     guesses: usize,
@@ -42,7 +42,7 @@ impl RotatingClient {
         let target = format!("{}{path}?timeout=never", self.prefix);
         let mut headers: Vec<(&str, &str)> =
             claim.headers.iter().map(|header| ("Authorization", header.as_str())).collect();
-        headers.extend(self.key.as_deref().map(|key| ("x-quorlite-key", key)));
+        headers.extend(self.key.as_deref().map(|key| ("x-quorlite-proof", key)));
         self.cases += 1;
         let reply = self.client.request(method, &target, &headers, b"");
         let reply = reply.unwrap_or_else(|error| panic!("{method} {path} {}: {error}", claim.what));
@@ -91,7 +91,7 @@ fn assert_table_is_complete(server: &Server) {
 fn listener_clients(leader: &Server, follower: &Server) -> impl Iterator<Item = RotatingClient> {
     let listeners = [(leader.http(), ""), (follower.http(), ""), (leader.raft(), "/forward")];
     // Each client connects only when its turn comes, because the server closes a silent connection.
-    let key = super::cluster_key(leader);
+    let key = super::member_proof(leader);
     listeners.into_iter().map(move |(address, prefix)| RotatingClient {
         key: (!prefix.is_empty()).then(|| key.clone()),
         ..RotatingClient::new(address, prefix)

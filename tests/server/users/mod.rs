@@ -77,10 +77,9 @@ fn reload(server: &Server, path: &Path, users: &[Value], round: usize) {
     eventually("the new users are in force", SOON, || (count() > before).then_some(()));
 }
 
-/// Returns the key with which a test acts as a member on the Raft address.
-fn cluster_key(server: &Server) -> String {
-    let text = std::fs::read_to_string(server.directory().join("cluster.key"));
-    text.expect("the node has a key").lines().next().unwrap_or_default().to_owned()
+/// Returns the proof with which a test acts as a member on the Raft address.
+fn member_proof(server: &Server) -> String {
+    crate::support::member::proof(server.directory(), server.raft())
 }
 
 /// Connects from a new loopback address, which has no failed logins yet.

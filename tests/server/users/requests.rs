@@ -119,7 +119,7 @@ fn only_public_routes_work_without_a_login_and_all_announce_auth() {
 #[test]
 fn continue_is_sent_only_after_authorization() {
     let (server, _) = server(&users());
-    let key = super::cluster_key(&server);
+    let key = super::member_proof(&server);
     for target in ["/db/load", "/boot", "/db/execute", "/forward/db/load"] {
         let address = if target.starts_with("/forward") { server.raft() } else { server.http() };
         for (login, wanted) in [(READER, "401"), (WRITER, "100")] {
@@ -127,7 +127,7 @@ fn continue_is_sent_only_after_authorization() {
             let login = basic(login.0, login.1);
             let head = format!(
                 "POST {target} HTTP/1.1\r\nHost: a\r\nAuthorization: {login}\r\n\
-                 x-quorlite-key: {key}\r\nExpect: 100-continue\r\nContent-Length: 1000000\r\n\r\n"
+                 x-quorlite-proof: {key}\r\nExpect: 100-continue\r\nContent-Length: 1000000\r\n\r\n"
             );
             client.raw().write_all(head.as_bytes()).expect("it is sent");
             let mut first = [0; 12];
@@ -276,7 +276,7 @@ fn a_time_travel_query_also_needs_the_backup_permission() {
             let reply = from_new_address(address).request(
                 "GET",
                 &target,
-                &[("Authorization", &login), ("x-quorlite-key", &super::cluster_key(&server))],
+                &[("Authorization", &login), ("x-quorlite-proof", &super::member_proof(&server))],
                 b"",
             );
             assert_eq!(reply.unwrap().status(), status, "{name} {target}");

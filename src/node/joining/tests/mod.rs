@@ -67,6 +67,7 @@ fn member(id: &str, identity: &IdentityFile) -> Member {
         is_voter: true,
         is_joining: false,
         writes_pages: true,
+        key: None,
     }
 }
 
