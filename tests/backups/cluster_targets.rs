@@ -217,11 +217,7 @@ fn the_client_sends_values_but_no_secret_key() {
         let sub = mock.sub(name);
         target.config(&json!({ "type": "gcs", "interval": "1h", "sub": sub, "encrypt": encrypt }))
     };
-    assert_fails(
-        &node,
-        &["backups", "add", &file("$NOT_SET.gz", &encrypt)],
-        "variable that is not set",
-    );
+    assert_fails(&node, &["backups", "add", &file("$NOT_SET.gz", &encrypt)], "$NOT_SET is not set");
     assert_succeeds(&node, &["backups", "add", &file("$OF_CLIENT.gz", &encrypt)], "is not shared");
     assert_fails(&node, &["backups", "add", &file("client.gz", &Value::Null)], "is encrypted");
     assert_succeeds(&node, &["backups", "now"], "client.gz");

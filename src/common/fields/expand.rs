@@ -1,7 +1,9 @@
 //! Expands environment variables in a JSON configuration: `$NAME` and `${NAME}`.
 //!
-//! An unset `${NAME}` expands to nothing. An unset `$NAME` stays as it is, so that a secret may
-//! contain a dollar sign. Values are inserted literally, so quotes in them are safe.
+//! An unset variable is an error, because either reading of it, as nothing or as text, could send
+//! backups to another place. Only in a secret or a pattern does an unset `$NAME` stay as it is,
+//! since those often contain a dollar sign. Values are inserted literally, so quotes in them are
+//! safe.
 //!
 //! Fields that hold commands are special, because some variables, such as the name of the backup,
 //! are set only when the command runs. A command string is left to the shell, which has the same
@@ -20,26 +22,23 @@ pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// Names of fields that hold commands, at any depth.
 const COMMANDS: [&str; 4] = ["command", "fetch", "list", "remove"];
 
+/// Names of fields that hold secrets or patterns, at any depth.
+const WITH_DOLLARS: [&str; 5] =
+    ["password", "secret_access_key", "token", "exclude", "table_filter"];
+
 /// Matches `$NAME` and `${NAME}`.
 const VARIABLE: &str = r"\$[A-Za-z_]\w*|\$\{[A-Za-z_]\w*\}";
 
 const JSON_STRING: &str = r#""(?:[^"\\]|\\.)*""#;
 
-/// How to expand `${NAME}` when it is not set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum UnsetVariable {
-    IsNothing,
-    Stays,
-}
-
 /// Parses JSON with variables inside strings, or outside them as in `"timestamp": $FLAG`.
 pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigError> {
     let mut value = match serde_json::from_str(text) {
         Ok(value) => value,
-        Err(_) => serde_json::from_str(&expand_outside_strings(text, lookup))
+        Err(_) => serde_json::from_str(&expand_outside_strings(text, lookup)?)
             .map_err(|error| ConfigError::Syntax(explain(text, &error)))?,
     };
-    expand_strings(&mut value, lookup, UnsetVariable::IsNothing);
+    expand_strings(&mut value, "the file", lookup)?;
     Ok(value)
 }
 
@@ -61,45 +60,74 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
 
 /// Expands variables outside strings only, because it is not known before parsing which strings are
 /// commands.
-fn expand_outside_strings(json: &str, lookup: EnvLookup<'_>) -> String {
-    let value = |found: &Captures<'_>| match &found[0] {
-        string if string.starts_with('"') => string.to_owned(),
-        variable => expand(variable, lookup, UnsetVariable::IsNothing),
-    };
-    regex(&format!("{JSON_STRING}|{VARIABLE}")).replace_all(json, value).into_owned()
+fn expand_outside_strings(json: &str, lookup: EnvLookup<'_>) -> Result<String, ConfigError> {
+    replace(json, &format!("{JSON_STRING}|{VARIABLE}"), |found| {
+        if found.starts_with('"') {
+            Ok(found.to_owned())
+        } else {
+            expand(found, "the file", lookup)
+        }
+    })
 }
 
-fn expand_strings(value: &mut Value, lookup: EnvLookup<'_>, unset: UnsetVariable) {
+/// `field` is the name of the innermost field that holds `value`.
+fn expand_strings(
+    value: &mut Value,
+    field: &str,
+    lookup: EnvLookup<'_>,
+) -> Result<(), ConfigError> {
     match value {
-        Value::String(text) => *text = expand(text, lookup, unset),
+        Value::String(text) => *text = expand(text, field, lookup)?,
         Value::Array(values) => {
-            values.iter_mut().for_each(|value| expand_strings(value, lookup, unset));
+            values.iter_mut().try_for_each(|value| expand_strings(value, field, lookup))?;
         }
         Value::Object(fields) => {
             for (name, value) in fields {
-                let is_command = COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command));
-                if !is_command {
-                    expand_strings(value, lookup, unset);
-                } else if !value.is_string() {
-                    expand_strings(value, lookup, UnsetVariable::Stays);
+                if !(is_among(name, &COMMANDS) && value.is_string()) {
+                    expand_strings(value, name, lookup)?;
                 }
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
+    Ok(())
 }
 
-fn expand(text: &str, lookup: EnvLookup<'_>, unset: UnsetVariable) -> String {
-    let value = |found: &Captures<'_>| match lookup(found[0].trim_matches(['$', '{', '}'])) {
-        Some(value) => value,
-        None if found[0].ends_with('}') && unset == UnsetVariable::IsNothing => String::new(),
-        None => found[0].to_owned(),
-    };
-    regex(VARIABLE).replace_all(text, value).into_owned()
+fn expand(text: &str, field: &str, lookup: EnvLookup<'_>) -> Result<String, ConfigError> {
+    replace(text, VARIABLE, |found| {
+        // Anything else may be a part of a password, for example in a URL, so no error quotes it.
+        let is_usual = found.ends_with('}') || !found.contains(char::is_lowercase);
+        let is_certain = found.ends_with('}') || is_usual && found == text;
+        let may_stay = is_among(field, &COMMANDS) || is_among(field, &WITH_DOLLARS) && !is_certain;
+        let value = lookup(found.trim_matches(['$', '{', '}']));
+        value.or_else(|| may_stay.then(|| found.to_owned())).ok_or_else(|| {
+            let name = if is_usual { found } else { "an environment variable" };
+            ConfigError::Rule(format!(
+                "{name} is not set, but {field} uses it. Set that variable. If the $ belongs to \
+                 the value, put the whole value into a variable"
+            ))
+        })
+    })
 }
 
-fn regex(pattern: &str) -> Regex {
-    Regex::new(pattern).expect("the pattern is valid")
+fn is_among(field: &str, names: &[&str]) -> bool {
+    names.iter().any(|name| field.eq_ignore_ascii_case(name))
+}
+
+/// Replaces each match of `pattern` with its `value`.
+fn replace(
+    text: &str,
+    pattern: &str,
+    value: impl Fn(&str) -> Result<String, ConfigError>,
+) -> Result<String, ConfigError> {
+    let (pattern, mut first_error) = (Regex::new(pattern).expect("the pattern is valid"), None);
+    let replaced = pattern.replace_all(text, |found: &Captures<'_>| {
+        value(&found[0]).unwrap_or_else(|error| {
+            first_error.get_or_insert(error);
+            String::new()
+        })
+    });
+    first_error.map_or_else(|| Ok(replaced.into_owned()), Err)
 }
 
 #[cfg(test)]
@@ -119,7 +147,6 @@ mod tests {
         for (text, expected) in [
             ("$KEY", "a\"b\\c$KEY"),
             ("x${KEY}y", "xa\"b\\c$KEYy"),
-            ("x${NONE}y", "xy"),
             ("pa$NONE$word", "pa$NONE$word"),
             ("$", "$"),
             ("pa$$word", "pa$$word"),
@@ -129,7 +156,23 @@ mod tests {
             ("${a b}", "${a b}"),
             ("$1", "$1"),
         ] {
-            assert_eq!(expand(text, &lookup, UnsetVariable::IsNothing), expected, "{text:?}");
+            assert_eq!(expand(text, "password", &lookup).unwrap(), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn an_unset_variable_is_refused() {
+        for (text, expected) in [
+            (r#"{"sub": {"dir": "/b/${NONE}/app"}}"#, "${NONE} is not set, but dir uses it"),
+            (r#"[{"path": "app/$NONE/db.gz"}]"#, "$NONE is not set, but path uses it"),
+            (r#"{"recipients": ["$FLAG", "$NONE"]}"#, "$NONE is not set, but recipients uses it"),
+            (r#"{"secret_access_key": "$NONE"}"#, "$NONE is not set"),
+            (r#"{"exclude": ["a${NONE}"]}"#, "${NONE} is not set"),
+            (r#"{"endpoint": "http://a:pa$word@b"}"#, "an environment variable is not set"),
+            (r#"{"timestamp": $NONE}"#, "$NONE is not set"),
+        ] {
+            let error = parse(text, &lookup).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 
@@ -139,7 +182,6 @@ mod tests {
         assert_eq!(value, serde_json::json!({"a": true, "b": "true"}));
         let value = parse("{\"a\": [\"$KEY\"]}", &lookup).unwrap();
         assert_eq!(value, serde_json::json!({"a": ["a\"b\\c$KEY"]}));
-        assert!(parse("{\"a\": $NONE}", &lookup).is_err());
     }
 
     #[test]
@@ -162,13 +204,13 @@ mod tests {
         for timestamp in ["true", "$FLAG"] {
             let text = format!(
                 r#"{{"timestamp": {timestamp}, "sub": {{"command": "{shell} \"${{FLAG}}\"",
-                    "Remove": ["rm", "/b/${{BACKUP}}", "${{FLAG}}"], "name": "${{BACKUP}}n"}}}}"#
+                    "Remove": ["rm", "/b/${{BACKUP}}", "${{FLAG}}"], "name": "${{FLAG}}n"}}}}"#
             );
             let value = parse(&text, &lookup).unwrap();
             let sub = serde_json::json!({
                 "command": format!("{shell} \"${{FLAG}}\""),
                 "Remove": ["rm", "/b/${BACKUP}", "true"],
-                "name": "n",
+                "name": "truen",
             });
             assert_eq!(value, serde_json::json!({ "timestamp": true, "sub": sub }));
         }

@@ -8,7 +8,6 @@
 //! The setting therefore accepts only `ca_cert` in `tls`, which holds the certificates themselves.
 //! The user, path and query of the endpoint's URL count as secrets.
 
-use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -142,12 +141,7 @@ fn read_with<T>(
 /// Reads a URL or a file as a value for the cluster setting, with this machine's variables and
 /// certificates inlined.
 pub(crate) fn read_for_cluster(flag: &str) -> Result<Value, CdcConfigError> {
-    let lacks_variable = Cell::new(false);
-    let lookup = |name: &str| std::env::var(name).inspect_err(|_| lacks_variable.set(true)).ok();
-    read_with(flag, &lookup, |value| {
-        forbid(lacks_variable.get(), "it names a variable that is not set here")?;
-        for_cluster(value)
-    })
+    read_with(flag, &|name| std::env::var(name).ok(), for_cluster)
 }
 
 /// Replaces the path in `ca_cert_file` with the certificates from that file.

@@ -157,7 +157,8 @@ fn read_fields(given: &str) -> Result<Fields, DiscoveryError> {
         literal if literal.starts_with('{') => literal.to_owned(),
         _ => text::read(Path::new(given)).map_err(DiscoveryError::Unreadable)?,
     };
-    let value = expand::parse(&text, &env_var).map_err(DiscoveryError::Syntax)?;
+    let value = expand::parse(&text, &|name| std::env::var(name).ok());
+    let value = value.map_err(DiscoveryError::Syntax)?;
     Ok(Fields::new(CONFIG_LOCATION, value)?)
 }
 

@@ -1,6 +1,5 @@
 //! Reads the file of `protect --config`, which lists several roots.
 
-use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -47,21 +46,9 @@ impl ProtectConfig {
             ))
         };
         let text = text::read(path).map_err(|error| unusable(&error))?;
-        let unset = RefCell::new(Vec::new());
-        let json = expand::parse(&text, &|name| {
-            std::env::var(name).inspect_err(|_| unset.borrow_mut().push(format!("${name}"))).ok()
-        });
+        let json = expand::parse(&text, &|name| std::env::var(name).ok());
         let file = ConfigFile::deserialize(json.map_err(|error| unusable(&error))?);
         let ConfigFile { paths, heartbeat, metrics } = file.map_err(|error| unusable(&error))?;
-        // A pattern may well have a dollar sign, as `$RECYCLE.BIN` does.
-        let is_in_pattern = |variable: &String| {
-            paths.iter().flat_map(|root| &root.exclude).any(|pattern| pattern.contains(variable))
-        };
-        if let Some(variable) = unset.take().into_iter().find(|name| !is_in_pattern(name)) {
-            return Err(unusable(&format_args!(
-                "the environment variable {variable} is not set. Set it, or remove it from the file"
-            )));
-        }
         if paths.is_empty() || paths.iter().any(|root| root.targets.is_empty()) {
             return Err(unusable(&"it needs at least one path, and each path needs a target"));
         }

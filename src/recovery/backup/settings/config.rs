@@ -426,9 +426,9 @@ mod tests {
     #[test]
     fn rqlite_files_are_accepted() {
         let text = r#"{"version": 1, "type": "file", "interval": "5m", "no_compress": true,
-            "timestamp": true, "vacuum": true, "sub": {"dir": "/x/$BUCKET", "name": "$NOT"}}"#;
+            "timestamp": true, "vacuum": true, "sub": {"dir": "/x/$BUCKET", "name": "$1"}}"#;
         let (plan, target) = parse(text).unwrap();
-        assert_eq!(target.describe(), "dir:/x/a \"b, file:$NOT");
+        assert_eq!(target.describe(), "dir:/x/a \"b, file:$1");
         assert_eq!(plan.describe_frequency(), "5m0s");
         assert!(
             plan.compression == BackupCompression::None

@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 use super::record::TargetError;
 use crate::common::encrypt::Recipients;
 use crate::common::fields::ConfigError;
-use crate::common::util::target_url::{TargetUrl, is_url, url_in};
+use crate::common::util::target_url::{TargetUrl, url_in};
 use crate::common::{text, tls};
-use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment, source};
+use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment};
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::backup::settings::config;
 
@@ -48,31 +48,18 @@ pub(crate) struct FileTargets {
 
 impl FileTargets {
     pub(crate) fn read(file: &Path) -> Result<Self, TargetError> {
-        let (specs, probed) = config::read_file("auto-backup", file, |text, lookup| {
-            // Parse again with every variable set. A target that changes refers to a variable that
-            // is unset here, and that perhaps only the service has.
-            let all_set = |name: &str| {
-                let is_variable = name.len() > 1 && !name.contains(char::is_lowercase);
-                lookup(name).or_else(|| (is_variable && !is_url(text)).then(|| "0".to_owned()))
-            };
-            Ok((TargetSpec::parse_each(text, lookup, Ok)?, source::parse(text, &all_set)?))
+        let specs = config::read_file("auto-backup", file, |text, lookup| {
+            TargetSpec::parse_each(text, lookup, Ok)
         })?;
         let mut targets = Self::default();
-        for (number, (spec, probed)) in (1..).zip(specs.iter().zip(list(probed))) {
+        for (number, spec) in (1..).zip(&specs) {
             let name = match spec.label() {
                 "" => format!("target {number}"),
                 label => format!("target {label}"),
             };
             let mut given = json!(spec);
             let had_identity = drop_identity(&mut given);
-            let mut probed = json!(TargetSpec::try_from(probed).ok());
-            drop_identity(&mut probed);
-            let shared = if given == probed || given["type"] == "exec" {
-                inline(given, url_in(file).is_some())
-            } else {
-                Err(TargetError::UnsetVariable)
-            };
-            match shared {
+            match inline(given, url_in(file).is_some()) {
                 Ok(target) => {
                     targets.notices.extend(had_identity.then(|| format!("{name}: {NO_IDENTITY}")));
                     targets.shared.push(target);

@@ -69,11 +69,6 @@ pub(crate) enum TargetError {
     #[error("{0}")]
     HostOnly(&'static str),
     #[error(
-        "it uses a variable that is not set here. Set it; if the $ belongs to the value, put that \
-         value into a variable"
-    )]
-    UnsetVariable,
-    #[error(
         "the label {label} belongs to the target at {place}: choose another label, or remove that \
          target first"
     )]
