@@ -46,8 +46,10 @@ pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigEr
     };
     if kind == "s3" {
         let profile = AwsProfile::new(&set);
-        fill("region", profile.region());
-        // Check the URL's own endpoint first, so that it works even if the profile is broken.
+        // Check the URL's own values first, so that they work even if the profile is broken.
+        if !fill("region", None) {
+            fill("region", profile.region()?);
+        }
         if fill("endpoint", None) || fill("endpoint", profile.endpoint()?) {
             // A self-hosted service seldom has a DNS name for each bucket.
             fill("force_path_style", Some("true".to_owned()));
@@ -89,5 +91,11 @@ mod tests {
         assert_eq!(sub("s3://b", 0)["region"], "r");
         assert_eq!(sub("gs://b", 0)["credentials_path"], "/key");
         assert_eq!(sub(r#"{"type": "s3", "sub": {}}"#, 0), serde_json::json!({}));
+
+        std::fs::write(&file, "[profile p\nregion = r").unwrap();
+        let lookup = |name: &str| Some(all.iter().find(|pair| pair.0 == name)?.1.into());
+        let error = parse("s3://b?endpoint=url", &lookup).unwrap_err();
+        assert!(error.to_string().contains("is malformed"), "{error}");
+        assert_eq!(sub("s3://b?endpoint=url&region=own", 0)["region"], "own");
     }
 }

@@ -3,7 +3,7 @@
 //! As for AWS's own client, the first of these applies: the variables, the profile's keys in
 //! `~/.aws/credentials`, its `credential_process`, and its keys in `~/.aws/config`. They are looked
 //! up for each request, so that keys can be rotated while the program runs. No metadata service is
-//! ever contacted.
+//! ever contacted, and no role is assumed.
 
 use super::aws_file::{AwsFile, AwsSection};
 use super::credential_process;
@@ -60,7 +60,7 @@ pub(crate) fn long_term_s3_keys() -> Result<[String; 2], ConfigError> {
     Ok([id, secret])
 }
 
-/// The inner error says where no keys were found. The outer one is that of a malformed file.
+/// The inner error says where no keys were found. The outer one is that of an unusable profile.
 fn find(variable: EnvLookup<'_>) -> Result<Result<KeySource, String>, ConfigError> {
     let set = &|name: &str| variable(name).filter(|text| !text.is_empty());
     if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
@@ -71,16 +71,25 @@ fn find(variable: EnvLookup<'_>) -> Result<Result<KeySource, String>, ConfigErro
         })));
     }
     let (profile, file) = (profile_name(set), AwsFile::credentials(set)?);
-    if let Some(section) = file.section(&profile)
+    let (own, config) = (file.section(&profile), AwsFile::config(set)?);
+    let role_in = |section: &AwsSection<'_>| section.value("role_arn");
+    let own_role = own.as_ref().map(role_in).transpose()?.flatten();
+    // The profile's keys only serve to assume the role, and may belong to another account.
+    if own_role.or(config.in_profile(&profile, role_in)?).is_some() {
+        return Err(ConfigError::Rule(format!(
+            "the AWS profile {profile} has a role_arn, but Quorlite does not assume roles: {}",
+            export_advice(&profile)
+        )));
+    }
+    if let Some(section) = own
         && let Some(source) = keys_in(&section)?.or(process_in(&section)?)
     {
         return Ok(Ok(source));
     }
-    let config = AwsFile::config(set)?;
     let source =
         config.in_profile(&profile, |section| Ok(process_in(section)?.or(keys_in(section)?)))?;
     let needs_process = config.in_profile(&profile, |section| {
-        Ok(["role_arn", "sso_session", "sso_start_url"].into_iter().find(|name| section.has(name)))
+        Ok(["sso_session", "sso_start_url"].into_iter().find(|name| section.has(name)))
     })?;
     Ok(source.ok_or_else(|| {
         let in_file = match &file.unread {
@@ -88,10 +97,7 @@ fn find(variable: EnvLookup<'_>) -> Result<Result<KeySource, String>, ConfigErro
             None => format!("has none for profile {profile}"),
         };
         let hint = match needs_process {
-            Some(setting) => format!(
-                "for its {setting}, use another profile with this line for AWS CLI 2: credential_process = aws \
-                 configure export-credentials --profile {profile}"
-            ),
+            Some(setting) => format!("for its {setting}, {}", export_advice(&profile)),
             None => "instance and container roles need a credential_process in the profile".to_owned(),
         };
         format!(
@@ -100,6 +106,13 @@ fn find(variable: EnvLookup<'_>) -> Result<Result<KeySource, String>, ConfigErro
             file.path.display()
         )
     }))
+}
+
+fn export_advice(profile: &str) -> String {
+    format!(
+        "use another profile with this line for AWS CLI 2: credential_process = aws configure \
+         export-credentials --profile {profile}"
+    )
 }
 
 fn keys_in(section: &AwsSection<'_>) -> Result<Option<KeySource>, ConfigError> {
@@ -160,7 +173,8 @@ mod tests {
         let both = "aws_access_key_id = g\naws_secret_access_key = h";
         let text = format!(
             "[default]\ncredential_process = no\n[profile run]\ncredential_process = a 'b;c'\n{both}\n\
-             [profile plain]\n{both}\n[profile role]\nrole_arn = arn"
+             [profile plain]\n{both}\n[profile role]\nrole_arn = arn\n\
+             [profile other]\nrole_arn = arn\nsource_profile = other"
         );
         fs::write(&config, text).unwrap();
         let of = |name| {
@@ -170,5 +184,8 @@ mod tests {
         assert_eq!(of("run"), Ok(KeySource::Process("a 'b;c'".to_owned())));
         assert_eq!(of("plain"), Ok(keys("g", "h", None)));
         assert!(of("role").unwrap_err().ends_with("export-credentials --profile role"));
+        assert!(of("other").unwrap_err().contains("other has a role_arn"));
+        fs::write(&config, "[default\nrole_arn = arn").unwrap();
+        assert!(of("default").unwrap_err().contains("is malformed"));
     }
 }

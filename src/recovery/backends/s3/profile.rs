@@ -25,10 +25,11 @@ impl<'e> AwsProfile<'e> {
         Self { variable, name: profile_name(variable) }
     }
 
-    /// A malformed file gives no region. It is reported if it must also give the endpoint.
-    pub(crate) fn region(&self) -> Option<String> {
-        let in_file = || self.setting(&AwsFile::config(self.variable).ok()?, "region").ok()?;
-        ["AWS_REGION", "AWS_DEFAULT_REGION"].into_iter().find_map(self.variable).or_else(in_file)
+    pub(crate) fn region(&self) -> Result<Option<String>, ConfigError> {
+        match ["AWS_REGION", "AWS_DEFAULT_REGION"].into_iter().find_map(self.variable) {
+            Some(region) => Ok(Some(region)),
+            None => self.setting(&AwsFile::config(self.variable)?, "region"),
+        }
     }
 
     /// Returns `None` for Amazon's own endpoint.
