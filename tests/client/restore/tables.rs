@@ -34,6 +34,38 @@ pub(super) fn start_until_prompt(server: &Server, words: &[&str]) -> Pty {
 }
 
 #[test]
+fn an_autoincrement_id_is_never_used_twice() {
+    const JOBS: &str = "CREATE TABLE jobs (id INTEGER PRIMARY KEY AUTOINCREMENT, v)";
+    let server = Server::fresh();
+    put_database(
+        &server,
+        "file",
+        &format!("{JOBS}; INSERT INTO jobs VALUES(40, 0); DELETE FROM jobs"),
+    );
+    let next_id = || {
+        server.execute(&["INSERT INTO jobs(v) VALUES(1)"]);
+        server.value("SELECT max(id) FROM jobs")
+    };
+    for (live, expected) in [
+        (&[][..], 41),
+        (&[JOBS], 41),
+        (&[JOBS, "INSERT INTO jobs VALUES(2, 0)"], 41),
+        (&[JOBS, "INSERT INTO jobs VALUES(50, 0)", "DELETE FROM jobs"], 51),
+    ] {
+        for mode in [&[][..], &["--only-missing"]] {
+            server.execute(&[&["DROP TABLE IF EXISTS jobs"], live].concat());
+            restore(&server, &[&["file", "--table", "jobs"], mode].concat()).expect();
+            assert_eq!(next_id(), expected, "{live:?} {mode:?}");
+        }
+    }
+    let rename = serde_json::json!(["ALTER TABLE jobs RENAME TO tasks"]);
+    let entry = server.post("/db/execute?raft_index", &rename).json()["raft_index"].to_string();
+    server.execute(&["INSERT INTO tasks VALUES(60, 0)", "DELETE FROM tasks WHERE id = 60"]);
+    quorlite(&server, &["revert", &entry, "--assume-unaffected"]).run().expect();
+    assert_eq!(next_id(), 61);
+}
+
+#[test]
 fn a_table_is_restored_without_firing_triggers_or_cascades() {
     let server = shop();
     for damage in [

@@ -192,18 +192,23 @@ impl RestorePlanner<'_> {
             self.check_names(table)?;
             self.find_reused_ids(table)?;
         }
+        let mut counters = Vec::new();
         if !self.is_whole() {
             let Self { comparison, facts, .. } = self;
             comparison.spared_rows =
                 comparison.tables().flat_map(|diff| &diff.rows).map(|rows| rows.changed.rows).sum();
-            comparison.differences.retain(|diff| {
-                diff.change() == Change::Added
-                    || diff.rows.iter().any(|rows| rows.added.rows > 0)
-                    || facts.reused_from.contains_key(&diff.name.to_ascii_lowercase())
+            let unwritten = comparison.differences.extract_if(.., |diff| {
+                diff.change() != Change::Added
+                    && diff.rows.iter().all(|rows| rows.added.rows == 0)
+                    && !facts.reused_from.contains_key(&diff.name.to_ascii_lowercase())
             });
+            counters.extend(unwritten.filter(|diff| diff.counter.new > diff.counter.old));
         }
         self.check_triggers()?;
-        self.check_parents()
+        self.check_parents()?;
+        // A table that lacks no row must still skip the AUTOINCREMENT ids that the file has used.
+        self.comparison.differences.extend(counters);
+        Ok(())
     }
 
     /// Adds the full-text indexes that only the restored tables feed, unless they can be rebuilt.

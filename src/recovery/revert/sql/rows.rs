@@ -13,7 +13,7 @@ use super::verdict::{Reason, Verdict};
 use crate::engine::check::inventory::count_sql;
 use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::compare::schema::FileSchema;
-use crate::engine::compare::{Counts, DiffError, Purpose};
+use crate::engine::compare::{Change, Counts, DiffError, Purpose};
 use crate::engine::export::dump::literal::{literal_of, quote_name};
 use crate::engine::sql::lexer::non_blank;
 use crate::engine::sql::tokens::name_of;
@@ -219,7 +219,7 @@ impl RevertScript<'_> {
         };
         // Dropping a table deletes its AUTOINCREMENT counter, which must never decrease.
         let (counters, counter) =
-            (format!("quorlite_{}_counter", rows.number), self.old.counter(&table.name)?);
+            (format!("quorlite_{}_counter", rows.number), self.lowest_counter(&table.name)?);
         let stored = format!("FROM main.sqlite_sequence WHERE name={name} COLLATE NOCASE");
         let save = format!("INSERT INTO {counters} SELECT seq {stored};");
         writeln!(out, "CREATE TEMP TABLE {counters} AS SELECT {counter} seq;")?;
@@ -241,6 +241,23 @@ impl RevertScript<'_> {
             )?;
         }
         Ok(())
+    }
+
+    /// Returns the AUTOINCREMENT counter of the old table, or that of a table which the script drops
+    /// and which may be the same one under a later name, if that is higher.
+    fn lowest_counter(&self, table: &str) -> Result<i64, DiffError> {
+        let mut counter = self.old.counter(table)?;
+        let Some(old) = self.old.find("table", table) else { return Ok(counter) };
+        let columns = old.sql.split_once('(').map(|(_, columns)| columns);
+        for dropped in self.preview.tables().filter(|diff| diff.change() == Change::Removed) {
+            let sql = dropped.old_sql.as_deref().unwrap_or_default();
+            if self.live.find("table", table).is_none()
+                && sql.split_once('(').map(|(_, columns)| columns) == columns
+            {
+                counter = counter.max(self.live.counter(&dropped.name)?);
+            }
+        }
+        Ok(counter)
     }
 
     /// Records a conflict if someone has put back a row of a table without a key since the plan was
