@@ -143,7 +143,13 @@ impl From<TargetError> for ApiError {
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of a route")]
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    Ok(call.json(&json!({ "targets": call.api.target_summaries() })))
+    let (mut targets, state) = (call.api.target_summaries(), call.node.cluster_state().get());
+    let stored = TargetSpec::all_in(&state);
+    for target in &mut targets {
+        let spec = stored.iter().find(|spec| Some(spec.label()) == target.cluster_label.as_deref());
+        target.config = spec.map(TargetSpec::without_secrets);
+    }
+    Ok(call.json(&json!({ "targets": targets })))
 }
 
 pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {

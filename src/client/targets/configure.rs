@@ -214,6 +214,16 @@ pub(crate) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> 
             (Some(error), _) => format!("NOT RUN on this box: {error}"),
         };
         writeln!(session.output, "target {label}: {place}; {state}; from {source}")?;
+        if let Some(config) = &target.config {
+            let line = target_url::from_json(config).map_or_else(
+                || format!("as a file for backups add: {config}"),
+                |url| {
+                    let command = advice!("quorlite backups add {}", url);
+                    session.client.settings().with_connection_options(command).to_string()
+                },
+            );
+            writeln!(session.output, "  {}", message(line))?;
+        }
     }
     Ok(())
 }

@@ -8,6 +8,7 @@
 //! The `url` crate does not suit, because it changes a location without an error: it resolves `..`,
 //! and reads a `+` in a query as a space.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -350,6 +351,78 @@ pub(crate) fn for_location(
     Some(url.to_text())
 }
 
+pub(crate) fn is_parameter(name: &str) -> bool {
+    PARAMETERS.concat().contains(&name)
+}
+
+/// The reverse of [`TargetUrl::to_json`], for a directory or a bucket, without its credentials.
+/// Returns `None` if no URL has all the settings of `target`.
+pub(crate) fn from_json(target: &Value) -> Option<String> {
+    let wanted = plain_settings(target);
+    let get = |path: &str| wanted.get(path).map(String::as_str);
+    let whole = match get("/type")? {
+        "file" => format!("file://{}/{}", get("/sub/dir")?, get("/sub/name")?),
+        "s3" => format!("s3://{}/{}", get("/sub/bucket")?, get("/sub/path")?),
+        "gcs" => format!("gs://{}/{}", get("/sub/bucket")?, get("/sub/name")?),
+        _ => return None,
+    };
+    let (dir, name) = whole.rsplit_once('/')?;
+    let location = utf8_percent_encode(dir, ENCODED).to_string();
+    let mut url = TargetUrl::parse(&location).ok()?;
+    if name != NAME_DEFAULT || url.names_backups() {
+        url.add("name", name.to_owned()).ok()?;
+    }
+    let defaults = plain_settings(&url.to_json());
+    for (path, value) in wanted.iter().filter(|(path, value)| defaults.get(*path) != Some(*value)) {
+        let name = match path.rsplit_once('/')? {
+            ("/encrypt/recipients", _) => "recipient",
+            (_, "within") => "keep",
+            (_, name) => name,
+        };
+        url.add(name, value.clone()).ok()?;
+    }
+    if get("/log").is_none() {
+        url.add("log", "off".to_owned()).ok()?;
+    }
+    // With an endpoint, a URL has another default than a file.
+    let implies_style = url.kind == "s3" && get("/sub/endpoint").is_some();
+    let text = url.to_text();
+    let is_exact = plain_settings(&TargetUrl::parse(&text).ok()?.to_json()) == wanted
+        && (!implies_style || get("/sub/force_path_style").is_some());
+    is_exact.then_some(text)
+}
+
+/// Returns the values of a target as text, by their JSON pointers, so that two spellings of the same
+/// settings are equal. Leaves out the credentials, and a retention that is only a default.
+fn plain_settings(target: &Value) -> BTreeMap<String, String> {
+    let (mut settings, mut open) = (BTreeMap::new(), vec![(String::new(), target)]);
+    while let Some((path, value)) = open.pop() {
+        let below = |name: &dyn std::fmt::Display| format!("{path}/{name}");
+        match value {
+            Value::Object(fields) => {
+                open.extend(fields.iter().map(|(name, value)| (below(name), value)))
+            }
+            Value::Array(values) => {
+                open.extend(values.iter().zip(0..).map(|(value, at)| (below(&at), value)))
+            }
+            Value::Null => {}
+            _ if path.starts_with("/keep/") && *value == 0 => {}
+            _ => {
+                let path = if path == "/keep" { "/keep/within".to_owned() } else { path };
+                settings
+                    .insert(path, value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+            }
+        }
+    }
+    if settings.contains_key("/default_keep") {
+        settings.remove("/keep/within");
+    }
+    for name in ["access_key_id", "secret_access_key", "credentials_path"] {
+        settings.remove(&format!("/sub/{name}"));
+    }
+    settings
+}
+
 /// Whether the text begins with a URL scheme, supported or not.
 pub(crate) fn is_url(text: &str) -> bool {
     let is_scheme = |scheme: &str| {
@@ -387,6 +460,26 @@ mod tests {
 
     fn target(url: &str) -> Value {
         TargetUrl::parse(url).unwrap().to_json()
+    }
+
+    #[test]
+    fn a_target_gives_its_url_again_if_there_is_one() {
+        for url in [
+            "file:///my%20disk",
+            "file:///b?name=b.zst&append_only=true&keep=30d&same_disk=true",
+            "s3://b/app?recipient=age1a&recipient=age1b&monthly=3&keep=7d&max_rate=1M",
+            "s3://b?interval=24h&endpoint=http://h:1&force_path_style=true&region=r&log=off",
+            "gs://b/app?encrypt=false&label=far&log=1m&schedule=0%203%20%2A%20%2A%20%2A",
+        ] {
+            assert_eq!(from_json(&target(url)).as_deref(), Some(url));
+        }
+        for (field, value) in
+            [("keep", json!(7)), ("verify", json!(false)), ("timestamp", Value::Null)]
+        {
+            let mut target = target("file:///b?keep=1d");
+            target[field] = value;
+            assert_eq!(from_json(&target), None, "{field}");
+        }
     }
 
     #[test]

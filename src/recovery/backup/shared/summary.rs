@@ -5,9 +5,10 @@
 //! leads. `shortfalls` detects that.
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::destination::{TargetDestination, reader_url, short_hash};
+use crate::common::util::target_url;
 use crate::common::{duration, os};
 use crate::recovery::backends::BackupDisk;
 use crate::recovery::backup::settings::config::{BackupFrequency, BackupPlan};
@@ -15,6 +16,24 @@ use crate::recovery::backup::settings::spec::TargetSpec;
 use crate::recovery::core::policy::RetentionPolicy;
 use crate::recovery::core::safeguards::Safeguards;
 use crate::recovery::core::timetable::AGE_MAX;
+
+/// The fields that hold no secret, apart from those that a URL accepts too.
+const PUBLIC_FIELDS: [&str; 14] = [
+    "type",
+    "dir",
+    "bucket",
+    "path",
+    "project_id",
+    "recipients",
+    "within",
+    "count",
+    "compress",
+    "no_compress",
+    "timestamp",
+    "vacuum",
+    "verify",
+    "prove",
+];
 
 /// Where a node's target is configured: in the cluster state, or in its `-auto-backup` file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +85,9 @@ pub(crate) struct TargetSummary {
     /// The disk of a directory target. It is reported only to other members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<BackupDisk>,
+    /// The cluster's target as a file for `backups add`. It is reported only to clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) config: Option<Value>,
 }
 
 impl TargetSummary {
@@ -109,6 +131,7 @@ impl TargetSummary {
             digest: short_hash(&settings.to_string()),
             error: None,
             disk: None,
+            config: None,
         }
     }
 
@@ -150,6 +173,36 @@ impl TargetSummary {
     }
 }
 
+impl TargetSpec {
+    /// Returns the target as a file, in which a variable takes the place of each value that is not
+    /// known to be public. An unset variable is refused, so nothing is dropped by accident.
+    pub(crate) fn without_secrets(&self) -> Value {
+        // `backups add` assumes `false`.
+        let same_disk = self.location.address.same_disk.filter(|is_allowed| *is_allowed);
+        let mut target = json!(self.with_same_disk(same_disk));
+        if let Some(sub) = target["sub"].as_object_mut()
+            && sub.remove("credentials").is_some()
+        {
+            sub.insert("credentials_path".to_owned(), "$GOOGLE_APPLICATION_CREDENTIALS".into());
+        }
+        hide_secrets(&mut target);
+        target
+    }
+}
+
+fn hide_secrets(object: &mut Value) {
+    for (name, value) in object.as_object_mut().into_iter().flatten() {
+        let has_login = name == "endpoint" && value.as_str().is_some_and(|url| url.contains('@'));
+        let is_public = target_url::is_parameter(name) || PUBLIC_FIELDS.contains(&name.as_str());
+        if value.is_object() {
+            hide_secrets(value);
+        } else if has_login || !is_public && !value.is_boolean() {
+            let prefix = if name.contains("access_key") { "AWS_" } else { "" };
+            *value = format!("${prefix}{}", name.to_ascii_uppercase()).into();
+        }
+    }
+}
+
 fn only_span(keep: RetentionPolicy) -> Option<i64> {
     let is_alone = keep == RetentionPolicy { within: keep.within, ..RetentionPolicy::default() };
     keep.within.filter(|_| is_alone).map(os::milliseconds)
@@ -185,6 +238,23 @@ mod tests {
         let sub = r#""type": "file", "timestamp": true, "sub": {"dir": "/backups", "name": "b"}"#;
         let parsed = config::parse(&format!("{{{sub}, {more}}}"), &|_| None, Path::new("/data"));
         [TargetSummary::from_plan(&parsed.unwrap()[0].0)]
+    }
+
+    #[test]
+    fn a_target_is_shown_with_variables_for_its_secrets() {
+        let target = |secrets: [&str; 4]| {
+            json!({
+                "type": "s3", "heartbeat": secrets[0], "keep": { "count": 3 }, "max_rate": "1M",
+                "encrypt": { "recipients": ["age1a"] },
+                "sub": {
+                    "bucket": "b", "path": "p.gz", "region": "r", "endpoint": secrets[1],
+                    "secret_access_key": secrets[2], "newer": secrets[3],
+                },
+            })
+        };
+        let spec = TargetSpec::try_from(target(["hush", "http://a:hush@b", "hush", "hush"]));
+        let shown = target(["$HEARTBEAT", "$ENDPOINT", "$AWS_SECRET_ACCESS_KEY", "$NEWER"]);
+        assert_eq!(spec.unwrap().without_secrets(), shown);
     }
 
     #[test]
