@@ -18,6 +18,7 @@
 //! | `temporary`       | temporary files and directories                             |
 //! | `session`         | the context of a command                                    |
 //! | `failure`         | exit statuses and the error type                            |
+//! | `file_ending`     | the compression that the name of a file shows               |
 //! | `connection`      | connection settings and the HTTP client                     |
 //! | `sender`          | sends the SQL of all commands and of the shell              |
 //! | `runner`          | runs SQL text for `execute`, `script` and the shell         |
@@ -47,6 +48,7 @@ mod command_line;
 mod connection;
 mod diff;
 mod failure;
+mod file_ending;
 mod history;
 mod input;
 mod lock;

@@ -54,6 +54,29 @@ fn verify_reports_each_file() {
 }
 
 #[test]
+fn the_extension_chooses_the_compression() {
+    let server = with_backup();
+    let (gzip, zstd) = (&[0x1f, 0x8b][..], &[0x28, 0xb5][..]);
+    quorlite(&server, &[])
+        .input(".backup s.db.gz\n.dump s.sql.zst\n.boot s.db.gz\n")
+        .run()
+        .expect();
+    for command in
+        ["backup b.db.gz", "backup b.db.zst", "dump -o b.sql.gz", "backup --in a.db c.db.zst"]
+    {
+        run(&server, command).expect();
+    }
+    for name in ["s.db.gz", "s.sql.zst", "b.db.gz", "b.db.zst", "b.sql.gz", "c.db.zst"] {
+        let start = if name.ends_with("gz") { gzip } else { zstd };
+        assert!(fs::read(server.temp_dir().join(name)).unwrap().starts_with(start), "{name}");
+        let report = run(&server, &format!("verify {name}")).expect();
+        assert!(report.ends_with("rows 1; it matches its sidecar\n"), "{report}");
+    }
+    run(&server, "backup --delta b.db.gz").fails(2, "uncompressed");
+    run(&server, "restore a.db -o d.db.zstd").fails(2, "plain SQLite file");
+}
+
+#[test]
 fn a_restored_file_gets_a_sidecar_and_is_not_counted_as_a_backup() {
     let server = with_backup();
     let path = |name: &str| server.temp_dir().join(name);

@@ -276,7 +276,7 @@ impl PartFile {
                 path.display()
             )));
         }
-        if spec.compress || spec.format == BackupFileFormat::Sql {
+        if spec.is_packed() || spec.format == BackupFileFormat::Sql {
             return Ok(());
         }
         let Some(path) = inspect::unmerged_journals(target).into_iter().flatten().next() else {

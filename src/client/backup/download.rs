@@ -5,7 +5,7 @@
 //! bytes, the last bytes of a dump, and the length in the database header. The contents are not
 //! verified here; `run` does that for a backup to a file.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write as _};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -71,6 +71,34 @@ pub(super) fn copy(
     let headers = DIGEST_HEADERS.iter().filter_map(|name| response.header(name));
     let digests: Vec<String> = headers.flat_map(digests_in).collect();
     copy_stream(&mut response.reader(), (announced, &digests), spec, terminal, write)
+}
+
+/// Passes what `copy` writes to `write`, compressed with zstd if the `spec` asks for that. Returns
+/// the size and hash of what `write` has received.
+pub(super) fn pack<E: From<Failure>>(
+    spec: &BackupSpec,
+    write: ChunkSink<'_>,
+    copy: impl FnOnce(ChunkSink<'_>) -> Result<Downloaded, E>,
+) -> Result<Downloaded, E> {
+    if !spec.zstd {
+        return copy(write);
+    }
+    let failed = |error| Failure::local("cannot compress the backup", &error);
+    let mut encoder =
+        zstd::Encoder::new(Vec::new(), zstd::DEFAULT_COMPRESSION_LEVEL).map_err(failed)?;
+    encoder.include_checksum(true).map_err(failed)?;
+    let (mut hash, mut bytes) = (Sha256::new(), 0);
+    let mut pass_on = |packed: Vec<u8>| {
+        hash.update(&packed);
+        bytes += packed.len() as u64;
+        if packed.is_empty() { Ok(()) } else { write(&packed) }
+    };
+    let plain = copy(&mut |chunk| {
+        encoder.write_all(chunk).map_err(failed)?;
+        pass_on(std::mem::take(encoder.get_mut()))
+    })?;
+    pass_on(encoder.finish().map_err(failed)?)?;
+    Ok(Downloaded { bytes, sha256: hash.finalize().into(), ..plain })
 }
 
 fn bad<T>(text: &str) -> Result<T, DownloadError> {

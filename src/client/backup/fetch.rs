@@ -181,7 +181,7 @@ impl BackupRequest<'_> {
                 continue;
             }
             part.check_target(&destination.target(taken_at), self.spec)?;
-            let length = response.length().unwrap_or(0);
+            let length = response.length().filter(|_| !self.spec.zstd).unwrap_or(0);
             let copy = |write: ChunkSink<'_>| match &self.base {
                 Some(base) => self.patch(base, &mut response, destination, write),
                 None => download::copy(&mut response, self.spec, self.terminal, write),
@@ -260,7 +260,7 @@ impl BackupRequest<'_> {
                 None => file.write_all(chunk).map_err(failed),
             }
         };
-        let downloaded = copy(&mut write)?;
+        let downloaded = download::pack(self.spec, &mut write, copy)?;
         encryptor.as_mut().map_or(Ok(()), BackupEncryptor::end)?;
         Ok(downloaded)
     }

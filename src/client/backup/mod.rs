@@ -48,5 +48,5 @@ mod source;
 mod source_file;
 mod temp_names;
 
-pub(super) use options::{BackupCommand, DumpCommand, to_file, vacuum_to_file};
+pub(super) use options::{BackupCommand, DumpCommand, to_file, to_plain_file};
 pub(super) use preserve::{PreserveReason, PreservedFile, UNKNOWN_WAL_ENDING};

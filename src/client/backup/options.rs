@@ -17,7 +17,7 @@ use crate::common::encrypt::Recipients;
 /// Options shared by backup and dump.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct SharedBackupOptions {
-    /// Compress the backup with gzip
+    /// Compress the backup with gzip. A name that ends in .gz or .zst needs no option
     #[arg(long)]
     compress: bool,
     /// Encrypt the backup to this public key, or to the keys in this file; may be repeated
@@ -157,14 +157,17 @@ pub(in crate::client) fn to_file(
     let format =
         if dump_tables.is_some() { BackupFileFormat::Sql } else { BackupFileFormat::Binary };
     let tables = dump_tables.unwrap_or_default();
-    let spec = BackupSpec { format, vacuum: false, compress: false, tables };
-    run_silently(path, &spec, session)
+    let spec = BackupSpec { format, tables, ..BackupSpec::default() };
+    run_silently(path, &spec.named(path, false)?, session)
 }
 
-/// Like [`to_file`], but vacuums the backup so that it has no free pages.
-pub(in crate::client) fn vacuum_to_file(path: &Path, session: &mut Session) -> Result<(), Failure> {
-    let (format, tables) = (BackupFileFormat::Binary, Vec::new());
-    run_silently(path, &BackupSpec { format, vacuum: true, compress: false, tables }, session)
+/// Like [`to_file`], for the commands of `sqlite3`, which write a plain database under any name.
+pub(in crate::client) fn to_plain_file(
+    path: &Path,
+    vacuum: bool,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    run_silently(path, &BackupSpec { vacuum, ..BackupSpec::default() }, session)
 }
 
 fn run_silently(path: &Path, spec: &BackupSpec, session: &mut Session) -> Result<(), Failure> {
@@ -196,7 +199,8 @@ impl BackupCommand {
             return Err(Failure::usage(text));
         }
         let (compress, tables) = (self.options.compress, self.tables.clone());
-        let spec = BackupSpec { format: self.fmt, vacuum: self.vacuum, compress, tables };
+        let spec =
+            BackupSpec { format: self.fmt, vacuum: self.vacuum, compress, zstd: false, tables };
         SharedBackupOptions { is_delta: self.delta, ..self.options.clone() }
             .run(&spec, output, session)
     }
@@ -205,7 +209,8 @@ impl BackupCommand {
 impl DumpCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (compress, tables) = (self.options.compress, self.tables.clone());
-        let spec = BackupSpec { format: BackupFileFormat::Sql, vacuum: false, compress, tables };
+        let spec =
+            BackupSpec { format: BackupFileFormat::Sql, compress, tables, ..BackupSpec::default() };
         self.options.run(&spec, &self.output, session)
     }
 }
@@ -217,8 +222,13 @@ impl SharedBackupOptions {
     }
 
     fn run(&self, spec: &BackupSpec, output: &Path, session: &mut Session) -> Result<(), Failure> {
+        let spec = &spec.named(output, !self.recipients.is_empty())?;
         if let Some(error) = spec.usage_error() {
             return Err(Failure::usage(error));
+        }
+        if self.is_delta && spec.is_packed() {
+            let text = "--delta needs an uncompressed old backup: give a name like app.db";
+            return Err(Failure::usage(text));
         }
         if self.max_age.is_some() && !self.needs_no_leader() {
             let text = "--max-age requires --from any or a URL: the leader is never stale";

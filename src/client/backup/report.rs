@@ -76,7 +76,7 @@ impl BackupRequest<'_> {
             form: BackupForm {
                 format: Some(name_of(&self.spec.format)),
                 vacuum: Some(self.spec.vacuum),
-                compressed: Some(self.spec.compress),
+                compressed: Some(self.spec.is_packed()),
                 tables: shows_tables.then(|| self.spec.tables.clone()),
                 recipients: self.recipients.map(Recipients::short_names),
             },

@@ -102,12 +102,16 @@ impl BackupRequest<'_> {
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
         if let Some(path) = &self.options.input {
-            return self.write_local(&self.copy_input(path)?, (terminal, false), write).map(drop);
+            let local = self.copy_input(path)?;
+            let copy = |write: ChunkSink<'_>| self.write_local(&local, (terminal, false), write);
+            return download::pack(self.spec, write, copy).map(drop);
         }
         self.check_tables()?;
         for attempt in 1.. {
             let mut response = self.send(None)?;
-            match download::copy(&mut response, self.spec, terminal, write) {
+            let copy =
+                |write: ChunkSink<'_>| download::copy(&mut response, self.spec, terminal, write);
+            match download::pack(self.spec, write, copy) {
                 Ok(_) => break,
                 Err(DownloadError::Truncated(0, _)) if attempt < ATTEMPTS => {}
                 Err(DownloadError::Truncated(_, reason) | DownloadError::DeltaMismatch(reason)) => {
@@ -228,7 +232,11 @@ impl BackupRequest<'_> {
         let newest =
             BackupDir::read(destination)?.newest_intact(!self.options.no_verify, self.terminal);
         let names = self.recipients.map_or_default(Recipients::short_names);
-        Ok(newest.filter(|(_, sidecar)| sidecar.recipients() == names))
+        // The ETag covers gzip, but not what the client does.
+        Ok(newest.filter(|(_, sidecar)| {
+            sidecar.recipients() == names
+                && (!self.spec.zstd || sidecar.facts.form.compressed == Some(true))
+        }))
     }
 
     /// Handles a lagging node, whose backup is older than the existing file. The existing file
@@ -333,7 +341,7 @@ impl BackupRequest<'_> {
             _ => failure,
         })?;
         let is_text = self.spec.format == BackupFileFormat::Sql;
-        if (checked.kind == Kind::Script) != is_text || checked.is_packed != self.spec.compress {
+        if (checked.kind == Kind::Script) != is_text || checked.is_packed != self.spec.is_packed() {
             return Err(Failure::bad_file("the server sent a backup of another kind"));
         }
         if self.spec.format == BackupFileFormat::Delete && checked.form.is_wal {

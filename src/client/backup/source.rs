@@ -3,6 +3,7 @@
 //! The specification is used both to build the HTTP request and to check that the first and last
 //! bytes of the response fit the requested format.
 
+use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::client::connection::{
     BadAddress, Client, ConnectionSettings, Scheme, read_url, with_query,
 };
 use crate::client::failure::Failure;
+use crate::client::file_ending::{FileEnding, NamedCompression};
 use crate::engine::check::load::LoadError;
 use crate::engine::check::upload;
 
@@ -47,11 +49,14 @@ pub(super) enum SourceNode {
 }
 
 /// The requested format and contents of a backup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct BackupSpec {
     pub(super) format: BackupFileFormat,
     pub(super) vacuum: bool,
+    /// Whether the source compresses the backup with gzip.
     pub(super) compress: bool,
+    /// Whether the client compresses it with zstd, which no server offers.
+    pub(super) zstd: bool,
     /// The tables to dump. Empty means all.
     pub(super) tables: Vec<String>,
 }
@@ -87,6 +92,32 @@ impl SourceNode {
 }
 
 impl BackupSpec {
+    /// Adds the compression that the name of the `output` shows. Fails if the name contradicts the
+    /// options. A name without such an extension leaves the choice to `--compress`.
+    pub(super) fn named(&self, output: &Path, is_encrypted: bool) -> Result<Self, Failure> {
+        let refuse = |text| Err(Failure::usage(format!("{} {text}", output.display())));
+        let ending = FileEnding::from_path(output);
+        match ending.compression {
+            _ if ending.is_encrypted && !is_encrypted => {
+                refuse("is named as an encrypted file: use --recipient KEY, or another name")
+            }
+            Some(NamedCompression::Other) => {
+                refuse("is named as a format that Quorlite cannot write: end it in .gz or .zst")
+            }
+            Some(NamedCompression::Zstd) if self.compress => {
+                refuse("is named as a zstd file, but --compress means gzip: leave that option out")
+            }
+            Some(NamedCompression::Zstd) => Ok(Self { zstd: true, ..self.clone() }),
+            Some(NamedCompression::Gzip) => Ok(Self { compress: true, ..self.clone() }),
+            None => Ok(self.clone()),
+        }
+    }
+
+    /// Whether the result is compressed.
+    pub(super) fn is_packed(&self) -> bool {
+        self.compress || self.zstd
+    }
+
     /// Returns an error message if the options are invalid or conflict.
     pub(super) fn usage_error(&self) -> Option<&'static str> {
         let is_text = self.format == BackupFileFormat::Sql;
@@ -199,13 +230,27 @@ mod tests {
     }
 
     #[test]
+    fn the_name_chooses_the_compression() {
+        for (name, compress, is_encrypted, expected) in [
+            ("a.db", false, false, Some((false, false))),
+            ("a.db", true, false, Some((true, false))),
+            ("gz.d/a.gz.db", false, false, Some((false, false))),
+            ("a-%Y.db.GZ", false, false, Some((true, false))),
+            ("a.sql.gz.age", false, true, Some((true, false))),
+            ("a.db.zst", false, true, Some((false, true))),
+            ("a.db.zst", true, false, None),
+            ("a.db.xz", false, false, None),
+            ("a.db.age", false, false, None),
+        ] {
+            let named = BackupSpec { compress, ..BackupSpec::default() }
+                .named(Path::new(name), is_encrypted);
+            assert_eq!(named.ok().map(|spec| (spec.compress, spec.zstd)), expected, "{name}");
+        }
+    }
+
+    #[test]
     fn the_query_contains_all_options() {
-        let mut spec = BackupSpec {
-            format: BackupFileFormat::Binary,
-            vacuum: false,
-            compress: false,
-            tables: Vec::new(),
-        };
+        let mut spec = BackupSpec::default();
         assert_eq!(spec.request(None, None), "db/backup");
         spec.format = BackupFileFormat::Sql;
         spec.compress = true;

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::client::failure::Failure;
+use crate::client::file_ending::FileEnding;
 use crate::client::input::inspect;
 use crate::client::signals::interrupt::TempPath;
 use crate::client::temporary::temp_files;
@@ -24,10 +25,11 @@ pub(in crate::client) struct OutputFile<'a> {
 impl<'a> OutputFile<'a> {
     /// Fails if the name suggests anything but a plain SQLite file.
     pub(in crate::client) fn check_name(name: &Path) -> Result<(), Failure> {
-        if name == "-"
-            || name.extension().is_some_and(|extension| extension == "gz" || extension == "zst")
-        {
-            return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
+        if name == "-" || FileEnding::from_path(name) != FileEnding::default() {
+            return Err(Failure::usage(
+                "-o writes a plain SQLite file: give a name like app.db, or pipe -o - into a \
+                 program that compresses or encrypts it",
+            ));
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use super::{Shell, ShellError, ShellResult, usage};
 use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
+use crate::client::file_ending::FileEnding;
 use crate::client::input::{self, CheckedInput, RawInput};
 use crate::client::restore::upload::{RESTORE_ROUTE, transfer};
 use crate::client::runner::{Input, Syntax};
@@ -48,7 +49,10 @@ pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to boot with")?;
     let source = source(&path, shell.session)?;
-    source.check_is_database()?;
+    // Only the server can tell what a compressed file holds.
+    if FileEnding::from_path(&path).compression.is_none() {
+        source.check_is_database()?;
+    }
     let sent = transfer(shell.session, "boot", &source);
     shell.front.is_schema_changed = true;
     let response = sent?.response.successful_with(|line, text| match text {

@@ -33,7 +33,7 @@ pub(in crate::client::sql) fn backup(
         let text = format!("{} is not a database: use another name, or rename it", path.display());
         return Err(Failure::refused(text));
     }
-    let copied = backup::to_file(path, None, context.session);
+    let copied = backup::to_plain_file(path, false, context.session);
     // The script continues, so a later signal must not report this backup as its outcome.
     interrupt::forget_published();
     copied
@@ -69,7 +69,7 @@ pub(in crate::client::sql) fn vacuum_into(
         let text = format!("output file already exists: use another name than {path}");
         return Err(Failure::refused(text));
     }
-    let copied = backup::vacuum_to_file(Path::new(&*path), context.session);
+    let copied = backup::to_plain_file(Path::new(&*path), true, context.session);
     interrupt::forget_published();
     copied
 }
