@@ -23,7 +23,7 @@ pub(super) struct Session {
     pub(super) identities: OnceCell<Identities>,
     pub(super) downloads: OnceCell<Downloads>,
     /// The query parameters that protect the data of a backup, if the command has chosen them.
-    /// Otherwise each upload derives them from its sidecar.
+    /// Otherwise each upload derives them from its file.
     pub(super) load_parameters: Option<Vec<String>>,
 }
 

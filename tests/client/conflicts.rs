@@ -205,9 +205,13 @@ fn the_file_has_exact_values_and_can_be_written_again() {
         &format!("UPDATE t SET v = 0.1 WHERE k = 'a'; {delete}"),
     );
     let [first, second] = ["first", "second"].map(|name| file_for(&server, name));
-    run(&server, &["revert", &entry, "--conflicts", &first, "--dry-run"]).expect();
-    let failed = run(&server, &["revert", &entry, "--conflicts", &file_for(&server, "no/folder")]);
-    assert_eq!(failed.status, Some(8), "{failed:?}");
+    let unusable = file_for(&server, "no/folder");
+    for (file, option, status) in
+        [(&first, "--dry-run", 14), (&unusable, "--dry-run", 8), (&unusable, "--yes", 8)]
+    {
+        let ran = run(&server, &["revert", &entry, "--conflicts", file, option]);
+        assert_eq!(ran.status, Some(status), "{ran:?}");
+    }
     assert_eq!(server.value("SELECT group_concat(v) FROM t"), "0.1,0");
     for file in [&first, &second] {
         run_with_conflicts(&server, &["revert", &entry, "--conflicts", file]);

@@ -142,7 +142,8 @@ fn an_import_shows_the_differences_and_uses_the_chosen_node() {
         Some(settings(&replica, "import --dry-run"))
             .filter(|ran| ran.stderr.contains("users differ"))
     });
-    assert!(!plan.expect().contains("plain-one"));
+    assert!(plan.status == Some(1) && plan.stderr.contains("add --yes"), "{plan:?}");
+    assert!(!settings(&replica, "import --dry-run --yes").expect().contains("plain-one"));
     assert!(settings(&replica, "import").stderr.contains("add --yes"));
     assert_eq!(replica.post("/settings/import", &json!({})).status(), 409);
     assert_eq!(shown(&leader, "tx-idle-timeout"), json!(["10m0s", "default"]));
@@ -157,6 +158,8 @@ fn an_import_shows_the_differences_and_uses_the_chosen_node() {
     eventually("the replica has both", START_MAX, || {
         (replica.get("/users").json()["removed"] == json!(["app"])).then_some(())
     });
+    let plan = settings(&replica, "import --yes --dry-run");
+    assert!(plan.status == Some(1) && plan.stderr.contains("would be incomplete"), "{plan:?}");
     settings(&replica, "import --yes --json").fails(1, "settings set tx-idle-timeout 1m0s");
     assert_eq!(leader.get("/users").json()["removed"], json!(["app"]));
     assert_eq!(shown(&leader, "tx-idle-timeout"), json!(["2m0s", "cluster"]));

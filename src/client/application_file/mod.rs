@@ -47,8 +47,8 @@ fn inode_of(path: &Path) -> Option<(u64, u64)> {
 }
 
 impl ApplicationFile {
-    /// Fails for a file that must not be written, or not by this user unless it `is_dry_run`.
-    pub(super) fn open(given: &Path, is_dry_run: bool) -> Result<Self, Failure> {
+    /// Fails for a file that must not be written, or not by this user.
+    pub(super) fn open(given: &Path) -> Result<Self, Failure> {
         let name = given.display().to_string();
         let path = fs::canonicalize(given).map_err(|error| {
             let text = "--into needs an existing database, and restore -o writes a new one";
@@ -74,9 +74,7 @@ impl ApplicationFile {
             )));
         }
         let file = Self { name, inode: inode_of(&path), path };
-        if !is_dry_run {
-            file.check_user()?;
-        }
+        file.check_user()?;
         Ok(file)
     }
 

@@ -9,10 +9,9 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::CheckedInput;
 use super::file_copy::FileCopy;
 use super::inspect::{self, CheckDepth, VerifiedFile, unwritable};
-use super::sidecar::Sidecar;
+use super::{CheckedInput, Provenance};
 use crate::client::connection::{ClientCall, ServerResponse, TimeoutPolicy};
 use crate::client::failure::Failure;
 use crate::client::point_in_time::{StateGuard, StateInArchive};
@@ -41,8 +40,7 @@ pub(crate) struct LocalDatabase {
     /// The name used in messages.
     pub(crate) name: String,
     pub(crate) path: PathBuf,
-    /// The sidecar that a backup matches.
-    pub(crate) sidecar: Option<Sidecar>,
+    pub(in crate::client) provenance: Provenance,
     /// Temporary files, removed on drop.
     temp_files: Vec<TempPath>,
     /// For a historical state, the guard of its file in the local cache.
@@ -58,7 +56,7 @@ impl LocalDatabase {
         Ok(LocalDatabase {
             name: state.point.to_string(),
             path,
-            sidecar: None,
+            provenance: Provenance::Unknown,
             temp_files: Vec::new(),
             _state: Some(guard),
             copy: None,
@@ -95,7 +93,7 @@ impl LocalDatabase {
         Ok(Self {
             name,
             path,
-            sidecar: None,
+            provenance: Provenance::Unknown,
             temp_files: Vec::new(),
             _state: None,
             copy: Some((None, copy)),
@@ -106,7 +104,14 @@ impl LocalDatabase {
     pub(crate) fn scratch(name: String, copy: FileCopy) -> LocalDatabase {
         let database = copy.to_scratch();
         let (path, copy) = (database.path().to_owned(), Some((Some(database), copy)));
-        Self { name, path, sidecar: None, temp_files: Vec::new(), _state: None, copy }
+        Self {
+            name,
+            path,
+            provenance: Provenance::Unknown,
+            temp_files: Vec::new(),
+            _state: None,
+            copy,
+        }
     }
 
     /// Fails if a page of [`Self::scratch`] could not be read, which invalidates all results.
@@ -140,7 +145,7 @@ impl LocalDatabase {
         let input = open(path, session)?;
         let mut local =
             LocalDatabase::from_verified(check(&input.name, input.path().unwrap_or(path))?);
-        local.sidecar.clone_from(&input.sidecar);
+        local.provenance.clone_from(&input.provenance);
         local.temp_files.extend(input.into_copy());
         Ok(local)
     }
@@ -182,7 +187,7 @@ impl LocalDatabase {
         LocalDatabase {
             name: verified.name,
             path: verified.contents,
-            sidecar: None,
+            provenance: Provenance::Unknown,
             temp_files: verified.temp_files,
             _state: None,
             copy: None,

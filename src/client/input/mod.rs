@@ -13,12 +13,14 @@
 //! | `raw`        | a file or a stream that is not checked yet |
 //! | `file_copy`  | copies a file that another program writes  |
 //! | `companions` | compares a backup with its companion files |
+//! | `provenance` | the cluster that a backup is from          |
 
 mod companions;
 pub(super) mod decrypt;
 pub(super) mod file_copy;
 pub(super) mod inspect;
 pub(super) mod local;
+mod provenance;
 mod raw;
 pub(super) mod sidecar;
 
@@ -35,8 +37,10 @@ use crate::engine::check::upload::{GZIP, check_zstd_window};
 use crate::engine::files::lineage::Lineage;
 use crate::engine::write::mirror;
 use crate::migrate;
+use crate::recovery::restore::ScheduledFile;
 
 pub(super) use companions::{check_stdin, described_path, open_text};
+pub(super) use provenance::Provenance;
 pub(super) use raw::RawInput;
 
 /// How every SQLite file begins.
@@ -50,6 +54,7 @@ pub(super) struct CheckedInput {
     pub(super) was_encrypted: bool,
     /// What the file's sidecar records, as far as it still holds.
     pub(super) sidecar: Option<Sidecar>,
+    pub(super) provenance: Provenance,
     /// The earlier database states that the backup descends from. Sent with each upload.
     pub(super) origin: Lineage,
     content: RawInput,
@@ -81,6 +86,7 @@ impl CheckedInput {
             is_stdin: raw.is_stdin,
             was_encrypted: false,
             sidecar: None,
+            provenance: Provenance::Unknown,
             origin: Lineage::default(),
             content: raw,
             copy: None,
@@ -101,13 +107,31 @@ impl CheckedInput {
             let recorded = input.sidecar.as_ref().map(Sidecar::origin);
             input.origin = recorded.unwrap_or_else(|| migrate::sidecars::origin(path));
         }
-        if !input.was_encrypted {
+        let stored = input.path().map(Path::to_owned);
+        if input.was_encrypted {
+            let (reader, bytes) = input.open().map_err(|error| input.unreadable(&error))?;
+            input = input.with_content(decrypt::copy(&input.name, reader, bytes, session)?)?;
+        } else {
             // A node would answer as for an invalid file, although this one may be intact.
             check_zstd_window(&start).map_err(|error| inspect::load_failure(&input.name, error))?;
-            return Ok(input);
         }
-        let (reader, bytes) = input.open().map_err(|error| input.unreadable(&error))?;
-        input.with_content(decrypt::copy(&input.name, reader, bytes, session)?)
+        input.provenance = input.find_provenance(stored.as_deref())?;
+        Ok(input)
+    }
+
+    /// `stored` is the path of the backup before it was decrypted.
+    fn find_provenance(&self, stored: Option<&Path>) -> Result<Provenance, Failure> {
+        if let Some(sidecar) = &self.sidecar {
+            return Ok(Provenance::from_sidecar(sidecar));
+        }
+        let start = |count| self.start(count).map_err(|error| self.unreadable(&error));
+        // Only gzip has its label at the start, so other streams need not be waited for.
+        let mut head = start(encrypt::START_BYTES as u64)?;
+        if head.starts_with(&GZIP) {
+            head = start(ScheduledFile::START_BYTES)?;
+        }
+        let file = ScheduledFile::recognise(stored, self.path(), &head);
+        Ok(file.map_or_default(|file| Provenance::Scheduled(Box::new(file))))
     }
 
     /// Compares the backup with its companion files, and returns the sidecar if the backup matches
@@ -131,6 +155,7 @@ impl CheckedInput {
         Ok(Self {
             name: self.name.clone(),
             sidecar: self.sidecar.clone(),
+            provenance: self.provenance.clone(),
             origin: self.origin.clone(),
             content: RawInput::from_argument(copy.path())?,
             copy: Some(copy),

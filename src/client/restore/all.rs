@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::{Component, Path};
 
 use super::marker::{RestoreGoal, RestoreMarker};
-use super::replace_file::OnExisting;
+use super::replace_file::{FileReplacement, OnExisting};
 use super::{RestoreCommand, UploadOptions, output_sidecar};
 use crate::client::failure::{Failure, Status};
 use crate::client::output::screen::message;
@@ -40,7 +40,7 @@ impl RestoreCommand {
         drop(waiting);
         let chosen = self.choose(&tree, dir, session)?;
         if self.dry_run {
-            return Ok(());
+            return self.rehearse_chosen((&tree, &chosen), dir, session);
         }
         if !chosen.is_empty() && !self.common.yes && session::is_interactive()? {
             session::confirm("This writes the files that are marked restore or replace.")?;
@@ -80,16 +80,36 @@ impl RestoreCommand {
         if failures.is_empty() || is_untouched && !was_incomplete {
             marker.remove()?;
         }
-        // Only an outage is worth waiting for.
-        let Some(status) = failures.iter().min_by_key(|status| **status == Status::Unreachable)
-        else {
-            session.terminal.remark(format_args!("databases restored: {}", chosen.len()));
-            return Ok(());
-        };
-        Err(Failure::new(
-            *status,
-            format!("{} of {} databases were not restored", failures.len(), chosen.len()),
-        ))
+        summarise(&failures, chosen.len(), "were not restored")?;
+        session.terminal.remark(format_args!("databases restored: {}", chosen.len()));
+        Ok(())
+    }
+
+    /// For `--dry-run`: builds and checks each database in a temporary directory.
+    fn rehearse_chosen(
+        &self,
+        (tree, chosen): (&StoredTree, &[&str]),
+        dir: &Path,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        session.output.flush()?;
+        let mut failures = Vec::new();
+        for name in chosen {
+            let file = dir.join(name);
+            let rehearsed =
+                self.for_member(name, &tree.0[*name], dir, session).and_then(|command| {
+                    if !sidecar::is_at(&file) {
+                        FileReplacement::prepare(&file, self.on_existing(), command.own_dirs)?;
+                    }
+                    command.fetch_temporary(session).map(drop)
+                });
+            if let Err(failure) = rehearsed {
+                print_error(format_args!("{}: {failure}", file.display()));
+                failures.push(failure.status);
+            }
+            session.downloads = OnceCell::new();
+        }
+        summarise(&failures, chosen.len(), "cannot be restored")
     }
 
     /// Shows what happens to each file, and returns those to restore. Fails if one would be overwritten
@@ -168,6 +188,24 @@ impl RestoreCommand {
         dir: &Path,
         session: &mut Session,
     ) -> Result<(), Failure> {
+        let (command, file) = (self.for_member(name, copies, dir, session)?, dir.join(name));
+        output_sidecar::move_away_from(&file)
+            .map_err(|error| Failure::unwritable(&file, &error))?;
+        command.restore_to_file(&file, Some(self.on_existing()), session)
+    }
+
+    fn on_existing(&self) -> OnExisting {
+        if self.replace { OnExisting::Replace } else { OnExisting::Refuse }
+    }
+
+    /// Returns the command that restores one database.
+    fn for_member(
+        &self,
+        name: &str,
+        copies: &[(String, FoundDatabase)],
+        dir: &Path,
+        session: &Session,
+    ) -> Result<Self, Failure> {
         let (below, file) = (Path::new(name), dir.join(name));
         let is_link = |part: &Path| !part.is_empty() && fs::read_link(dir.join(part)).is_ok();
         let is_plain = name.split('/').count() == below.components().count()
@@ -190,16 +228,21 @@ impl RestoreCommand {
             advice!("quorlite restore --from {} -o {} --replace", urls[0], absolute(&file));
         let keys = session.client.settings().identity_files.iter();
         let advised = advised.and(keys.map(|key| advice!("--identity {}", key.display())));
-        let command = Self {
+        Ok(Self {
             past: PointInTimeOptions::for_targets(&urls, self.past.time(), advised),
             pin: self.pin.clone(),
             common: UploadOptions { yes: true, ..self.common },
             own_dirs: below.components().count(),
             ..Self::default()
-        };
-        let on_existing = if self.replace { OnExisting::Replace } else { OnExisting::Refuse };
-        output_sidecar::move_away_from(&file)
-            .map_err(|error| Failure::unwritable(&file, &error))?;
-        command.restore_to_file(&file, Some(on_existing), session)
+        })
     }
+}
+
+/// Fails if any of `count` databases has failed, with one of their statuses.
+fn summarise(failures: &[Status], count: usize, outcome: &str) -> Result<(), Failure> {
+    // Only an outage is worth waiting for.
+    let status = failures.iter().min_by_key(|status| **status == Status::Unreachable);
+    status.map_or(Ok(()), |status| {
+        Err(Failure::new(*status, format!("{} of {count} databases {outcome}", failures.len())))
+    })
 }

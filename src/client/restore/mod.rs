@@ -70,14 +70,12 @@ use self::upload::SentUpload;
 use super::application_file::ApplicationFile;
 use super::connection::SideEffect;
 use super::failure::{Failure, Status};
-use super::input::CheckedInput;
 use super::input::inspect::{self, VerifiedFile};
 use super::input::local::{self, LocalDatabase, OnBrokenIndex};
-use super::input::sidecar::Sidecar;
+use super::input::{CheckedInput, Provenance};
 use super::point_in_time::PointInTimeOptions;
 use super::sender::results::{ResponseBody, StatementReply};
 use super::session::Session;
-use super::terminal::print_error;
 use crate::common::util::target_url::url_in;
 use crate::engine::check::upload::Kind;
 use crate::recovery::restore::PinName;
@@ -134,7 +132,8 @@ pub(super) struct RestoreCommand {
     /// For a file of `--all`: how many of its directories may be created under any name.
     #[arg(skip)]
     own_dirs: usize,
-    /// Describe the file and how it differs from the live database; change nothing
+    /// Describe the file and how it differs from the live database; change nothing, but exit with
+    /// the status that the restore would have
     #[arg(long, conflicts_with_all = ["no_verify", "yes"])]
     dry_run: bool,
     /// With --dry-run: do not contact the server
@@ -217,7 +216,7 @@ impl RestoreCommand {
             return Err(Failure::usage("give a URL with --from: quorlite restore --from URL"));
         }
         if let Some(path) = &self.into {
-            return self.restore_into(&ApplicationFile::open(path, self.dry_run)?, session);
+            return self.restore_into(&ApplicationFile::open(path)?, session);
         }
         if let Some(name) = &self.new_name {
             self.check_new_name(name, None, session)?;
@@ -261,15 +260,9 @@ impl RestoreCommand {
     }
 
     /// Decides whether this cluster may receive the data of a file, and gets its settings too.
-    fn plan_settings(
-        &self,
-        sidecar: Option<&Sidecar>,
-        session: &mut Session,
-    ) -> Result<(), Failure> {
-        if let Some(sidecar) = sidecar
-            && !self.offline
-        {
-            let plan = SettingsPlan::for_file(sidecar, self.settings_options(), session)?;
+    fn plan_settings(&self, file: &Provenance, session: &mut Session) -> Result<(), Failure> {
+        if !self.offline && session.load_parameters.is_none() {
+            let plan = SettingsPlan::for_file(file, self.settings_options(), session)?;
             session.load_parameters = Some(plan.load_parameters);
         }
         Ok(())
@@ -290,7 +283,7 @@ impl RestoreCommand {
         if !self.tables.is_empty() {
             let mut local = LocalDatabase::verified(file, self.on_broken_index(), session)?;
             local.name = fetched.map_or(local.name, |fetched| fetched.name.clone());
-            self.plan_settings(local.sidecar.as_ref(), session)?;
+            self.plan_settings(&local.provenance, session)?;
             if let Some(name) = &self.new_name {
                 return self.restore_as(name, &local, None, session);
             }
@@ -302,7 +295,7 @@ impl RestoreCommand {
         if let Some(fetched) = fetched {
             (source.name, source.origin) = (fetched.name.clone(), fetched.ancestry.clone());
         }
-        self.plan_settings(source.sidecar.as_ref(), session)?;
+        self.plan_settings(&source.provenance, session)?;
         if self.dry_run {
             let time = match fetched {
                 Some(fetched) => fetched.time.map(FileTime::Recorded),
@@ -397,11 +390,13 @@ impl RestoreCommand {
             description.write(&mut session.output)?;
         }
         session.output.flush()?;
-        // This is not a failure, because the exit status of a dry run describes the file. Scripts
-        // use it to check each night's dump, whose tables always exist already.
         if obstacle.is_some() {
-            let advice = dump::has_tables_advice(source, session.client.settings());
-            print_error(format_args!("the file is valid, but restore would refuse it: {advice}"));
+            let settings = session.client.settings();
+            return Err(Failure::refused(format!(
+                "the file is valid, but restore would refuse it: {}\nTo check only the file, add \
+                 --offline.",
+                dump::has_tables_advice(source, settings)
+            )));
         }
         live.map(drop)
     }

@@ -101,7 +101,7 @@ impl RestoreCommand {
         let (input, terminal) =
             (CheckedInput::from_argument(file, session)?.spooled()?, session.terminal);
         let (name, plain) = (&input.name, input.path().expect("a stream is spooled"));
-        let settings = input.sidecar.as_ref().map_or_default(|sidecar| sidecar.facts.settings);
+        let (_, settings) = input.provenance.settings(session)?;
         let verified = if self.common.no_verify {
             inspect::check_header(name, plain, terminal)?
         } else if self.reindex {

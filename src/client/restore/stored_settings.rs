@@ -4,7 +4,7 @@
 //! This happens during `restore` into a new cluster, with `settings restore`, and with
 //! `backups resume`, which restores the list of targets. Every restore from a target also reads
 //! them to learn whether the data needs a login. A restore of a file follows the same rule, with
-//! the few settings that its sidecar records.
+//! the few settings that its sidecar, its label or the target around it records.
 //!
 //! Encryption does not authenticate the author of the settings file, so everything that is taken
 //! from it is shown to the user.
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::client::answers;
 use crate::client::connection::Scheme;
 use crate::client::failure::Failure;
-use crate::client::input::sidecar::Sidecar;
+use crate::client::input::Provenance;
 use crate::client::output::screen::message;
 use crate::client::point_in_time::ArchiveOptions;
 use crate::client::point_in_time::live_cluster;
@@ -115,8 +115,7 @@ pub(super) fn for_sidecar(
     session: &mut Session,
 ) -> Result<SourceSettings, Failure> {
     let found = StoredSettings::find(&origin.locations(session)?, ancestry, true, &Stop::default());
-    let settings = essentials(&found.map(|found| recorded.complete(found)));
-    Ok(SourceSettings { is_protected_file: recorded.is_protected_file, ..settings })
+    Ok(recorded.with_found(found))
 }
 
 impl SettingsPlan {
@@ -170,17 +169,16 @@ impl SettingsPlan {
         plan.protect(source_settings, outcome, options, session)
     }
 
-    /// Like [`Self::for_target`], for a file with this sidecar. Nothing remains to be reported.
+    /// Like [`Self::for_target`], for a local file. Nothing remains to be reported.
     pub(crate) fn for_file(
-        sidecar: &Sidecar,
+        file: &Provenance,
         options: SettingsOptions,
         session: &mut Session,
     ) -> Result<Self, Failure> {
         let mut plan = Self { command: foreign_keys_command(session), ..Self::default() };
-        let Some(settings) = sidecar.facts.settings.complete(None) else { return Ok(plan) };
-        let origin = sidecar.origin();
-        let mut outcome =
-            introduce(StoredSettings::cluster_of(&origin).unwrap_or_default(), session);
+        let (cluster, recorded) = file.settings(session)?;
+        let Some(settings) = recorded.complete(None) else { return Ok(plan) };
+        let mut outcome = introduce(&cluster, session);
         if outcome.as_ref().is_some_and(|outcome| outcome.is_own) {
             return Ok(plan);
         }

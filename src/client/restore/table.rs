@@ -64,10 +64,8 @@ impl RestoreCommand {
     ) -> Result<(), Failure> {
         let TableRestore { file, into, .. } = *restore;
         let should_ask = !self.dry_run && !self.common.yes && session::is_interactive()?;
-        let mut conflicts = match &self.conflicts {
-            Some(name) if !self.dry_run => Some(ConflictsFile::reserve(name.as_deref())?),
-            Some(_) | None => None,
-        };
+        let reserved = self.conflicts.as_ref().map(|name| ConflictsFile::reserve(name.as_deref()));
+        let mut conflicts = reserved.transpose()?.filter(|_| !self.dry_run);
         // A new plan for a whole table would overwrite rows that the user has not been asked about.
         let may_replan = conflicts.is_some() && (self.only_missing || !should_ask);
         // `true`: the first plan shows its preview.
@@ -85,7 +83,7 @@ impl RestoreCommand {
             }
         }
         if self.dry_run {
-            return Ok(());
+            return ConflictsFile::predict(planned.result.counts);
         }
         let description =
             format!("{} from {} {}", self.tables.join(", "), file.name, place_of(into, session));

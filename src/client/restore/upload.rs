@@ -72,11 +72,12 @@ pub(in crate::client) fn transfer(
     route: &str,
     source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
-    let load_parameters = match (session.load_parameters.clone(), &source.sidecar) {
-        (None, Some(sidecar)) => {
-            SettingsPlan::for_file(sidecar, SettingsOptions::DEFAULT, session)?.load_parameters
+    let load_parameters = match session.load_parameters.clone() {
+        Some(chosen) => chosen,
+        None => {
+            SettingsPlan::for_file(&source.provenance, SettingsOptions::DEFAULT, session)?
+                .load_parameters
         }
-        (chosen, _) => chosen.unwrap_or_default(),
     };
     let Session { client, terminal, .. } = session;
     let tally = Rc::<RefCell<UploadReadState>>::default();

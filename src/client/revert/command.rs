@@ -113,21 +113,19 @@ impl RevertCommand {
         options.and(self.dry_run.then(|| advice!("--dry-run")))
     }
 
-    /// Sets the entries to revert and, except in a dry run, reserves the conflicts file and decides
-    /// whether to ask for confirmation.
+    /// Sets the entries to revert, reserves the conflicts file, and decides whether to ask for
+    /// confirmation. A dry run only tests that the file can be reserved.
     fn prepare(&self, dialogue: &mut RevertDialogue, session: &Session) -> Result<(), Failure> {
         dialogue.report.target = self.target()?;
         if let Some(path) = &self.into {
             self.origin.require_target("--into")?;
-            let file = dialogue.into.insert(ApplicationFile::open(path, self.dry_run)?);
+            let file = dialogue.into.insert(ApplicationFile::open(path)?);
             dialogue.source = self.with_dry_run(file.options(&self.origin, session));
         }
+        let reserved = self.conflicts.as_ref().map(|name| ConflictsFile::reserve(name.as_deref()));
+        let file = reserved.transpose()?;
         if !self.dry_run {
-            dialogue.file = self
-                .conflicts
-                .as_ref()
-                .map(|name| ConflictsFile::reserve(name.as_deref()))
-                .transpose()?;
+            dialogue.file = file;
             let should_ask = !self.yes && session::is_interactive()?;
             dialogue.next = if should_ask { AfterPreview::Ask } else { AfterPreview::Apply };
         }

@@ -66,6 +66,17 @@ impl ConflictsFile {
         self.is_filled
     }
 
+    /// For a dry run: fails with the status that [`Self::publish`] would have.
+    pub(in crate::client) fn predict(counts: ConflictCounts) -> Result<(), Failure> {
+        if !counts.has_conflicts() {
+            return Ok(());
+        }
+        Err(Failure::new(
+            Status::Conflicts,
+            "without --dry-run, conflicts would remain to be resolved",
+        ))
+    }
+
     /// Renames the file to its final name, if it has been written. Fails with what it holds, unless
     /// it is empty.
     pub(in crate::client) fn publish(self, counts: ConflictCounts) -> Result<(), Failure> {

@@ -135,6 +135,9 @@ impl RevertDialogue {
                 written = file.is_filled().then(|| file.name.display().to_string());
                 done.and(file.publish(self.report.doubts.unwrap_or_default()))
             }
+            None if self.options.conflicts => {
+                done.and_then(|()| ConflictsFile::predict(self.report.doubts.unwrap_or_default()))
+            }
             Some(_) | None => done,
         };
         if self.is_json {

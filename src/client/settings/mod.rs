@@ -166,22 +166,27 @@ impl SettingsCommand {
             session.output.flush()?;
         }
         if self.dry_run {
-            plan.changes
-                .iter()
-                .filter_map(|change| change.conflict.as_ref())
-                .map(message)
-                .for_each(warn);
-            return self.finish(&answer, DRY_RUN, session);
+            self.finish(&answer, DRY_RUN, session)?;
+        }
+        if !self.yes && !plan.differences.is_empty() && !is_interactive()? {
+            return Err(Failure::refused(format!(
+                "nothing was changed, because the members may differ. If node {node} is right, add \
+                 --yes. Otherwise choose another with -H"
+            )));
+        }
+        if self.dry_run {
+            let conflicts = plan.changes.iter().filter_map(|change| change.conflict.as_ref());
+            return match conflicts.map(message).reduce(|all, next| all + "; " + &next) {
+                Some(all) => {
+                    Err(Failure::refused(format!("the import would be incomplete: {all}")))
+                }
+                None => Ok(()),
+            };
         }
         if !self.yes && is_interactive()? {
             confirm(&format!(
                 "This imports the files and flags of node {node} as the cluster's settings."
             ))?;
-        } else if !self.yes && !plan.differences.is_empty() {
-            return Err(Failure::refused(format!(
-                "nothing was changed, because the members may differ. If node {node} is right, add \
-                 --yes. Otherwise choose another with -H"
-            )));
         }
         let (done, answer) = self.send_import(Some(plan.node), session)?;
         done.warnings

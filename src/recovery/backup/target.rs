@@ -20,6 +20,7 @@ use crate::recovery::backends::{
     self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, Copy, FileRole,
     FileVersion, Link, MayReplace, PutRequest, StorageBackend,
 };
+use crate::recovery::restore::SourceSettings;
 pub use crate::recovery::restore::reading::backup_files::Found;
 use crate::recovery::restore::reading::{backup_files, catalogue_file};
 
@@ -43,6 +44,8 @@ pub struct BackupTarget {
     hides_catalogue: Cell<bool>,
     /// Equal for two configurations of one location.
     pub(super) key: String,
+    /// Returns the present settings of the cluster, which each backup records.
+    pub(in crate::recovery) settings: Box<dyn Fn() -> SourceSettings + Send + Sync>,
 }
 
 /// Where the catalogue is kept.
@@ -89,6 +92,7 @@ impl BackupTarget {
             home,
             hides_catalogue: Cell::new(false),
             key,
+            settings: Box::new(SourceSettings::default),
         })
     }
 

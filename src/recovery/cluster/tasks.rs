@@ -14,6 +14,7 @@ use crate::recovery::backup::target::BackupTarget;
 use crate::recovery::backup::target_status::TargetStatus;
 use crate::recovery::backup::tasks::{RunningTargets, TargetTasks};
 use crate::recovery::driver::Driver;
+use crate::recovery::restore::SourceSettings;
 
 /// The running tasks; dropping this ends them.
 pub(crate) struct BackupTasks {
@@ -72,6 +73,8 @@ impl Configured {
         let mut tasks = BackupTasks { targets: RunningTargets(Vec::new()), settings: Vec::new() };
         for (mut target, status) in self.targets.into_iter().zip(self.backups.targets().iter()) {
             target.attach(Arc::clone(peers));
+            let (source, users) = (node.clone(), Arc::clone(&self.users));
+            target.settings = Box::new(move || SourceSettings::in_effect(&source, &users));
             let link = TargetLink { target, host: Arc::new(node.clone()), status: status.clone() };
             let (started, probed) = TargetTasks::start(link, Arc::clone(peers), &progress)?;
             tasks.targets.0.push(started);

@@ -99,6 +99,7 @@ pub use reading::location::TargetLocation;
 pub use reading::open_target::OpenTarget;
 pub(crate) use reading::presence::{UnreadTarget, new_target_marker, remove_new_target_marker};
 pub use reading::reader::Archive;
+pub(crate) use reading::single_file::ScheduledFile;
 pub(crate) use reading::store::{ArchiveError, ArchiveStore};
 pub(crate) use reading::stored_pins::PinRecord;
 pub(crate) use selection::{ClusterTargets, Selection};

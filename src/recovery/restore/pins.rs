@@ -166,7 +166,9 @@ fn fetch_from(
     let start = backup.as_ref().and_then(|backup| Some(&backup.log.as_ref()?.start));
     let protected = start.filter(|start| start.is_protected_file());
     let protected = protected.map(|start| RestoredFile::in_backup(start, &identities));
-    let settings = SourceSettings::default().with_source(protected.as_ref());
+    let settings: SourceSettings =
+        backup.as_ref().map_or_default(|backup| backup.standing.settings);
+    let settings = settings.with_source(protected.as_ref());
     let ancestry =
         backup.map(|backup| ancestry::for_state(&[], "", &StoredState::new(0, backup), false));
     let ancestry = ancestry.unwrap_or_default();

@@ -94,6 +94,11 @@ fn every_database_is_found_and_comes_back_with_its_access() {
     }
     let plan = machine.read(&["restore", "--all", "-o", "apps", "--dry-run"]).expect();
     assert!(plan.lines().count() == 4 && !machine.path("apps").exists(), "{plan}");
+    fs::create_dir(machine.path("linked")).unwrap();
+    symlink("..", machine.path("linked/a")).unwrap();
+    let refused = machine.read(&["restore", "--all", "-o", "linked", "--dry-run"]);
+    assert!(refused.status == Some(1) && refused.stderr.contains("has a link"), "{refused:?}");
+    fs::remove_dir_all(machine.path("linked")).unwrap();
     machine.read(&["restore", "--all", "-o", "apps"]).expect();
     assert_eq!(
         ["a/app", ODD, "last.db"].map(|name| machine.rows(&format!("apps/{name}"))),

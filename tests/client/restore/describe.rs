@@ -171,7 +171,7 @@ f                      1
     let call = quorlite_alone(home.path(), &["restore", "--dry-run", "--offline", "-"]);
     assert_eq!(call.input(text).run().expect(), wanted);
     let server = Server::with_one_row();
-    let live = quorlite(&server, &["restore", "--dry-run", "-"]).input(text).run().expect();
+    let live = quorlite(&server, &["restore", "--dry-run", "-"]).input(text).run().stdout;
     let end = "
 table               file      live
 a                      2         -
@@ -187,10 +187,9 @@ pragma user_version: 9 in the file, 0 live
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
     let made = quorlite(&server, &["restore", "--dry-run", "-"]).input("CREATE TABLE t(a);").run();
     assert!(made.stderr.contains("the file is valid, but restore would refuse it"), "{made:?}");
-    made.expect();
+    assert_eq!(made.status, Some(1));
     let made = quorlite(&server, &["restore", "--dry-run", "--json", "-"]);
-    let json: Value =
-        serde_json::from_str(&made.input("CREATE TABLE t(a);").run().expect()).unwrap();
+    let json: Value = serde_json::from_str(&made.input("CREATE TABLE t(a);").run().stdout).unwrap();
     assert_eq!(json["obstacle"], json!("t"));
     let wrong = quorlite(&server, &["restore", "--dry-run", "-"]).input("CREATE TABL t(a);").run();
     wrong.fails(7, "syntax error");

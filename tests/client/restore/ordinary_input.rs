@@ -92,7 +92,7 @@ fn the_printed_command_replaces_the_database_with_its_dump() {
     server.execute(&["DELETE FROM nul", "CREATE TABLE later (a)"]);
     let changed = digest(&server);
     for (line, status) in [
-        ("quorlite restore --dry-run 'a dump.sql'", 0),
+        ("quorlite restore --dry-run 'a dump.sql'", 1),
         ("quorlite restore 'a dump.sql'", 1),
         ("quorlite restore --no-verify 'a dump.sql'", 1),
         ("echo .restore a dump.sql | quorlite --batch", 1),
@@ -124,7 +124,7 @@ fn sql_text_is_restored_only_into_a_database_without_tables() {
     ] {
         put(&server, "text", sql.as_bytes());
         let dry = restore(&server, &["--dry-run", "text"]);
-        assert!(dry.status == Some(0) && dry.stderr.contains("would refuse it"), "{dry:?}");
+        assert!(dry.status == Some(1) && dry.stderr.contains("would refuse it"), "{dry:?}");
         for line in [
             "quorlite restore --yes text",
             "quorlite restore --delta text",

@@ -83,6 +83,41 @@ fn a_file_that_needed_a_login_is_not_served_without_one() {
 }
 
 #[test]
+fn a_scheduled_backup_needs_its_login_as_a_file_too() {
+    let (old, _) = source();
+    let (dir, new) = (old.temp_dir().join("target"), Server::fresh());
+    let url = format!("file://{}?same_disk=true&min_free=0", dir.display());
+    fs::create_dir(&dir).unwrap();
+    quorlite(&old, &["backups", "add", &url]).run().expect();
+    let login = add_admin(&old);
+    run_as(&login, &old, &["backups", "now", "--pin", "late"]).expect();
+    run_as(&login, &old, &["backups", "sync"]).expect();
+    // The first backup is older than the login, which only its target knows of.
+    let files =
+        fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path().display().to_string());
+    let first = files.filter(|file| file.ends_with("_quorlite.db.gz")).min().unwrap();
+    let [copy, unpacked] =
+        ["copy.gz", "copy.db"].map(|name| new.temp_dir().join(name).display().to_string());
+    fs::copy(dir.join("pin-late.quorlite.db.gz"), &copy).unwrap();
+    quorlite(&new, &["restore", &first, "-o", &unpacked]).run().expect();
+    for file in [&first, &copy, &unpacked] {
+        for words in [&["restore", file][..], &["restore", file, "--table", "t"], &["boot", file]] {
+            quorlite(&new, words).run().fails(1, "--allow-anonymous");
+        }
+    }
+    let piped = quorlite(&new, &["restore", "-"]).input(fs::read(&copy).unwrap());
+    piped.run().fails(1, "--allow-anonymous");
+    assert_empty(&new);
+    quorlite(&new, &["restore", &copy, "--allow-anonymous"]).run().expect();
+    assert_eq!((new.value("SELECT v FROM t"), enforces_keys(&new)), (77.into(), true.into()));
+
+    let shown = run_as(&login, &old, &["backups", "targets"]).expect();
+    let command = shown.lines().last().unwrap().split_once("quorlite backups add '").unwrap().1;
+    let again = run_as(&login, &old, &["backups", "add", command.split('\'').next().unwrap()]);
+    assert!(again.expect().contains("unchanged"), "{shown}");
+}
+
+#[test]
 fn only_a_new_cluster_gets_the_foreign_keys_of_a_file() {
     let (old, file) = source();
     quorlite(&old, &["backup", "-o", &file]).run().expect();

@@ -226,7 +226,7 @@ impl BackupTaker {
         let is_exact = job.plan.compression == BackupCompression::None && !job.plan.vacuum;
         let bytes = content.bytes();
         check_target_space(job, catalogue, is_exact.then_some(bytes), bytes)?;
-        stage::stage(content, job.plan, data_dir, job.stop)
+        stage::stage(content, job, data_dir)
             .inspect(|_| stats::add(Stat::ProviderCopies, 1))
             .inspect_err(|_| stats::add(Stat::ProviderCopiesFailed, 1))
     }

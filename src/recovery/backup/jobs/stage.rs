@@ -9,6 +9,7 @@ use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Mutex;
 
+use super::job::Job;
 use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::encrypt::{CHUNK_BYTES, EncryptionKeys};
 use crate::common::os;
@@ -92,9 +93,8 @@ fn temporary(data_dir: &Path, name: &str, plan: &BackupPlan) -> io::Result<Tempo
 /// behind.
 pub(in crate::recovery::backup) fn stage(
     source: BackupSource,
-    plan: &BackupPlan,
+    Job { plan, target, stop, .. }: Job<'_>,
     data_dir: &Path,
-    stop: &Stop,
 ) -> Result<StagedBackup, BackupError> {
     let Content { snapshot, tag } = match source {
         BackupSource::Snapshot(content) => content,
@@ -111,6 +111,7 @@ pub(in crate::recovery::backup) fn stage(
     };
     let mut backup = new_record(tag, snapshot.applied_state(), plan);
     backup.file.bytes = snapshot.bytes();
+    backup.standing.settings = (target.settings)();
     let start = if plan.log.is_some() {
         Some(Start::of(&snapshot, &stop.should_continue())?)
     } else {

@@ -177,6 +177,7 @@ fn new_entry(
             alive_at: next_alive_at(&backup, &catalogue.others, now).or(backup.standing.alive_at),
             replaces: job.host.replaced(),
             claims: claims(job, catalogue, order.claimed),
+            settings: backup.standing.settings,
         },
         ..backup
     })

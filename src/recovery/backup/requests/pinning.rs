@@ -164,7 +164,7 @@ pub(in crate::recovery::backup) fn pin(
     check_name_is_free(job, name)?;
     let content = job.snapshot(None)?;
     check_target_space(job, &catalogue, None, content.bytes())?;
-    let mut staged = stage::stage(content, job.plan, &job.target.context.folder, job.stop)?;
+    let mut staged = stage::stage(content, job, &job.target.context.folder)?;
     let (source, packed_bytes) = staged.source(job.plan.compression)?;
     let backend = &*job.target.backend;
     let begun = BackupRecord { name: name.backup_file(backend), ..staged.backup.clone() };

@@ -24,12 +24,12 @@ pub(crate) struct RecordedChecksum {
     /// For a sidecar: how to use a backup that was edited on purpose.
     pub(super) remedy: Option<String>,
     /// The settings that the same sidecar records.
-    pub(super) settings: SourceSettings,
+    pub(super) settings: Option<SourceSettings>,
 }
 
 impl RecordedChecksum {
     pub(in crate::recovery::restore) fn new(sha256: String, origin: String) -> Self {
-        Self { sha256, origin, remedy: None, settings: SourceSettings::default() }
+        Self { sha256, origin, remedy: None, settings: None }
     }
 
     pub(super) fn from_catalogue(sha256: String) -> Self {
@@ -59,7 +59,7 @@ impl RecordedChecksum {
             sha256: sidecar.facts.sha256?,
             origin,
             remedy,
-            settings: sidecar.facts.settings,
+            settings: Some(sidecar.facts.settings),
         })
     }
 

@@ -298,8 +298,10 @@ impl BackupCandidates {
         let checksum = self.checksum()?;
         let protected =
             self.protected_start().map(|start| RestoredFile::in_backup(start, &identities));
-        let settings = checksum.as_ref().map_or_default(|recorded| recorded.settings);
-        let settings = settings.with_source(protected.as_ref());
+        let in_record =
+            self.chosen.as_ref().map_or_default(|chosen| chosen.backup.standing.settings);
+        let in_sidecar = checksum.as_ref().and_then(|recorded| recorded.settings);
+        let settings = in_sidecar.unwrap_or(in_record).with_source(protected.as_ref());
         let check = (self.purpose, protected.as_ref());
         let bytes = download_checked(stream, path, checksum, &identities, check, &self.stop)
             .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })?;

@@ -8,7 +8,6 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::common::auth::AnonymousAccess;
 use crate::common::disk::durable;
 use crate::common::encrypt::Identities;
 use crate::common::os::fs::File;
@@ -101,10 +100,8 @@ fn is_only_comment(request: &[u8]) -> bool {
 }
 
 impl SourceSettings {
-    /// Adds that the data is that of a protected file, if it is. Only the users of its machine could
-    /// read such a file, so it counts as data that needed a login.
+    /// Adds that the data is that of a protected file, if it is.
     pub(crate) fn with_source(self, file: Option<&RestoredFile>) -> Self {
-        let protected = Self { anonymous: AnonymousAccess::None, is_protected_file: true, ..self };
-        file.map_or(self, |_| protected)
+        file.map_or(self, |_| self.for_protected_file())
     }
 }

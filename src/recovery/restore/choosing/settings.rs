@@ -2,14 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use super::descent::TimelineStates;
+use super::ancestry;
+use super::descent::{StoredState, TimelineStates};
 use crate::common::auth::AnonymousAccess;
+use crate::common::encrypt::Identities;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::{Ancestor, Lineage};
 use crate::recovery::restore::format::index::is_name;
 use crate::recovery::restore::format::settings_file::{StoredSecrets, StoredSettings};
+use crate::recovery::restore::format::source_settings::SourceSettings;
 use crate::recovery::restore::reading::contents::TargetContents;
 use crate::recovery::restore::reading::location::TargetLocation;
+use crate::recovery::restore::reading::single_file::ScheduledFile;
 use crate::recovery::restore::reading::store::ArchiveError;
 
 impl StoredSettings {
@@ -74,6 +78,26 @@ impl StoredSettings {
             anonymous = anonymous.min(settings.unwrap_or_default().anonymous);
         }
         Ok((anonymous != AnonymousAccess::All).then(|| Self { anonymous, ..Self::default() }))
+    }
+}
+
+impl ScheduledFile {
+    /// Returns the name of the backup's cluster, and the settings that a restore of the file obeys.
+    /// Those at its target count as they do for a restore from that target.
+    pub(crate) fn settings(&self, identities: &Identities) -> (String, SourceSettings) {
+        let Self { record, location } = self;
+        let ancestry = match record.cluster() {
+            "" => Lineage::default(),
+            _ => ancestry::for_state(&[], "", &StoredState::new(0, record.clone()), false),
+        };
+        let found = location.clone().map_or(Ok(None), |mut location| {
+            location.given_identities = identities.clone();
+            StoredSettings::find(&[location], &ancestry, false, &Stop::default())
+        });
+        let recorded = record.standing.settings;
+        let recorded =
+            if record.is_protected_file() { recorded.for_protected_file() } else { recorded };
+        (record.cluster().to_owned(), recorded.with_found(found))
     }
 }
 

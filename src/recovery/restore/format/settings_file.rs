@@ -270,6 +270,16 @@ pub(in crate::recovery::restore) fn file_name(cluster: &str) -> String {
 }
 
 impl SourceSettings {
+    /// Like [`Self::complete`], but returns only what travels with a file.
+    pub(crate) fn with_found(self, found: Result<Option<StoredSettings>, ArchiveError>) -> Self {
+        let settings =
+            found.map_or_else(|_| Some(StoredSettings::unreadable()), |found| self.complete(found));
+        Self {
+            is_protected_file: self.is_protected_file,
+            ..settings.as_ref().map_or_default(Self::from)
+        }
+    }
+
     /// Returns the settings that a restore applies. Those that were `found` at a target are newer,
     /// unless they are only a guess from other clusters. `None` if nothing is known.
     pub(crate) fn complete(self, found: Option<StoredSettings>) -> Option<StoredSettings> {

@@ -27,6 +27,12 @@ impl SourceSettings {
         *self == Self::default()
     }
 
+    /// Only the users of its machine could read a protected file, so it counts as data that needed
+    /// a login.
+    pub(crate) fn for_protected_file(self) -> Self {
+        Self { anonymous: AnonymousAccess::None, is_protected_file: true, ..self }
+    }
+
     pub(crate) fn to_header(self) -> Option<String> {
         (!self.is_default()).then(|| json!(self).to_string())
     }

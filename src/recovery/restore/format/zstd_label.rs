@@ -17,7 +17,7 @@ pub(in crate::recovery::restore) const ZSTD_START: [u8; 4] = 0xfd2f_b528_u32.to_
 const SKIPPABLE: u32 = 0x184d_2a50;
 
 /// Enough trailing bytes for the longest label and its length.
-const END_BYTES: usize = 1 << 17;
+pub(in crate::recovery::restore) const END_BYTES: usize = 1 << 17;
 
 pub(crate) fn attach<R: Read>(packed: R, backup: &BackupRecord) -> io::Result<impl Read + use<R>> {
     let (text, mut frame) = (encode_label(backup)?, Vec::new());

@@ -29,7 +29,7 @@ use crate::recovery::restore::format::loss::ArchiveLoss;
 use crate::recovery::restore::format::{label, zstd_label};
 
 /// Enough bytes for a gzip header with the longest label.
-const HEAD_BYTES: u64 = 65 << 10;
+pub(super) const HEAD_BYTES: u64 = 65 << 10;
 
 /// The backups and log files at a target. It is empty if the target cannot be listed.
 #[derive(Default)]

@@ -29,6 +29,7 @@
 //! | `takeover` | opening the timeline from before a takeover |
 //! | `reader`, `time_search` | the entries of an archive; the entry for a point in time |
 //! | `fleet` | finding all databases below a prefix, from listings alone |
+//! | `single_file` | the record and the target of a backup that the user names as a file |
 //! | `presence` | whether a target was read, is new, or has files that are not ours |
 
 pub(crate) mod backup_files;
@@ -46,6 +47,7 @@ pub(in crate::recovery) mod presence;
 pub(in crate::recovery) mod reader;
 pub(in crate::recovery) mod retention;
 mod settings;
+pub(super) mod single_file;
 pub(crate) mod store;
 pub(super) mod stored_files;
 pub(in crate::recovery) mod stored_pins;

@@ -98,7 +98,7 @@ impl PinName {
         format!("{}.{PIN_PREFIX}{self}.json", backend.name())
     }
 
-    fn of_backup(file: &str, backend: &dyn StorageBackend) -> Option<Self> {
+    pub(super) fn of_backup(file: &str, backend: &dyn StorageBackend) -> Option<Self> {
         Self::parse(file.strip_circumfix(PIN_PREFIX, backend.name())?.strip_suffix('.')?).ok()
     }
 

@@ -45,6 +45,7 @@ use self::folding::{Folded, FoldingBuilder};
 use super::backup_list;
 use super::index::{BaseBackup, stored_start};
 use super::pin_name::PinName;
+use super::source_settings::SourceSettings;
 use crate::common::fields::lenient;
 use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::interner::Interner;
@@ -173,7 +174,7 @@ pub(crate) struct BackupTurn {
     pub(crate) scheduled_at: Option<i64>,
 }
 
-/// What ranks a backup's cluster among the others at the same target.
+/// What a backup records about its cluster, mostly to rank it among the others at the same target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct ClusterStanding {
     /// A time at which this backup's cluster was still running although another cluster had been
@@ -188,6 +189,10 @@ pub(crate) struct ClusterStanding {
     /// them from the previous one.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub(crate) claims: Lineage,
+    /// For a backup that has been copied away from the settings at its target.
+    #[serde(default, deserialize_with = "lenient")]
+    #[serde(skip_serializing_if = "SourceSettings::is_default")]
+    pub(crate) settings: SourceSettings,
 }
 
 /// The position at which the archived log continues a backup.
