@@ -13,9 +13,9 @@
 use super::audit::AuditRecord;
 use super::call::RouteCall;
 use super::encode::reply;
-use super::guards::browsers;
 use super::guards::limits::TOO_LARGE_FOR_NODES;
 use super::guards::memory::{FILE_BYTES, refusal};
+use super::guards::{browsers, sign_in};
 use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, Audit, Route, RouteMatch, RouteMemory, RouteWork};
 use super::sql::keys;
@@ -34,9 +34,6 @@ const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
 /// Header on the refusals of a node that has to rejoin the cluster. The request was not executed,
 /// so a client may try another node.
 const OUT_HEADER: &str = "X-QUORLITE-OUT";
-
-const NEEDS_UI: &str = "The console needs the password of a user with the permission ui. Check \
-    quorlite users, and reload this page to sign in again.";
 
 const TOO_MANY: &str =
     "too many requests are running or waiting: try again, or raise -memory-max or -http-max-conns";
@@ -206,6 +203,9 @@ impl Api {
     ) -> DispatchResult {
         // Forwarded requests are checked too, as a load balancer may send a repeat to another node.
         self.repeat_guard.check(request)?;
+        if origin == RequestOrigin::Client && self.users().is_some() {
+            sign_in::check_shown_user(request, || self.verified_user(request))?;
+        }
         if let Some(stat) = route.stat {
             origin.count(stat, 1);
         }
@@ -253,10 +253,8 @@ impl Api {
         let caller = Credentials::read(request.headers_named("Authorization"));
         let (verdict, denial) = users.check_with_reason(&caller, request.peer.ip(), needed);
         enforce_with(&verdict, &denial).map_err(|refusal| {
-            // For an empty response, a browser shows an error page that explains nothing.
-            let is_page = needed == Needed::All(&[Permission::Ui])
-                && request.header("Accept").is_some_and(|types| types.contains("text/html"));
-            if is_page && refusal.status == 401 { reply::text(401, NEEDS_UI) } else { refusal }
+            let is_console = needed == Needed::All(&[Permission::Ui]) && refusal.status == 401;
+            is_console.then(|| sign_in::explain(request, &denial)).flatten().unwrap_or(refusal)
         })
     }
 

@@ -42,6 +42,8 @@ pub(super) enum QueryFlag {
     Exact,
     Lossless,
     NoFormulas,
+    /// Like `NoFormulas`, with a guard that the console can count and replace.
+    MarkFormulas,
     QualifyColumns,
     RaftIndex,
     /// `norwrandom`: `/db/sql` does not replace `random()` and `randomblob(N)`.
@@ -358,6 +360,7 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "exact" => QueryFlag::Exact,
         "lossless" => QueryFlag::Lossless,
         "no_formulas" => QueryFlag::NoFormulas,
+        "mark_formulas" => QueryFlag::MarkFormulas,
         "qualify_columns" => QueryFlag::QualifyColumns,
         "raft_index" => QueryFlag::RaftIndex,
         "norwrandom" => QueryFlag::KeepRandom,

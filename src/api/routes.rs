@@ -284,6 +284,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Prefix("/debug/pprof"), All(&[Status]), Monitoring, Quiet, no_profiles, None, None),
     route(Get, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),
     route(Head, Prefix("/console"), All(&[Ui]), Management, Quiet, console::console, Some(Stat::Ui), Some(JSON)),
+    route(Post, Exact("/console/plan"), All(&[Ui]), Management, Quiet, console::plan::plan, None, Some(JSON)),
+    route(Post, Exact("/console/csv"), All(&[Ui]), Management, Quiet, console::csv::csv, None, Some("application/octet-stream")),
     route(Get, Exact("/dump"), All(&[Backup]), Listed(Kind::Backup, ByHandler), Quiet, hrana::dump, Some(Stat::Backups), None),
     route(Get, Exact("/health"), All(&[Ready]), Monitoring, Quiet, hrana::health, None, None),
     route(Get, Exact("/version"), All(&[Status]), Monitoring, Quiet, hrana::version, None, None),
@@ -419,7 +421,7 @@ mod tests {
             "/db/execute /db/query /db/request /db/once/execute /db/once/request /v2/pipeline \
              /v3/pipeline /v3/cursor /v1/execute /v1/batch /db/sql /db/delta /db/mirror \
              /backups/sync /db/archive/state /db/archive/query /db/archive/preview \
-             /db/archive/diff /db/archive/keys /db/inspect"
+             /db/archive/diff /db/archive/keys /db/inspect /console/plan /console/csv"
         );
     }
 

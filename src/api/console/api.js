@@ -4,9 +4,8 @@
 import { Parser } from "./answer.js";
 import { clearOutcomes, fill, notice, waiting } from "./dom.js";
 import { sentence, shorten } from "./format.js";
-import { onlyReads, verb } from "./sql.js";
 
-/** @typedef {RequestInit & { writes?: boolean }} Options */
+/** @typedef {RequestInit & { writes?: boolean, needsKey?: boolean }} Options */
 
 /** The parser yields this often, so that the browser can render and handle clicks. */
 const SLICE_MS = 30;
@@ -28,6 +27,8 @@ const TERM = "X-QUORLITE-TERM";
 const KEY = "Idempotency-Key";
 /** This header's value identifies the request, so that it can be killed. */
 const TAG = "X-QUORLITE-TAG";
+/** With this header, the node refuses to act as another user than the one that the page shows. */
+const USER = "X-QUORLITE-USER";
 /** "Stop" repeats its kill, which can arrive before the request, and finally disconnects. */
 const [KILL_EVERY_MS, KILL_MAX_MS] = [200, 10_000];
 
@@ -98,6 +99,7 @@ async function judge(response, { writes }) {
   const { ok, status, headers } = response;
   const isUnknown = headers.get("X-QUORLITE-OUTCOME") === "unknown" || OF_PROXY.includes(status);
   if (ok && !isUnknown) return response;
+  if (headers.has(USER)) dispatchEvent(new Event("userchange"));
   let text = await response.text().catch(() => "");
   try {
     const { error, results } = JSON.parse(text);
@@ -148,6 +150,7 @@ export async function call(path, options = {}) {
   const headers = new Headers(options.headers);
   const guards = options.writes && !headers.has(KEY) ? await once(options) : [];
   for (const [name, value] of guards) headers.set(name, value);
+  if (session.user) headers.set(USER, encodeURIComponent(session.user));
   /** @type {(tag: string, signal?: AbortSignal | null) => Promise<Response>} */
   const send = (tag, signal) => {
     if (tag) headers.set(TAG, tag);
@@ -172,12 +175,10 @@ export async function json(path, options = {}) {
  * @param {Options} options
  */
 export async function run(path, statements, options = {}) {
-  // Storing a key is a write, which a pragma does not justify: it is harmless to repeat.
-  const isHarmless = (/** @type {string} */ sql) => onlyReads(sql) || verb(sql) === "PRAGMA";
-  const needsKey = options.writes && !statements.flat().every(isHarmless);
+  const { needsKey = options.writes } = options;
   const key = needsKey && { [KEY]: unique() };
   const response = await call(
-    `${path}${path.includes("?") ? "&" : "?"}timings&stored&exact&blob_array&codes`,
+    `${path}${path.includes("?") ? "&" : "?"}timings&lossless&blob_array&codes&errors=v1`,
     {
       ...options,
       method: "POST",
@@ -186,7 +187,8 @@ export async function run(path, statements, options = {}) {
     },
   );
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
-  const parser = new Parser();
+  // The node limits an answer with a key to 1 MiB, and the rows in it may be their last copy.
+  const parser = new Parser(needsKey);
   let [text, rested] = ["", performance.now()];
   while (!parser.answer.results?.[statements.length - 1]?.hasMore) {
     text ||= (await reader?.read().catch(() => null))?.value ?? "";

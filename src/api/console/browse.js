@@ -2,6 +2,7 @@
 
 import { attempt, run, succeeded } from "./api.js";
 import { readTexts } from "./catalog.js";
+import { download } from "./csv.js";
 import {
   badge,
   button,
@@ -14,16 +15,16 @@ import {
   table,
   waiting,
 } from "./dom.js";
-import { download } from "./download.js";
+import { bound, cell, condition, TESTS } from "./filter.js";
 import { number } from "./format.js";
 import { pageRows, rowsTable } from "./results.js";
 import { quote } from "./sql.js";
 
 /**
  * @import { Item } from "./catalog.js"
+ * @import { Filter } from "./filter.js"
  * @typedef {{ name: string, type: string, key: number, rules: string[] }} Column
  * @typedef {{ columns: Column[], key: string[] }} Shape `key` identifies a row, if possible.
- * @typedef {{ column?: Column, test: string, value: string }} Filter Without a column, any may match.
  * @typedef {{ column: Column, isDown: boolean }} Order
  */
 
@@ -32,22 +33,18 @@ const COLUMNS = `SELECT c.name, c.type, c.pk, c."notnull", c.dflt_value IS NOT N
   c.hidden, t.wr FROM pragma_table_list t, pragma_table_xinfo(t.name, 'main') c
   WHERE t.schema = 'main' AND t.name = substr(?, 2) AND c.hidden <> 1 ORDER BY c.cid`;
 
-/** The foreign keys of a table, with one row for each column. */
-const REFERENCES = `SELECT "from", "table", coalesce(' (' || "to" || ')', ''), on_delete, on_update
-  FROM pragma_foreign_key_list(substr(?, 2), 'main')`;
-
-const TESTS = ["contains", "=", "!=", "<", "<=", ">", ">=", "is NULL", "is not NULL"];
-
-/** The node would parse a parameter like x'00' as a blob, so each has a prefix that SQL strips. */
-const TEXT = "substr(?, 2)";
-const bound = (text = "") => `:${text}`;
+/** The foreign keys of a table, each with the number and the names of its columns. */
+const REFERENCES = `SELECT count(*), group_concat("from", ', ' ORDER BY seq), "table",
+  coalesce(' (' || group_concat("to", ', ' ORDER BY seq) || ')', ''), on_delete, on_update
+  FROM pragma_foreign_key_list(substr(?, 2), 'main') GROUP BY id ORDER BY id DESC`;
 
 /** @type {(item: Item, level: string) => Promise<Shape>} */
 async function readShape({ name, kind }, level) {
   const lines = await readTexts([COLUMNS, bound(name)], level);
+  const keyLength = lines.filter(([, , key]) => key !== "0").length;
   const columns = lines.map(([name, type, key, isNeeded, hasDefault, usual, hidden]) => {
     const rules = [
-      key !== "0" && "primary key",
+      key !== "0" && `primary key${keyLength > 1 ? `, part ${key} of ${keyLength}` : ""}`,
       isNeeded === "1" && "not null",
       hasDefault === "1" && `default ${usual}`,
       hidden !== "0" && "generated",
@@ -63,59 +60,9 @@ async function readShape({ name, kind }, level) {
   return { columns, key: ["rowid", "_rowid_", "oid"].filter(isFree).slice(0, 1) };
 }
 
-/** Qualified with the alias, so that SQLite cannot read a dropped column's name as a string. */
-const cell = (name = "") => `t.${quote(name)}`;
-
-/**
- * Returns a GLOB pattern that finds a text in either case.
- * @param {string} text
- */
-function anyCase(text) {
-  const classes = [...text].map((letter) => {
-    const upper = letter.toUpperCase();
-    // After another letter, the Greek sigma gets its second lower-case form.
-    const lower = [letter.toLowerCase(), upper.toLowerCase(), `A${upper}`.toLowerCase().slice(1)];
-    const all = new Set([letter, upper, ...lower].filter((form) => [...form].length === 1));
-    return all.size > 1 || "*?[".includes(letter) ? `[${[...all].join("")}]` : letter;
-  });
-  return `*${classes.join("")}*`;
-}
-
-/**
- * Returns the condition, followed by its parameters.
- * @type {(filter: Filter, columns: Column[]) => string[]}
- */
-function condition({ column, test, value }, columns) {
-  if (!column || test === "contains") {
-    const searched = column ? [column] : columns;
-    // lower() knows only ASCII, whereas GLOB reads a value only up to its first zero byte.
-    const isAscii = /^\p{ASCII}*$/u.test(value);
-    const finds = searched.map(({ name }) =>
-      isAscii
-        ? `instr(lower(${cell(name)}), lower(${TEXT})) > 0`
-        : `lower(${cell(name)}) GLOB ${TEXT}`,
-    );
-    const wanted = bound(isAscii ? value : anyCase(value));
-    return [`1 IN (${finds.join(", ")})`, ...searched.map(() => wanted)];
-  }
-  const own = cell(column.name);
-  if (test.startsWith("is")) return [`${own} ${test}`];
-  const hex = /^x'((?:[\da-f]{2})*)'$/i.exec(value)?.[1];
-  const isNumber =
-    /^[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?$/i.test(value) && !/CHAR|CLOB|TEXT/i.test(column.type);
-  // A column may hold any type, so compare with every value that the text could represent.
-  const meanings = [[TEXT, value]];
-  if (isNumber) meanings.unshift([`CAST(${TEXT} AS NUMERIC)`, value]);
-  if (hex !== undefined) meanings.unshift([`unhex(${TEXT})`, hex]);
-  if (!["=", "!="].includes(test))
-    return [`${own} ${test} ${meanings[0][0]}`, bound(meanings[0][1])];
-  const among = `${own} IN (${meanings.map(([sql]) => sql).join(", ")})`;
-  return [test === "=" ? among : `(${among}) IS NOT 1`, ...meanings.map((it) => bound(it[1]))];
-}
-
-/** @type {(name: string, shape: Shape, filter?: Filter, order?: Order) => string[]} */
-function select(name, { columns, key }, filter, order) {
-  const [where, ...values] = filter ? condition(filter, columns) : [];
+/** @type {(name: string, shape: Shape, filter?: Filter, order?: Order) => Promise<string[]>} */
+async function select(name, { columns, key }, filter, order) {
+  const [where, ...values] = filter ? await condition(filter, columns) : [];
   // Break ties, or a row could appear on two pages. A view keeps its own order.
   const all = order ? columns.map((it) => `${cell(it.name)} COLLATE BINARY`) : [];
   const terms = [
@@ -159,7 +106,7 @@ function filterForm(columns, apply) {
 }
 
 /** @param {string[]} reference A row of `REFERENCES`. */
-const referenceRules = ([, parent, column, onDelete, onUpdate]) => [
+const referenceRules = ([, , parent, column, onDelete, onUpdate]) => [
   `references ${parent}${column}`,
   ...[`on delete ${onDelete}`, `on update ${onUpdate}`]
     .map((rule) => rule.toLowerCase())
@@ -170,11 +117,17 @@ const referenceRules = ([, parent, column, onDelete, onUpdate]) => [
 export async function columnsView(item, level) {
   const { columns } = await readShape(item, level);
   const references = await readTexts([REFERENCES, bound(item.name)], level);
-  const lines = columns.map(({ name, type, rules }) => {
-    const own = references.filter(([from]) => from === name).flatMap(referenceRules);
-    const cells = [name, type, row(...[...rules, ...own].map((it) => badge("", it)))];
+  /** @type {(name: string, type: string, rules: string[]) => HTMLElement} */
+  const line = (name, type, rules) => {
+    const cells = [name, type, row(...rules.map((it) => badge("", it)))];
     return el("tr", {}, ...cells.map((it) => el("td", {}, it)));
+  };
+  const lines = columns.map(({ name, type, rules }) => {
+    const own = references.filter(([length, from]) => length === "1" && from === name);
+    return line(name, type, [...rules, ...own.flatMap(referenceRules)]);
   });
+  for (const composite of references.filter(([length]) => length !== "1"))
+    lines.push(line(`(${composite[1]})`, "", referenceRules(composite)));
   const heads = ["Column", "Type", "Rules"].map((it) => el("th", {}, it));
   return [table("Columns", heads, el("tbody", {}, ...lines))];
 }
@@ -206,7 +159,6 @@ export async function rowsView(item, level) {
     stopper = new AbortController();
     const { signal } = stopper;
     const first = to.at(-1) ?? 0;
-    const [sql, ...values] = select(item.name, shape, chosen.filter, chosen.order);
     // The page keeps its height meanwhile, so the window does not jump.
     page.style.minHeight = `${page.offsetHeight}px`;
     fill(place);
@@ -214,6 +166,7 @@ export async function rowsView(item, level) {
     // If a new order or filter fails, the user must not keep paging through the old one.
     if (first === 0) [back.disabled, forth.disabled] = [true, true];
     const read = async () => {
+      const [sql, ...values] = await select(item.name, shape, chosen.filter, chosen.order);
       const statement = [`${sql} LIMIT ${size + 1} OFFSET ${first}`, ...values];
       const [result] = succeeded(await run(`db/query?level=${level}`, [statement], { signal }));
       if (stopper.signal !== signal) return [];

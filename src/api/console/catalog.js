@@ -30,10 +30,10 @@ export async function readTexts(sql, level = "linearizable") {
   return values.map((cells) => cells.map(written));
 }
 
-/** Each child table, its parent, and what a deletion in the parent does to it. */
-const REFERENCES = `SELECT DISTINCT t.name, k."table", k.on_delete
-  FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
-  WHERE t.type = 'table' AND k.on_delete NOT IN ('NO ACTION', 'RESTRICT')`;
+/** The other tables with a foreign key to a table. The parameter has a prefix, as in a filter. */
+const CHILDREN = `SELECT DISTINCT t.name FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
+  WHERE t.type = 'table' AND k."table" = substr(?1, 2) COLLATE NOCASE
+  AND t.name <> substr(?1, 2) COLLATE NOCASE ORDER BY t.name`;
 
 /** @param {string} level */
 export async function enforcesKeys(level) {
@@ -42,22 +42,15 @@ export async function enforcesKeys(level) {
 }
 
 /**
- * Describes which other tables change if these tables lose their rows. Returns "" if none does.
- * @param {string[]} names
+ * Describes what dropping a table means for the tables that refer to it. Returns "" if none does.
+ * @param {string} name
  */
-export async function cascades(names) {
-  const references = await readTexts(REFERENCES);
-  const own = names.map((name) => name.toLowerCase());
-  const [losing, effects] = [new Set(own), new Set()];
-  // The loop also visits the names that it adds.
-  for (const name of losing) {
-    for (const [child, parent, action] of references) {
-      if (parent.toLowerCase() !== name || own.includes(child.toLowerCase())) continue;
-      if (action === "CASCADE") losing.add(child.toLowerCase());
-      effects.add(`${action === "CASCADE" ? "deletes" : "changes"} rows of ${child}`);
-    }
-  }
-  return effects.size > 0 ? `If foreign keys are on, it also ${[...effects].join(", ")}.` : "";
+export async function dropEffects(name) {
+  const children = (await readTexts([CHILDREN, `:${name}`])).flat().join(", ");
+  if (!children) return "";
+  return (await enforcesKeys("linearizable"))
+    ? `No row of ${children} is changed. If any of them refers to ${name}, the node refuses.`
+    : `No row of ${children} is changed, so any that refers to ${name} is left without a parent.`;
 }
 
 /**

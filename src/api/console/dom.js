@@ -125,6 +125,33 @@ export function ignoreRepeatedPresses() {
   );
 }
 
+/**
+ * Returns a function that waits until nothing is pressed in `element`. A browser drops a click
+ * if its button is replaced or moved between the press and the release.
+ * @param {HTMLElement} element
+ */
+export function releaseOf(element) {
+  let released = Promise.resolve();
+  const hold = () => {
+    released = new Promise((resolve) => {
+      const ended = new AbortController();
+      const end = () => {
+        ended.abort();
+        // After a tap, the click follows the release with a delay.
+        setTimeout(resolve, DOUBLE_TAP_MS);
+      };
+      for (const name of ["pointerup", "pointercancel", "keyup", "contextmenu", "blur"])
+        addEventListener(name, end, { signal: ended.signal });
+    });
+  };
+  element.addEventListener("pointerdown", hold);
+  // The space bar also clicks only when it is released.
+  element.addEventListener("keydown", ({ key }) => key === " " && hold());
+  return async () => {
+    for (let awaited; awaited !== released; await awaited) awaited = released;
+  };
+}
+
 /** @type {(text: string, hint?: string) => { input: HTMLInputElement, label: HTMLElement }} */
 export function checkbox(text, hint) {
   const input = el("input", { type: "checkbox" });
@@ -207,7 +234,7 @@ export function toast(text) {
   toastTimer = setTimeout(() => fill(byId("toast")), TOAST_MS);
 }
 
-/** @type {(text: string, message?: string) => Promise<void>} */
+/** @type {(text: string, message?: string) => Promise<boolean>} */
 export async function copy(text, message = "Copied.") {
   let isCopied = true;
   try {
@@ -222,4 +249,5 @@ export async function copy(text, message = "Copied.") {
     document.oncopy = null;
   }
   toast(isCopied ? message : "The browser does not allow copying.");
+  return isCopied;
 }

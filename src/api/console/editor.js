@@ -1,6 +1,6 @@
 // The SQL editor and its results, for the live database and for historical states.
 
-import { attempt } from "./api.js";
+import { aimed, attempt, json, may, session } from "./api.js";
 import {
   button,
   card,
@@ -13,11 +13,18 @@ import {
   stack,
   waiting,
 } from "./dom.js";
-import { clock, count, shorten, statementsWere } from "./format.js";
-import { resultView, summary } from "./results.js";
-import { coloured, onlyReads, split } from "./sql.js";
+import { clock, count, sentence, shorten, statementsWere } from "./format.js";
+import { keptChanges, resultView, summary } from "./results.js";
+import { coloured } from "./sql.js";
 
-/** @import { Result } from "./answer.js" */
+/**
+ * The node splits the text and plans its request, see plan.rs.
+ * @import { Result } from "./answer.js"
+ * @typedef {"read" | "pragma" | "change" | "other"} Kind
+ * @typedef {{ sql: string, sent?: string, kind: Kind, remark?: string }} Planned
+ * @typedef {{ at: number, reason: string }} Refusal
+ * @typedef {{ statements: Planned[], is_whole: boolean, refusal: Refusal | null }} Plan
+ */
 
 /** Results that are drawn at a time. A pasted script may have thousands. */
 const RESULTS_MAX = 20;
@@ -25,12 +32,12 @@ const RESULTS_MAX = 20;
 /** Characters of a statement above its result. */
 const TITLE_MAX = 200;
 
-/** @type {(results: Result[], statements: string[], from?: number) => HTMLElement[]} */
+/** @type {(results: Result[], statements: Planned[], from?: number) => HTMLElement[]} */
 function cards(results, statements, from = 0) {
   const end = from + RESULTS_MAX;
   const shown = results.slice(from, end).map((result, at) => {
-    const sql = statements[from + at];
-    const view = resultView(result, sql);
+    const { sql, kind } = statements[from + at];
+    const view = resultView(result, kind);
     if (statements.length > 1) return card(coloured(shorten(sql, TITLE_MAX)), view);
     return result.error ? view : card(view);
   });
@@ -44,28 +51,44 @@ function cards(results, statements, from = 0) {
 /**
  * Reports the first failure, and what became of the other statements. The results end there, unless
  * the text only reads.
- * @type {(results: Result[], statements: string[]) => HTMLElement | null}
+ * @type {(results: Result[], statements: Planned[]) => HTMLElement | null}
  */
 function failure(results, statements) {
   const at = results.findIndex((result) => result.error);
   if (at < 0 || statements.length === 1) return null;
-  const hasWritten = !statements.slice(0, at).every(onlyReads);
+  const hasWritten = statements.slice(0, at).some(({ kind }) => kind !== "read");
   return notice(
     "bad",
     `Statement ${at + 1} of ${statements.length} failed`,
-    coloured(shorten(statements[at], TITLE_MAX)),
+    coloured(shorten(statements[at].sql, TITLE_MAX)),
     results[at].error,
+    keptChanges(results[at]),
     hasWritten && `${statementsWere(1, at)} applied, and not rolled back.`,
     results.length < statements.length &&
       `${statementsWere(results.length + 1, statements.length)} not run.`,
   );
 }
 
+/** @type {(statements: Planned[], refusal: Refusal) => HTMLElement} */
+const refused = (statements, { at, reason }) =>
+  notice(
+    "bad",
+    `Statement ${at + 1} of ${statements.length} is refused`,
+    coloured(shorten(statements[at].sql, TITLE_MAX)),
+    // A full stop would become a part of a command at the end.
+    aimed(
+      sentence(reason).replace(/(: quorlite .*)\.$/, "$1"),
+      undefined,
+      may("settings") ? session.user : "ADMIN",
+    ),
+  );
+
 /**
- * @param {(statements: string[], signal: AbortSignal, text: string) => Promise<Result[]>} send
- * @param {import("./dom.js").Child[]} tools
+ * @param {(statements: string[], signal: AbortSignal, plan: Plan) => Promise<Result[]>} send
+ * @param {import("./dom.js").Child} tools
+ * @param {(text: string) => unknown} [onRun]
  */
-export function editor(send, ...tools) {
+export function editor(send, tools, onRun) {
   const input = el("textarea", {
     ariaLabel: "SQL",
     placeholder: "SELECT * FROM sqlite_schema",
@@ -78,14 +101,6 @@ export function editor(send, ...tools) {
   const runAll = async () => {
     const text = selection() || input.value;
     const part = text !== input.value && el("small", {}, "Only the selected text was run.");
-    const statements = split(text);
-    if (statements.length === 0) {
-      fill(
-        output,
-        notice("", "Nothing was run", `The ${part ? "selection" : "text"} has no statement.`),
-      );
-      return input.focus();
-    }
     const stopper = new AbortController();
     const doing = card(
       row(
@@ -93,13 +108,27 @@ export function editor(send, ...tools) {
         button("Stop", () => stopper.abort()),
       ),
     );
+    if (text.trim()) onRun?.(text.trim());
     fill(spoken);
     clearOutcomes();
     await attempt(output, { doing, failed: "The request failed" }, async () => {
-      const results = await send(statements, stopper.signal, text);
+      const { signal } = stopper;
+      /** @type {Plan} */
+      const plan = await json("console/plan", { method: "POST", body: text, signal });
+      const { statements, refusal } = plan;
+      if (refusal) return [part, refused(statements, refusal)];
+      if (statements.length === 0)
+        return [
+          notice("", "Nothing was run", `The ${part ? "selection" : "text"} has no statement.`),
+        ];
+      const sent = statements.map((it) => it.sent ?? it.sql);
+      const results = await send(sent, signal, plan);
+      for (const [at, result] of results.entries()) result.remark = statements[at].remark;
       fill(
         spoken,
-        results.length === 1 ? summary(results[0], statements[0]) : count(results.length, "result"),
+        results.length === 1
+          ? summary(results[0], statements[0].kind)
+          : count(results.length, "result"),
       );
       const time = el("small", {}, `Run at ${clock(Date.now())}`);
       return [part, failure(results, statements), ...cards(results, statements), time];
@@ -122,5 +151,5 @@ export function editor(send, ...tools) {
     "grow",
     navigator.userAgent.includes("Mac") ? "Cmd+Enter" : "Ctrl+Enter",
   );
-  return { input, output, element: stack(card(input, row(start, keys, ...tools)), spoken, output) };
+  return { input, output, element: stack(card(input, row(start, keys, tools)), spoken, output) };
 }

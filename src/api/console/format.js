@@ -60,8 +60,17 @@ export const forTimeline = (text) =>
     .replaceAll("quorlite history", "the timeline")
     .replace(/with (?:--before |before=)(\d+)/g, "before entry $1");
 
-/** @type {(text: string, max: number) => string} */
-export const shorten = (text, max) => (text.length > max ? `${text.slice(0, max)}\u2026` : text);
+const letters = new Intl.Segmenter();
+
+/**
+ * Cuts between two letters, of which an emoji with all its parts is one.
+ * @type {(text: string, max: number) => string}
+ */
+export function shorten(text, max) {
+  if (text.length <= max) return text;
+  const end = letters.segment(text.slice(0, max + 2)).containing(max)?.index;
+  return `${text.slice(0, end)}\u2026`;
+}
 
 /**
  * Formats a server error, which begins in lower case and has no full stop, as a sentence.

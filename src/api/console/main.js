@@ -62,6 +62,8 @@ const VIEWS = [
   link: el("a", { href: `#${view.name.toLowerCase()}` }, icon(view.icon), view.name),
 }));
 
+const FORGOTTEN = "The browser has forgotten your password, your history and your draft.";
+
 /** @type {Map<string, View>} */
 const built = new Map();
 
@@ -109,17 +111,29 @@ function themeButton() {
   return toggle;
 }
 
-async function signOut() {
-  if (!(await forgetPassword())) return toast("You are still signed in. The node does not answer.");
-  forget(session.user ?? "");
-  // The browser may cache this page for its "Back" button.
+/** All tabs share the password, so one tells the others that it is gone. */
+const tabs = new BroadcastChannel("quorlite.signed-out");
+
+/**
+ * Removes all that the user has seen or typed. The browser may cache this page for "Back".
+ * @param {string} text
+ */
+function leave(text) {
+  if (!session.user) return;
+  forget(session.user);
   session.permissions = [];
   built.clear();
-  fill(byId("views"));
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  for (const id of ["views", "toast"]) fill(byId(id));
   fill(byId("account"), theme);
   const again = button("Sign in", () => location.replace(address("console/")), "primary");
-  const text = "The browser has forgotten your password, your history and your draft.";
   fill(byId("main"), stack(empty("You are signed out", text), row(again)));
+}
+
+async function signOut() {
+  if (!(await forgetPassword())) return toast("You are still signed in. The node does not answer.");
+  tabs.postMessage(null);
+  leave(FORGOTTEN);
 }
 
 function account() {
@@ -153,6 +167,8 @@ async function start() {
 }
 
 ignoreRepeatedPresses();
+tabs.onmessage = () => leave(FORGOTTEN);
+addEventListener("userchange", () => leave("Another user has signed in with this browser."));
 const theme = themeButton();
 fill(byId("host"), breakable(location.host));
 byId("skip").onclick = () => focus(byId("main"));

@@ -6,6 +6,9 @@
 //! `views` is one view.
 //! `scripts/testing/check-console` checks their format and types.
 
+pub(super) mod csv;
+pub(super) mod plan;
+
 use serde_json::json;
 
 use super::backups::conditions;
@@ -14,6 +17,7 @@ use super::dispatch;
 use super::encode::reply;
 use crate::common::auth::{Credentials, Needed, Permission, Verdict};
 use crate::common::http::{Reply, Request};
+use crate::common::util::column_kind::ColumnKind;
 use crate::common::util::packed::{PackedText, include_packed};
 use crate::recovery::backup::BackupHandle;
 
@@ -50,10 +54,12 @@ static FILES: &[(&str, PackedText)] = files![
     "catalog.js",
     "charts.js",
     "comparison.js",
+    "csv.js",
     "dom.js",
     "download.js",
     "editor.js",
     "fetched.js",
+    "filter.js",
     "format.js",
     "health.js",
     "main.js",
@@ -64,7 +70,6 @@ static FILES: &[(&str, PackedText)] = files![
     "scheduled.js",
     "sql.js",
     "stored.js",
-    "transaction.js",
     "undo.js",
     "views/backup.js",
     "views/query.js",
@@ -85,6 +90,7 @@ pub(super) fn console(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let response = call.request.path.strip_prefix("/console/").and_then(|name| match name {
         "" => file("index.html", call.request),
         "session" => Some(session(call)),
+        "column-kind" => Some(column_kind(call)),
         "sign-in" => Some(sign_in(call)),
         name => file(name, call.request),
     });
@@ -133,6 +139,18 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
         "term": call.node.term(),
     });
     call.json(&session)
+}
+
+/// Returns what a column of the declared type `q` holds, so that a filter reads its value as
+/// `import` would.
+fn column_kind(call: &RouteCall<'_, '_>) -> Reply {
+    call.json(&match ColumnKind::from_declared(call.params.sql.as_deref().unwrap_or_default()) {
+        ColumnKind::Number | ColumnKind::Boolean => "number",
+        ColumnKind::Text => "text",
+        ColumnKind::Textual => "textual",
+        ColumnKind::Date => "date",
+        ColumnKind::Blob | ColumnKind::Untyped | ColumnKind::Unknown => "any",
+    })
 }
 
 /// Makes the browser prompt for a password, even if anonymous users may use the console.

@@ -1,5 +1,6 @@
 // Shows the result of one statement. Each value is either exact or marked as truncated.
 
+import { copyRows, download, saveRows } from "./csv.js";
 import {
   ask,
   badge,
@@ -13,9 +14,7 @@ import {
   stack,
   table,
 } from "./dom.js";
-import { download, save } from "./download.js";
 import { count, duration, number, shorten } from "./format.js";
-import { changesRows, verb } from "./sql.js";
 
 /** @import { Cell, Result } from "./answer.js" */
 
@@ -34,7 +33,9 @@ const isCut = (cell) => cell.length > cell.text.length;
 
 /** @param {Cell} cell */
 const size = (cell) =>
-  cell.kind === "blob" ? count(cell.length / 2, "byte") : count(cell.length, "character");
+  cell.kind === "blob"
+    ? count(cell.length / 2, "byte")
+    : count(cell.length - (cell.pairs ?? 0), "character");
 
 /** @param {Cell} cell */
 export function written(cell) {
@@ -67,33 +68,6 @@ function content(cell, column) {
     text.length > SHOWN_MAX && button(size(cell), open, "plain"),
   ];
 }
-
-/**
- * Formats rows as CSV. NULL is an empty field, and an empty string is `""`. Quoting matches the
- * node's, including the `'` before text that a spreadsheet would run as a formula.
- * @type {(columns: string[], rows: Cell[][], write?: (cell: Cell) => string) => string}
- */
-export function toCsv(columns, rows, write = written) {
-  /** @param {string} text */
-  const quoted = (text) => `"${text.replaceAll('"', '""')}"`;
-  /** @param {string} text */
-  const field = (text) => (/^(\\N)?$|^[ \t\f\ufeff]|[",\r\n]/.test(text) ? quoted(text) : text);
-  /** @param {string} name */
-  const head = (name) => (/ $|[;\t|]/.test(name) ? quoted(name) : field(name));
-  /** @param {string} text */
-  const inert = (text) => text.replace(/^[=+\-@\t\r\n]/, "'$&");
-  /** @param {Cell} cell */
-  const value = (cell) => field(/text|blob/.test(cell.kind) ? inert(write(cell)) : write(cell));
-  const lines = rows.map((cells) => cells.map((it) => (it.kind === "null" ? "" : value(it))));
-  return [columns.map(inert).map(head), ...lines].map((line) => `${line.join(",")}\n`).join("");
-}
-
-/**
- * A file has its blobs in base64, as the node writes them.
- * @param {Cell} cell
- */
-const inFile = ({ kind, text }) =>
-  kind === "blob" ? btoa(text.replace(/../g, (hex) => String.fromCharCode(+`0x${hex}`))) : text;
 
 /** @type {(columns: string[], rows: Cell[][]) => string} */
 export function toJson(columns, rows) {
@@ -154,19 +128,28 @@ function grid(result) {
   return [frame, values.length > step && pager];
 }
 
-/** @type {(result: Result, sql: string) => string} */
-export function summary({ error, columns, values = [], hasMore, rows_affected = 0 }, sql) {
-  if (error) return "The statement failed";
+/** @type {(result: Result, kind: string) => string} */
+export function summary({ error, kept, columns, values = [], hasMore, rows_affected = 0 }, kind) {
+  if (error) return `The statement failed${kept ? " midway" : ""}`;
   if (columns) return `${hasMore ? "The first " : ""}${count(values.length, "row")}`;
-  // For other statements, SQLite repeats the count of an earlier one.
-  return changesRows(verb(sql)) ? `${count(rows_affected, "row")} changed` : "Done";
+  return kind === "change" ? `${count(rows_affected, "row")} changed` : "Done";
 }
 
-/** @type {(result: Result, sql: string) => HTMLElement} */
-export function resultView(result, sql) {
+/**
+ * Says what a failed statement has changed nevertheless.
+ * @param {Result} result
+ */
+export function keptChanges({ kept }) {
+  if (kept === "unknown")
+    return "Because of a FAIL clause, the changes of its triggers may be kept.";
+  return kept ? `Because of a FAIL clause, its changes to ${count(kept, "row")} are kept.` : "";
+}
+
+/** @type {(result: Result, kind: string) => HTMLElement} */
+export function resultView(result, kind) {
   const { error, columns, values = [], hasMore, read, time = 0 } = result;
-  const said = summary(result, sql);
-  if (error) return notice("bad", said, error);
+  const said = summary(result, kind);
+  if (error) return notice("bad", said, error, keptChanges(result));
   const title = el(
     "p",
     "grow",
@@ -182,7 +165,7 @@ export function resultView(result, sql) {
   // Only a read is run again, and only if the displayed result is incomplete.
   const saveAll =
     !hasMore && !cut
-      ? () => fill(saving, save(new Blob([toCsv(columns, values, inFile)]), "result.csv"))
+      ? () => saveRows(saving, result, "result")
       : read && (() => download(saving, read, "result"));
   const rest = read
     ? '"Download CSV" runs the query again, and saves them all.'
@@ -191,7 +174,7 @@ export function resultView(result, sql) {
     row(
       title,
       row(
-        button("Copy CSV", () => copy(toCsv(columns, values), copied), "plain"),
+        button("Copy CSV", () => copyRows(saving, result, written, copied), "plain"),
         button("Copy JSON", () => copy(toJson(columns, values), copied), "plain"),
         saveAll && button("Download CSV", saveAll, "plain"),
       ),

@@ -1,11 +1,10 @@
-// Splits, classifies and highlights SQL text. Only the server interprets the SQL.
+// Quotes and highlights SQL text. What runs, and how, is decided by the node (see plan.rs).
 
 import { el } from "./dom.js";
 
 const TOKEN =
   /--[^\n]*|\/\*.*?(?:\*\/|$)|'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^\]]*\]?|[\w$\u0080-\uffff]+|\s+|./gs;
 const BLANK = /^(\s|--|\/\*)/;
-const TRIGGER = /^(EXPLAIN (QUERY PLAN )?)?CREATE (TEMP |TEMPORARY )?TRIGGER /;
 const KEYWORDS = new Set(
   `ADD AFTER ALL ALTER AND AS BEFORE BEGIN BY CASE CHECK COMMIT CREATE DEFAULT DELETE DESC DISTINCT
   DROP ELSE END EXISTS FOREIGN FROM GROUP HAVING IF IN INDEX INSERT INTO IS JOIN KEY LEFT LIKE LIMIT
@@ -32,29 +31,6 @@ export const unquote = (word) => word.replace(/^["'`[](.*).$/s, "$1");
 export const quote = (name) => `"${name.replaceAll('"', '""')}"`;
 
 /**
- * Splits text into statements, because the server returns one result for each string.
- * @param {string} text
- */
-export function split(text) {
-  let current = { sql: "", words: /** @type {string[]} */ ([]) };
-  const all = [current];
-  for (const token of tokens(text)) {
-    if (token === ";" && !isInTrigger(current.words)) {
-      current = { sql: "", words: [] };
-      all.push(current);
-    } else {
-      current.sql += token;
-      if (!BLANK.test(token)) current.words.push(token.toUpperCase());
-    }
-  }
-  return all.filter((it) => it.words.length > 0).map((it) => it.sql.trim());
-}
-
-/** @param {string[]} words */
-const isInTrigger = (words) =>
-  TRIGGER.test(words.slice(0, 7).join(" ")) && words.slice(-2).join("") !== ";END";
-
-/**
  * Returns the first word in upper case. For WITH, it returns the verb of the main statement.
  * @param {string} sql
  */
@@ -65,10 +41,7 @@ export function verb(sql) {
 }
 
 /** @param {string} word */
-export const changesRows = (word) => ["INSERT", "REPLACE", "UPDATE", "DELETE"].includes(word);
-
-/** @param {string} sql */
-export const onlyReads = (sql) => ["SELECT", "VALUES", "EXPLAIN"].includes(verb(sql));
+const changesRows = (word) => ["INSERT", "REPLACE", "UPDATE", "DELETE"].includes(word);
 
 /** @param {string} sql */
 export function coloured(sql) {

@@ -19,7 +19,7 @@ use crate::api::params::{ErrorFields, Params, QueryFlag};
 use crate::common::http::{Outlet, Reply};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::run::codes;
-use crate::engine::run::outcome::{Cell, Outcome, Row, StatementResult};
+use crate::engine::run::outcome::{Cell, KeptChanges, Outcome, Row, StatementResult};
 use crate::engine::session::StoredTexts;
 use crate::replication::command::Value;
 
@@ -42,6 +42,10 @@ pub(in crate::api) enum BlobForm {
     Object,
 }
 
+/// A guard against formulas that no UTF-8 text contains. From one response with this mark, the
+/// console makes both a file for spreadsheets and the exact file.
+pub(in crate::api) const GUARD_MARK: u8 = 0xff;
+
 /// Output options for results.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::api) struct ResultOptions {
@@ -56,9 +60,9 @@ pub(in crate::api) struct ResultOptions {
     /// Like `exact`, but also distinguishes infinity from text, and preserves text that is not
     /// UTF-8.
     pub(in crate::api) lossless: bool,
-    /// In a format other than JSON, puts `'` before text that a spreadsheet would evaluate as a
-    /// formula.
-    pub(in crate::api) no_formulas: bool,
+    /// In a format other than JSON, the byte to put before text that a spreadsheet would evaluate
+    /// as a formula.
+    pub(in crate::api) formula_guard: Option<u8>,
     pub(in crate::api) error_fields: ErrorFields,
     /// Whether an error comes with its `code` and `cause`.
     pub(in crate::api) codes: bool,
@@ -87,7 +91,11 @@ impl ResultOptions {
             stored: params.has(QueryFlag::Stored),
             exact: params.has(QueryFlag::Exact),
             lossless: params.has(QueryFlag::Lossless),
-            no_formulas: params.has(QueryFlag::NoFormulas),
+            formula_guard: if params.has(QueryFlag::MarkFormulas) {
+                Some(GUARD_MARK)
+            } else {
+                params.has(QueryFlag::NoFormulas).then_some(b'\'')
+            },
             error_fields: params.error_fields,
             codes: params.has(QueryFlag::Codes),
             timings: params.has(QueryFlag::Timings),
@@ -204,7 +212,7 @@ fn push_buffered(
 pub(in crate::api) fn push_outcome<R>(
     out: &mut Vec<u8>,
     table: Option<ResultSetEncoder>,
-    Outcome { result, seconds, code }: &Outcome<R>,
+    Outcome { result, seconds, code, kept }: &Outcome<R>,
     options: ResultOptions,
 ) {
     let shows_no_rows =
@@ -227,6 +235,11 @@ pub(in crate::api) fn push_outcome<R>(
                 && let Some(code) = *code
             {
                 push_code(out, codes::name(code), error);
+            }
+            match kept.filter(|_| options.codes) {
+                Some(KeptChanges::Rows(rows)) => out.extend(format!("\"kept\":{rows},").bytes()),
+                Some(KeptChanges::Unknown) => out.extend(br#""kept":"unknown","#),
+                None => {}
             }
         }
     }
@@ -347,7 +360,7 @@ mod tests {
         stored: false,
         exact: false,
         lossless: false,
-        no_formulas: false,
+        formula_guard: None,
         error_fields: ErrorFields::Text,
         codes: false,
         timings: false,

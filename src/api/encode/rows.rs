@@ -102,7 +102,7 @@ pub(in crate::api) fn send_buffered(
 ) -> io::Result<Vec<u8>> {
     // The caller has seen all errors, and has set the status.
     let mut encoder = JsonEncoder::new(outlet, ResultOptions { fails: false, ..options });
-    for Outcome { result, seconds, code } in outcomes {
+    for Outcome { result, seconds, code, kept } in outcomes {
         let result = result.map_rows(|Rows { columns: names, declared, untyped, values }| {
             let rows = values.chunks_exact(names.len().max(1));
             encoder.columns(Columns { names, declared, untyped });
@@ -110,7 +110,7 @@ pub(in crate::api) fn send_buffered(
                 .for_each(drop);
         });
         if encoder.is_lost
-            || encoder.end(Outcome { result, seconds, code }) && !encoder.send(&|| true)
+            || encoder.end(Outcome { result, seconds, code, kept }) && !encoder.send(&|| true)
         {
             return Err(ErrorKind::ConnectionAborted.into());
         }

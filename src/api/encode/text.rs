@@ -12,11 +12,11 @@ use super::chunked::{self, Spill};
 use super::errors::ApiError;
 use super::json::{push_double, push_integer, push_real};
 use super::reply::{PLAIN, SQL_FAILED};
-use super::results::{ResponseSink, ResultOptions};
+use super::results::{BufferedRow, ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
 use crate::common::util::column_kind::ColumnKind;
 use crate::common::util::separated::{Escaping, FieldWriter, TSV_NULL};
-use crate::engine::run::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
+use crate::engine::run::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows, StatementResult};
 use crate::node::ReadError;
 
 /// A value of the parameter `format`.
@@ -52,13 +52,13 @@ impl TextFormat {
         }
     }
 
-    const fn fields(self, has_no_formulas: bool) -> FieldWriter<'static> {
+    const fn fields(self, formula_guard: Option<u8>) -> FieldWriter<'static> {
         let (escaping, null) = match self {
             Self::Csv => (Escaping::Csv, ""),
             Self::Tsv => (Escaping::Tsv, TSV_NULL),
             Self::Lines => (Escaping::None, ""),
         };
-        FieldWriter { escaping, null, has_no_formulas }
+        FieldWriter { escaping, null, formula_guard }
     }
 
     const fn separator(self) -> u8 {
@@ -151,6 +151,35 @@ impl<'s> TextEncoder<'s> {
     }
 }
 
+/// Encodes rows that are in memory as CSV.
+pub(in crate::api) fn encode_csv(rows: &Rows, has_header: bool, options: ResultOptions) -> Vec<u8> {
+    let mut sink = ClosedSink;
+    let mut encoder = TextEncoder::new(&mut sink, TextFormat::Csv, options);
+    encoder.columns(rows.heading());
+    if !has_header {
+        encoder.buffer.clear();
+    }
+    for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
+        encoder.push_row(&BufferedRow(row), None);
+    }
+    encoder.buffer
+}
+
+/// The sink of an encoder that keeps all its output in its buffer.
+struct ClosedSink;
+
+impl ResponseSink for ClosedSink {
+    fn send(&mut self, _: &[u8], _: &dyn Fn() -> bool) -> io::Result<()> {
+        Err(ErrorKind::NotConnected.into())
+    }
+
+    fn has_begun(&self) -> bool {
+        false
+    }
+
+    fn set_status(&mut self, _: u16) {}
+}
+
 fn push_cell(
     out: &mut Vec<u8>,
     cell: &Cell<'_>,
@@ -159,7 +188,7 @@ fn push_cell(
     options: ResultOptions,
     spill: Spill<'_>,
 ) {
-    let fields = text.fields(options.no_formulas);
+    let fields = text.fields(options.formula_guard);
     match cell {
         Cell::Null => out.extend(fields.null.as_bytes()),
         Cell::Integer(value) => push_integer(out, *value),
@@ -194,7 +223,7 @@ impl Receiver for TextEncoder<'_> {
             if at > 0 {
                 self.buffer.push(self.text.separator());
             }
-            self.text.fields(self.options.no_formulas).push_name(&mut self.buffer, name);
+            self.text.fields(self.options.formula_guard).push_name(&mut self.buffer, name);
         }
         self.buffer.push(b'\n');
     }

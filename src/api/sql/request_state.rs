@@ -25,18 +25,22 @@ pub(in crate::api) fn turns_keys_on(endpoint: SqlEndpoint, statements: &[Stateme
         && Splitter::pieces(sql).len() == 1
 }
 
+/// Returns the settings with which each request starts.
+pub(in crate::api) fn new_request_settings(node: &Handle) -> NewRequestSettings {
+    NewRequestSettings {
+        foreign_keys: Some(node.has_foreign_keys()),
+        recursive_triggers: has_recursive_triggers(),
+    }
+}
+
 /// Returns the error for a request that would lose its state.
 pub(in crate::api) fn refusal(
     node: &Handle,
     endpoint: SqlEndpoint,
     statements: &[Statement],
 ) -> Option<String> {
-    let settings = NewRequestSettings {
-        foreign_keys: Some(node.has_foreign_keys()),
-        recursive_triggers: has_recursive_triggers(),
-    };
     let texts = statements.iter().map(|statement| statement.sql.as_str());
-    let lost = LostState::find(texts, settings, false)?;
+    let lost = LostState::find(texts, new_request_settings(node), false)?;
     (!turns_keys_on(endpoint, statements)).then(|| describe(lost, None))
 }
 

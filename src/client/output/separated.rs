@@ -22,7 +22,8 @@ pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -
         _ => (b'|', Escaping::None, ""),
     };
     let null = style.null_or(null);
-    let fields = FieldWriter { escaping, null, has_no_formulas: style.has_no_formulas };
+    let formula_guard = style.has_no_formulas.then_some(b'\'');
+    let fields = FieldWriter { escaping, null, formula_guard };
     if style.headers.unwrap_or(style.format != RowFormat::List) && !rows.is_continued {
         let mut header = Vec::new();
         push_line(&mut header, separator, rows.columns.iter(), |out, name| {

@@ -32,8 +32,8 @@ pub(crate) struct FieldWriter<'n> {
     pub(crate) escaping: Escaping,
     /// The field that stands for NULL.
     pub(crate) null: &'n str,
-    /// Whether to put `'` before whatever a spreadsheet could run as a formula.
-    pub(crate) has_no_formulas: bool,
+    /// The byte to put before whatever a spreadsheet could run as a formula, usually `'`.
+    pub(crate) formula_guard: Option<u8>,
 }
 
 impl FieldWriter<'_> {
@@ -61,10 +61,10 @@ impl FieldWriter<'_> {
             out.push(b'"');
         }
         let mut start = 0;
-        if self.has_no_formulas {
+        if let Some(guard) = self.formula_guard {
             for formula in formula_starts(text, self.escaping) {
                 self.push_escaped(out, &text[start..formula], is_quoted, spill);
-                out.push(b'\'');
+                out.push(guard);
                 start = formula;
             }
         }
@@ -163,7 +163,7 @@ mod tests {
             (Escaping::None, "a\t=1", "a\t'=1"),
         ] {
             let (writer, mut out) =
-                (FieldWriter { escaping, null: "", has_no_formulas: true }, Vec::new());
+                (FieldWriter { escaping, null: "", formula_guard: Some(b'\'') }, Vec::new());
             writer.push_text(&mut out, text.as_bytes(), ColumnKind::Text, &mut |_| {});
             assert_eq!(String::from_utf8(out).unwrap(), expected);
         }

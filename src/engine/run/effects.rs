@@ -27,8 +27,8 @@ pub(crate) struct RequestEffects {
     texts: Vec<TextEnd>,
     /// The number of parameter values that the statements of the running text have consumed.
     taken: usize,
-    /// Whether the running text has a failed statement that may have kept rows.
-    has_noted_failure: bool,
+    /// The outcome of a failed statement of the running text, if it may have kept rows.
+    noted_failure: Option<StatementOutcome>,
     /// The statements before this position are committed.
     committed: usize,
     /// The open savepoints, each with its position among the statements.
@@ -127,7 +127,7 @@ impl RequestEffects {
         if !self.indirect_writes.is_empty() {
             self.indirect_writes = IndirectWrites::default();
         }
-        (self.has_noted_failure, self.has_no_op, self.has_unusual_text) = (false, false, false);
+        (self.noted_failure, self.has_no_op, self.has_unusual_text) = (None, false, false);
     }
 
     pub(super) fn note(&mut self, statement: FinishedStatement<'_>) {
@@ -171,7 +171,11 @@ impl RequestEffects {
     /// Records a failed statement that has kept, or may have kept, some of its changes.
     pub(super) fn note_failure(&mut self, outcome: StatementOutcome) {
         self.push_failure(outcome);
-        self.has_noted_failure = true;
+        self.noted_failure = Some(outcome);
+    }
+
+    pub(in crate::engine) fn noted_failure(&self) -> Option<StatementOutcome> {
+        self.noted_failure
     }
 
     fn push_failure(&mut self, outcome: StatementOutcome) {
@@ -231,7 +235,7 @@ impl RequestEffects {
 
     /// Finishes a text that is stored in the log entry.
     pub(in crate::engine) fn end_text(&mut self, statement: &Statement, has_succeeded: bool) {
-        if !std::mem::take(&mut self.has_noted_failure) && !has_succeeded {
+        if self.noted_failure.take().is_none() && !has_succeeded {
             // The statement must remain `Failed` even if a later transaction is rolled back.
             let is_committed = self.committed == self.effects.len();
             self.push_failure(StatementOutcome::Failed);
@@ -255,7 +259,7 @@ impl RequestEffects {
     pub(in crate::engine) fn skip_text(&mut self) {
         self.effects.truncate(self.start_of(self.texts.len()));
         (self.taken, self.committed) = (0, self.committed.min(self.effects.len()));
-        self.has_noted_failure = false;
+        self.noted_failure = None;
     }
 
     /// Ends a request. Returns `None` if it needs neither redaction nor a list of outcomes.

@@ -16,12 +16,24 @@ pub struct Outcome<R = Rows> {
     pub seconds: Option<f64>,
     /// SQLite's extended result code, if the statement has failed and its code is known.
     pub code: Option<i32>,
+    /// Set if the statement has failed, and SQLite has not undone all of it.
+    pub kept: Option<KeptChanges>,
+}
+
+/// What a statement has committed before a FAIL clause, such as `OR FAIL`, has ended it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeptChanges {
+    /// Its changes to this many rows.
+    Rows(u64),
+    /// Possibly the work of its triggers. SQLite does not report whether it has kept that.
+    Unknown,
 }
 
 impl<R> Outcome<R> {
     /// An outcome without a result code.
     pub(crate) fn new(result: StatementResult<R>, seconds: Option<f64>) -> Self {
-        Self { result, seconds, code: None }
+        Self { result, seconds, code: None, kept: None }
     }
 }
 

@@ -29,7 +29,7 @@ use crate::engine::run::execute::{ExecError, Executor, ReturnedRows, RowCounts};
 use crate::engine::run::fault::Fault;
 use crate::engine::run::indirect_tables::IndirectTables;
 use crate::engine::run::instruction_limit::Interrupter;
-use crate::engine::run::outcome::{Outcome, StatementResult};
+use crate::engine::run::outcome::{KeptChanges, Outcome, StatementResult};
 use crate::engine::run::query_log::StatementTimer;
 use crate::engine::run::rows::RowBuffer;
 use crate::engine::run::schema::{self, SchemaSize};
@@ -38,6 +38,7 @@ use crate::engine::running::{self, CurrentWork};
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::foreign_keys::ForeignKeysTracker;
 use crate::engine::sql::scan;
+use crate::replication::command::record::StatementOutcome;
 use crate::replication::command::{Batch, Stamp, Statement};
 use crate::replication::raft::EntryId;
 
@@ -321,10 +322,21 @@ impl Applier {
             Err(stop @ (ExecError::TransactionLost(_) | ExecError::Fault(_))) => return Err(stop),
         };
         self.note_rows(&statement.sql, total);
-        let outcome = Outcome::new(result, Some(started.elapsed().as_secs_f64()));
+        let mut outcome = Outcome::new(result, Some(started.elapsed().as_secs_f64()));
+        outcome.kept = self.kept_changes();
         self.end_text(statement, !has_failed(&outcome));
         memory::keep(outcome.bytes()).map_err(|short| ExecError::Fault(Fault::short_of(short)))?;
         Ok(outcome)
+    }
+
+    /// Returns what the statement that has just failed has committed. In a transaction, that is
+    /// nothing, because a failure rolls back the transaction of a request.
+    fn kept_changes(&self) -> Option<KeptChanges> {
+        let failure = self.effects.borrow().noted_failure()?;
+        (!self.is_in_transaction()).then(|| match failure {
+            StatementOutcome::PartlyFailed => KeptChanges::Rows(self.writer.connection.changes()),
+            _ => KeptChanges::Unknown,
+        })
     }
 
     /// Records the end of one SQL text of the request, for the log entry's record of outcomes.

@@ -19,7 +19,7 @@ use super::apply::{Applied, Applier, ClientOptions, CommittedGroup, Task};
 use crate::common::os;
 use crate::engine::keys::{self, gathering};
 use crate::engine::run::fault::{self, Fault, FaultKind};
-use crate::engine::run::outcome::{Outcome, Rows, StatementResult};
+use crate::engine::run::outcome::{KeptChanges, Outcome, Rows, StatementResult};
 use crate::replication::command::Value;
 
 /// A key is kept at least this long, so that a script can repeat its request the next morning.
@@ -97,6 +97,10 @@ enum StoredResult {
     /// The last inserted row id, and the number of affected rows.
     Written(i64, u64),
     Failed(String),
+    PartlyFailed {
+        error: String,
+        kept: KeptChanges,
+    },
     Rows {
         columns: Vec<String>,
         types: Vec<String>,
@@ -272,7 +276,10 @@ fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<Str
         StatementResult::Written { last_insert_id, rows_affected } => {
             StoredResult::Written(*last_insert_id, *rows_affected)
         }
-        StatementResult::Failed(message) => StoredResult::Failed(message.clone()),
+        StatementResult::Failed(message) => outcome.kept.map_or_else(
+            || StoredResult::Failed(message.clone()),
+            |kept| StoredResult::PartlyFailed { error: message.clone(), kept },
+        ),
         StatementResult::Rows(Rows { columns, declared, values, .. }) => {
             let values = values.iter().map(value).collect();
             StoredResult::Rows { columns: columns.clone(), types: declared.clone(), values }
@@ -300,6 +307,10 @@ fn decode(answer: &str) -> Option<Vec<Outcome>> {
                 StatementResult::Written { last_insert_id, rows_affected }
             }
             StoredResult::Failed(message) => StatementResult::Failed(message),
+            StoredResult::PartlyFailed { error, kept } => {
+                let failed = Outcome::new(StatementResult::Failed(error), None);
+                return Some(Outcome { kept: Some(kept), ..failed });
+            }
             StoredResult::Rows { columns, types, values } => {
                 let values: Vec<_> = values.into_iter().map(value).collect::<Option<_>>()?;
                 let is_whole = values.len().is_multiple_of(columns.len());
@@ -340,7 +351,10 @@ mod tests {
             StatementResult::Failed("no such table".to_owned()),
             StatementResult::Rows(rows),
         ];
-        let outcomes = outcomes.map(|result| Outcome::new(result, None));
+        let mut outcomes = outcomes.map(|result| Outcome::new(result, None)).to_vec();
+        for kept in [KeptChanges::Rows(2), KeptChanges::Unknown] {
+            outcomes.push(Outcome { kept: Some(kept), ..outcomes[1].clone() });
+        }
         assert_eq!(decode(&encode(outcomes.iter()).unwrap()).unwrap(), outcomes);
         assert_eq!(decode(r#"[{"columns":[],"types":[],"values":[1]}]"#), None);
     }

@@ -138,7 +138,7 @@ impl Applier {
             }
             Err(stop) => return Err(stop.into_fault()),
         };
-        Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()), code })
+        Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()), code, kept: None })
     }
 
     fn script(

@@ -35,7 +35,7 @@ const BY_STATEMENT: &str = "query or execute";
 const OWN_WORK: &str = "query or execute or backup or load or kill";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 99] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 101] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -124,6 +124,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 99] = [
     ("GET", "/debug/pprof", &["status"]),
     ("GET", "/console", &["ui"]),
     ("HEAD", "/console", &["ui"]),
+    ("POST", "/console/plan", &["ui"]),
+    ("POST", "/console/csv", &["ui"]),
     ("POST", "/v2/pipeline", &[BY_STATEMENT]),
     ("POST", "/v3/pipeline", &[BY_STATEMENT]),
     ("POST", "/v3/cursor", &[BY_STATEMENT]),

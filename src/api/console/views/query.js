@@ -4,11 +4,18 @@ import { Failure, may, run, session } from "../api.js";
 import { badge, button, checkbox, el, empty, fill, heading, row, stack } from "../dom.js";
 import { editor } from "../editor.js";
 import { sentence, shorten, statementsWere } from "../format.js";
-import { coloured, onlyReads } from "../sql.js";
+import { coloured } from "../sql.js";
 import { keepDraft, recall, remember } from "../stored.js";
-import { plan, setsKeys } from "../transaction.js";
+
+/**
+ * @import { Result } from "../answer.js"
+ * @import { Plan, Planned } from "../editor.js"
+ */
 
 const LEVELS = ["linearizable", "weak", "none", "strong"];
+
+/** SQLite does not say which statement has violated the key. */
+const DEFERRED_KEY = "FOREIGN KEY constraint failed";
 
 /** The whole history must fit into the few megabytes of a browser's storage. */
 const HISTORY_MAX = 20;
@@ -87,16 +94,22 @@ function historyList(input) {
 
 /**
  * Chooses a route that the user may call, because a 401 would open a password prompt.
- * @param {string[]} statements
+ * @param {Planned[]} statements
  */
 function routeFor(statements) {
   if (!may("query")) return "db/execute";
-  return !may("execute") || statements.every(onlyReads) ? "db/query" : "db/request";
+  return may("execute") && statements.some((it) => it.kind !== "read") ? "db/request" : "db/query";
 }
 
-/** @type {(statements: string[], at: number, error: string) => Failure} */
+/** @type {(statements: Planned[], at: number, error: string) => Failure} */
 function rolledBack(statements, at, error) {
-  const sql = shorten(statements[at], LINE_MAX);
+  if (at === statements.length) {
+    const why = error === DEFERRED_KEY ? "A deferred foreign key is checked only then." : "";
+    return new Failure(
+      `Nothing was changed. Every statement ran, but the commit failed: ${sentence(error)} ${why}`,
+    );
+  }
+  const sql = shorten(statements[at].sql, LINE_MAX);
   return new Failure(
     [
       `Nothing was changed. The whole text was rolled back at statement ${at + 1} (${sql}).`,
@@ -107,47 +120,57 @@ function rolledBack(statements, at, error) {
   );
 }
 
-/**
- * @param {string[]} statements
- * @param {URLSearchParams} parameters
- * @param {AbortSignal} signal
- */
-async function send(statements, parameters, signal) {
-  const { sent, undone, isWhole } = plan(statements);
-  if (isWhole) parameters.set("transaction", "");
+/** @type {(error: Failure, writes: boolean) => never} */
+function advise(error, writes) {
+  if (/^Leader not (found|reachable)/.test(error.message))
+    error.message += writes
+      ? " A write needs a leader, so most voters must be running."
+      : ' The read level "none" reads the copy of this node, which may be out of date.';
+  if (writes && error.status === 413 && /the answer/.test(error.message))
+    error.message += " A text that only reads can return any number of rows.";
+  throw error;
+}
+
+/** @type {(sent: string[], plan: Plan, parameters: URLSearchParams, signal: AbortSignal) => Promise<Result[]>} */
+async function send(sent, { statements, is_whole }, parameters, signal) {
+  if (is_whole) parameters.set("transaction", "");
+  const isAtomic = parameters.has("transaction");
   // A later statement may rely on an earlier one, as a DROP TABLE relies on the copy before it.
-  if (!parameters.has("transaction")) parameters.set("stop_on_error", "");
+  if (!isAtomic) parameters.set("stop_on_error", "");
   const route = routeFor(statements);
   const writes = route !== "db/query";
-  const results = await run(`${route}?${parameters}`, sent, { signal, writes }).catch((error) => {
-    if (/^Leader not (found|reachable)/.test(error.message))
-      error.message += writes
-        ? " A write needs a leader, so most voters must be running."
-        : ' The read level "none" reads the copy of this node, which may be out of date.';
-    throw error;
-  });
+  // Storing a key is a write, which a pragma does not justify: it is harmless to repeat.
+  const needsKey = writes && statements.some(({ kind }) => kind !== "read" && kind !== "pragma");
+  // The node reports a failed commit in the last result, so that must not be a statement's own.
+  const all = isAtomic && needsKey ? [...sent, "-- COMMIT"] : sent;
+  const results = await run(`${route}?${parameters}`, all, { signal, writes, needsKey }).catch(
+    (error) => advise(error, writes),
+  );
+  /** @type {string[]} */
+  const pragmas = [];
   for (const [at, result] of results.entries()) {
-    if (undone[at]) result.remark = "then rolled back";
-    // Rerun outside its transaction, a read could return different rows.
-    if (may("query") && onlyReads(statements[at]) && !isWhole)
-      result.read = { statement: statements[at], parameters: `${parameters}` };
-    if (isWhole && setsKeys(statements[at])) result.remark = "for this text only";
+    // The earlier results would report changes that have been rolled back.
+    if (result.error && writes && isAtomic) throw rolledBack(statements, at, result.error);
     if (result.cause === "read-only" && !may("execute"))
       result.error = "Your user may only read. This statement needs the permission execute.";
-    // The earlier results would report changes that have been rolled back.
-    if (result.error && writes && parameters.has("transaction"))
-      throw rolledBack(statements, at, result.error);
+    // After a write, or outside its transaction, a read could return different rows.
+    if (needsKey || is_whole || !may("query")) continue;
+    const { sql, kind } = statements[at];
+    if (kind === "pragma" && !result.error && !result.columns) pragmas.push(sql);
+    if (kind === "read")
+      result.read = { statement: [...pragmas, sql].join("\n;"), parameters: `${parameters}` };
   }
-  return results;
+  return results.slice(0, statements.length);
 }
 
 /** @returns {import("../main.js").View} */
 export function queryView() {
   const options = requestOptions();
-  const { input, output, element } = editor((statements, signal, text) => {
-    past.add(text.trim());
-    return send(statements, options.parameters(), signal);
-  }, options.element);
+  const { input, output, element } = editor(
+    (sent, signal, plan) => send(sent, plan, options.parameters(), signal),
+    options.element,
+    (text) => past.add(text),
+  );
   const past = historyList(input);
   keepDraft(`draft.${session.user ?? ""}`, input);
   fill(

@@ -12,6 +12,7 @@ import {
   heading,
   notice,
   outcomePlace,
+  releaseOf,
   row,
   stack,
 } from "../dom.js";
@@ -58,6 +59,7 @@ function workCard(work, end) {
 /** @returns {import("../main.js").View} */
 export function runningView() {
   const [outcome, warnings, list] = [outcomePlace(), stack(), stack()];
+  const released = releaseOf(list);
   /** @param {Work} work */
   const end = async (work) => {
     const text = el("p", {}, "Its changes are rolled back, and its client gets an error.");
@@ -71,6 +73,7 @@ export function runningView() {
   const read = async () => {
     /** @type {{ work: Work[], unknown: Record<string, string> }} */
     const { work, unknown } = await json("ps", { signal: AbortSignal.timeout(SILENCE_MS) });
+    await released();
     const focused = list.querySelector("button:focus")?.id;
     const hint = "Statements, transactions, backups and restores appear here.";
     const cards = work.map((it) => workCard(it, () => end(it)));
@@ -82,6 +85,7 @@ export function runningView() {
   };
   const refresh = button("Refresh", async () => {
     const said = await read().catch((error) => [explain("The list is not current", error)]);
+    await released();
     // A screen reader would repeat the same sentence at every refresh.
     if (said.map((it) => it.textContent).join("") !== warnings.textContent) fill(warnings, ...said);
   });

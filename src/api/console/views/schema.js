@@ -2,7 +2,14 @@
 
 import { aimed, attempt, may, run, succeeded } from "../api.js";
 import { columnsView, rowsView } from "../browse.js";
-import { cascades, countSql, enforcesKeys, isTable, readNumbers, readSchema } from "../catalog.js";
+import {
+  countSql,
+  dropEffects,
+  enforcesKeys,
+  isTable,
+  readNumbers,
+  readSchema,
+} from "../catalog.js";
 import {
   ask,
   button,
@@ -50,7 +57,7 @@ function details(item, level, reload) {
         const loss = isTable(item)
           ? "the table with its rows, indexes and triggers"
           : `the ${kind}`;
-        const others = isTable(item) ? await cascades([name]) : "";
+        const others = isTable(item) ? await dropEffects(name) : "";
         const question = `This removes ${loss} on every node. ${others}`;
         if (!(await ask(`Drop ${name}?`, question, "Drop"))) return [];
         succeeded(

@@ -14,6 +14,7 @@ import {
   folded,
   heading,
   notice,
+  releaseOf,
   row,
   stack,
   table,
@@ -166,6 +167,7 @@ export function statusView() {
   );
   const updated = el("small");
   details.hidden = true;
+  const released = releaseOf(details);
   const read = async () => {
     const options = { signal: AbortSignal.timeout(SILENCE_MS) };
     const [text, { nodes }, overview] = await Promise.all([
@@ -173,6 +175,7 @@ export function statusView() {
       json("nodes?ver=2&nonvoters&timeout=2s", options),
       json("overview", options),
     ]);
+    await released();
     const verdict = overview.doctor;
     fill(checks, ...verdict.checks.map(checkLine));
     fill(hour, ...charts(overview.last_hour));

@@ -21,12 +21,17 @@ const cells = ({ username, perms, tokens, source }) => [
 
 async function list() {
   const { users, removed } = await json("users");
-  const example = users[0]?.source === "default" ? "admin --perms all" : "NAME --perms query";
+  const example = users[0]?.source === "default" ? "admin --perms all" : "NAME --perms ui,query";
   return [
     card(
       textTable("Users", ["User", "Permissions", "Tokens", "From"], users.map(cells)),
       removed.length > 0 && el("p", {}, `Removed, whatever a file says: ${removed.join(", ")}`),
       el("small", {}, "To add one: ", el("code", {}, aimed(`quorlite users add ${example}`))),
+      el(
+        "small",
+        {},
+        "It prints the password. Only a user with the permission ui can sign in here.",
+      ),
     ),
   ];
 }
