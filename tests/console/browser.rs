@@ -134,6 +134,15 @@ impl Browser {
         self.post("/refresh", &json!({}));
     }
 
+    /// Opens a tab in the background, and returns its handle.
+    pub(crate) fn new_tab(&self) -> Value {
+        self.post("/window/new", &json!({"type": "tab"}))["handle"].take()
+    }
+
+    pub(crate) fn switch_to(&self, tab: &Value) {
+        self.post("/window", &json!({ "handle": tab }));
+    }
+
     pub(crate) fn downloads(&self) -> PathBuf {
         self.home.path().join("downloads")
     }
@@ -201,7 +210,7 @@ impl Browser {
         self.type_into("main button, dialog button", label, "");
     }
 
-    fn dispatch(&self, command: &str, event: &Value) {
+    pub(crate) fn dispatch(&self, command: &str, event: &Value) {
         self.post("/goog/cdp/execute", &json!({"cmd": command, "params": event}));
     }
 

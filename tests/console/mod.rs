@@ -1,8 +1,11 @@
-//! Tests of the web console: its routes over HTTP, and its page in Chromium.
+//! Tests of the web console: its routes over HTTP, and its page in Chromium and Firefox.
 
+mod accounts;
 mod browser;
+mod firefox;
 mod health;
 mod page;
+mod queries;
 mod recovery;
 mod restores;
 mod routes;

@@ -48,13 +48,14 @@ fn data_is_shown_as_text_and_is_exact_or_visibly_truncated() {
         browser.press("Drop");
         browser.await_text("The database is empty");
         chunks_may_end_anywhere(&browser);
-        semicolons_end_only_statements(&browser);
+        semicolons_end_only_statements(&server);
 
         browser.view("Query");
         browser.type_into("[type=checkbox]", "", " ");
         browser.run("CREATE TABLE t (a); SELECT nope");
         browser.await_text("rolled back at statement 2");
         browser.run(&format!("CREATE TABLE t AS {ENDLESS} SELECT max(i) FROM n"));
+        await_write(&browser, &server);
         server.kill9();
         browser.await_text("The outcome is unknown");
         browser.run("SELECT 1");
@@ -76,13 +77,24 @@ fn a_runaway_write_ends_by_stop_or_from_the_list() {
         let Some(browser) = Browser::open(&url) else { return };
         let runaway = format!("CREATE TABLE t AS {ENDLESS} SELECT max(i) FROM n");
         browser.run(&runaway);
+        await_write(&browser, &server);
         browser.type_into("button", "Stop", ENTER);
         browser.await_text("Nothing was written");
         browser.run(&runaway);
         browser.view("Running");
         browser.await_text("blocks writes");
-        // The list is redrawn continually, so one script both finds and clicks the button.
-        browser.script("document.querySelector('main .danger').click()", &[]);
+        let place =
+            "const { x, y } = document.querySelector('main .danger').getBoundingClientRect();
+            return {x: x + 9, y: y + 9, button: 'left', clickCount: 1}";
+        let mut event = browser.script(place, &[]);
+        // New lists arrive between the press and the release.
+        let refresh = "document.querySelector('main button').click();
+            for (const _ of [1, 2, 3]) await (await fetch('../ps')).json()";
+        for kind in ["mousePressed", "mouseReleased"] {
+            browser.script(refresh, &[]);
+            event["type"] = json!(kind);
+            browser.dispatch("Input.dispatchMouseEvent", &event);
+        }
         browser.press("Kill it");
         browser.await_text("Nothing is running");
         server.execute(&["CREATE TABLE t (a)"]);
@@ -91,33 +103,36 @@ fn a_runaway_write_ends_by_stop_or_from_the_list() {
 
 fn chunks_may_end_anywhere(browser: &Browser) {
     let script = "const { Parser } = await import('/console/answer.js');
-        const { toCsv, toJson } = await import('/console/results.js');
+        const { toJson } = await import('/console/results.js');
         const parser = new Parser();
         for (const letter of arguments[0]) parser.push(letter);
         const { columns, values } = parser.answer.results[0];
-        return [parser.isComplete, toCsv(columns, values), toJson(columns, values)]";
+        return [parser.isComplete, toJson(columns, values)]";
     let answer = r#"{"results":[{"columns":["a","a","b","c","d"],
-        "values":[[-9007199254740993,"\u003c\"],",[0,255],null,""]],"time":1e-7}]}"#;
-    let csv = "a,a,b,c,d\n-9007199254740993,\"<\"\"],\",x'00ff',,\"\"\n";
-    let text = r#"[{"a": -9007199254740993, "a:2": "<\"],", "b": "x'00ff'", "c": null, "d": ""}]"#;
-    assert_eq!(
-        browser.script(script, &[answer]),
-        json!([true, csv, format!("{text}\n")]),
-        "copies"
-    );
+        "values":[[-9007199254740993,"\u003c\"],",[0,255],null,{"$text":"Yf8="}]],"time":1e-7}]}"#;
+    let text =
+        r#"[{"a": -9007199254740993, "a:2": "<\"],", "b": "x'00ff'", "c": null, "d": "a?"}]"#;
+    let text = text.replace('?', "\u{fffd}");
+    assert_eq!(browser.script(script, &[answer]), json!([true, format!("{text}\n")]), "copies");
 }
 
-fn semicolons_end_only_statements(browser: &Browser) {
+fn semicolons_end_only_statements(server: &Server) {
     let statements = [
-        ("SELECT 'a'';', \"b;\", [c;] /* ; */", true),
-        ("CREATE TRIGGER t AFTER INSERT ON a BEGIN SELECT CASE 1 WHEN 1 THEN 2 END; END", false),
-        ("-- ;\nwith a as (select 1) delete from b", false),
-        ("WITH a AS (SELECT replace('delete', 1, 2)) SELECT 1", true),
+        ("SELECT 'a'';', \"b;\", [c;] /* ; */", "read"),
+        ("CREATE TRIGGER t AFTER INSERT ON a BEGIN SELECT CASE 1 WHEN 1 THEN 2 END; END", "other"),
+        ("-- ;\nwith a as (select 1) delete from b", "change"),
+        ("WITH a AS (SELECT replace('delete', 1, 2)) SELECT 1", "read"),
     ];
-    let script = "const { split, onlyReads } = await import('/console/sql.js');
-        return split(arguments[0]).map((sql) => [sql, onlyReads(sql)])";
     let text = statements.map(|(sql, _)| sql).join(";\n") + ";; -- the end";
-    assert_eq!(browser.script(script, &[&text]), json!(statements), "{text}");
+    let plan = server.request("POST", "/console/plan", &[], text.as_bytes()).json();
+    let expected = statements.map(|(sql, kind)| json!({"sql": sql, "kind": kind}));
+    assert_eq!(plan["statements"], json!(expected), "{text}");
+}
+
+/// Waits until the node runs a write, which the page sends only after it has the plan.
+fn await_write(browser: &Browser, server: &Server) {
+    let is_running = || server.get("/ps").json()["work"][0]["blocks_writes"] == true;
+    browser.until("the write runs", || is_running().then_some(()));
 }
 
 #[test]
@@ -385,7 +400,8 @@ fn no_data_is_lost_without_a_warning() {
         browser.view("Schema");
         browser.press("pa");
         browser.press("Drop table");
-        browser.await_text("deletes rows of ch, changes rows of grand");
+        browser
+            .await_text("No row of ch is changed. If any of them refers to pa, the node refuses");
         browser.press("Cancel");
         browser.view("Restore");
         for (name, content, words) in [

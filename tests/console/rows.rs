@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use crate::console::browser::{Browser, ENTER, scenario};
 use crate::support::server::{Options, Server};
 
-const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
+pub(super) const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
 
 /// Opens the rows of one table in a new page.
-fn browse(browser: &Browser, server: &Server, name: &str) {
+pub(super) fn browse(browser: &Browser, server: &Server, name: &str) {
     browser.visit("about:blank");
     browser.visit(&format!("http://{}/console/#schema", server.http()));
     browser.press(name);
@@ -23,7 +23,7 @@ fn first_column(browser: &Browser) -> Vec<Value> {
     browser.until("a page is there", || browser.script(read, &[]).as_array().cloned())
 }
 
-fn filter(browser: &Browser, column: &str, test: &str, value: &str) -> Vec<Value> {
+pub(super) fn filter(browser: &Browser, column: &str, test: &str, value: &str) -> Vec<Value> {
     let choose = "const form = document.querySelector('form');
         for (const at of [0, 1, 2]) form[at].value = arguments[at];
         form.onchange()";
@@ -154,9 +154,9 @@ fn a_download_is_complete_or_absent_and_repeats_no_write() {
         browser.visit(&url);
 
         browser.run(&format!("INSERT INTO t {NUMBERS} SELECT i FROM n LIMIT 20000 RETURNING a"));
-        browser.await_text("The page cannot show or save them");
-        assert_eq!(browser.script("return /Download/.test(document.body.innerText)", &[]), false);
-        browser.run("SELECT a FROM t");
+        browser.press("Download CSV");
+        assert_eq!(browser.take_download("result.csv").lines().count(), 1 + 20_000);
+        browser.run("PRAGMA case_sensitive_like=1; SELECT a FROM t WHERE 'a' NOT LIKE 'A'");
         browser.press("Download CSV");
         assert_eq!(browser.take_download("result.csv").lines().count(), 1 + 20_001);
         assert_eq!(leader.value("SELECT count(*) FROM t"), 20_001);
