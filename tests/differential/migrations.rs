@@ -4,7 +4,8 @@
 //! Where the server adds no transaction, the remaining rows must be those of plain SQLite. Where it
 //! adds a transaction, there are two references: SQLite running the text as written, and running it
 //! between BEGIN and COMMIT. No row may be lost that either reference keeps. In all references, the
-//! cluster's setting does not apply to DROP and ALTER.
+//! cluster's setting does not apply to DROP and ALTER. Under that setting, a rebuild outside a
+//! transaction is refused.
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
@@ -53,7 +54,8 @@ fn schema() -> String {
              INSERT INTO under_{name} VALUES(1);"
         )
     };
-    TABLES.into_iter().zip(["SET NULL", "CASCADE", "CASCADE"]).map(pair).collect()
+    let pairs = TABLES.into_iter().zip(["SET NULL", "CASCADE", "CASCADE"]).map(pair);
+    pairs.chain(["DROP TABLE IF EXISTS next;".to_owned()]).collect()
 }
 
 /// Expands a migration into statements. The name of a table stands for the rebuild of that table.
@@ -94,6 +96,23 @@ fn plain(migration: &[&str], setting: &str) -> Children {
     connection.query_row(CHILDREN, [], |row| Ok([0, 1, 2].map(|at| row.get_unwrap(at)))).unwrap()
 }
 
+/// Returns the position in `TABLES` of the first table that is dropped outside a transaction
+/// before any pragma has taken effect.
+fn first_unprotected_drop(migration: &[&str]) -> Option<usize> {
+    let mut is_open = false;
+    for step in migration {
+        match *step {
+            "BEGIN" | "COMMIT" => is_open = *step == "BEGIN",
+            ON | OFF if !is_open => return None,
+            table if !is_open && TABLES.contains(&table) => {
+                return TABLES.iter().position(|name| *name == table);
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
 /// Whether OFF is the last of the pragmas before `step`.
 fn is_turned_off(migration: &[&str], step: &str) -> bool {
     let before = migration.iter().take_while(|item| **item != step);
@@ -132,7 +151,8 @@ fn bounds(migration: &[&str], setting: &str, added: AddedTx) -> [Children; 2] {
     [fewest, most]
 }
 
-fn send(server: &Server, route: Route, statements: &[String]) {
+/// Returns the response if it reports an error.
+fn send(server: &Server, route: Route, statements: &[String]) -> Option<String> {
     let text = statements.join("\n");
     let reply = match route {
         Route::Array(target) => server.post(target, &json!(statements)),
@@ -146,11 +166,11 @@ fn send(server: &Server, route: Route, statements: &[String]) {
             server.request("POST", "/v3/pipeline", &headers, body.as_bytes())
         }
         Route::Client(arguments) => {
-            quorlite(server, arguments).input(text).run().expect();
-            return;
+            let ran = quorlite(server, arguments).input(text).run();
+            return (ran.status != Some(0)).then_some(ran.stderr);
         }
     };
-    assert!(reply.status() == 200 && !reply.text().contains("error"), "{text}: {}", reply.text());
+    (reply.status() != 200 || reply.text().contains("error")).then(|| reply.text())
 }
 
 fn compare(routes: &[Route], added: AddedTx, frames: &[&[&'static str]]) {
@@ -163,9 +183,19 @@ fn compare(routes: &[Route], added: AddedTx, frames: &[&[&'static str]]) {
             let [fewest, most] = bounds(migration, setting, added);
             for route in routes {
                 server.execute(&[&schema()]);
-                send(&server, *route, &statements(migration));
+                let error = send(&server, *route, &statements(migration));
                 let actual: Children =
                     serde_json::from_value(server.query(CHILDREN)[0].take()).unwrap();
+                if setting == ON
+                    && added == AddedTx::None
+                    && let Some(at) = first_unprotected_drop(migration)
+                {
+                    let words = format!("cannot drop table {}", TABLES[at]);
+                    let is_refused = error.is_some_and(|error| error.contains(&words));
+                    assert!(is_refused && actual[at] == 1, "{route:?} {migration:?}: {actual:?}");
+                    continue;
+                }
+                assert_eq!(error, None, "{route:?} {flag} {migration:?}");
                 assert!(
                     (0..3).all(|at| (fewest[at]..=most[at]).contains(&actual[at])),
                     "{route:?} {flag} {migration:?} leaves {actual:?}, not {fewest:?} to {most:?}"

@@ -194,14 +194,65 @@ fn a_drop_cascades_only_if_its_own_request_has_turned_foreign_keys_on() {
     let server = Options::default().flags(&["-fk"]).start();
     for target in ["/db/execute", "/db/request", "/db/load", "/db/execute?queue&wait"] {
         for (pragma, expected) in [("", json!("1,2,3")), ("PRAGMA foreign_keys=ON;", Value::Null)] {
-            server.execute(&["DROP TABLE IF EXISTS c", FAMILY]);
+            server.execute(&["DROP TABLE IF EXISTS c", "DROP TABLE IF EXISTS p", FAMILY]);
             let sql = format!("{pragma} DROP TABLE p;");
             let body = if target == "/db/load" { sql } else { json!([sql]).to_string() };
             let reply = server.post_bytes(target, body.as_bytes());
-            assert!(!reply.text().contains("error"), "{target}: {}", reply.text());
+            let is_refused = pragma.is_empty();
+            assert_eq!(
+                reply.text().contains(HAS_CHILDREN),
+                is_refused,
+                "{target}: {}",
+                reply.text()
+            );
+            assert_eq!(has_parent(&server), is_refused, "{target} {pragma}");
             assert_eq!(children(&server), expected, "{target} {pragma}");
         }
     }
+}
+
+const HAS_CHILDREN: &str = "rows of c refer to it";
+
+fn has_parent(server: &Server) -> bool {
+    server.value("SELECT count(*) FROM sqlite_schema WHERE name = 'p'") == 1
+}
+
+#[test]
+fn no_transaction_commits_rows_whose_parent_table_it_has_dropped() {
+    let server = Options::default().flags(&["-fk"]).start();
+    let reset = || server.execute(&["DROP TABLE IF EXISTS c", "DROP TABLE IF EXISTS p", FAMILY]);
+    for (sql, is_refused) in [
+        ("DROP TABLE IF EXISTS main.\"P\"", true),
+        ("SAVEPOINT a; DROP TABLE p; SAVEPOINT b; RELEASE a", true),
+        ("DROP TABLE p; CREATE TABLE p(id); ALTER TABLE p RENAME TO q; DROP TABLE q", true),
+        ("SAVEPOINT a; DROP TABLE p; RELEASE a; CREATE TABLE p AS SELECT p FROM c", false),
+        ("SAVEPOINT a; DROP TABLE p; ROLLBACK TO a; RELEASE a", false),
+        ("DROP TABLE p; DROP TABLE c", false),
+        ("DROP TABLE p; UPDATE c SET p = NULL", false),
+        ("CREATE TEMP TABLE p(a); DROP TABLE p", false),
+    ] {
+        let own = format!("BEGIN; {sql}; COMMIT");
+        for (target, sql) in [("/db/execute?transaction", sql), ("/db/execute", own.as_str())] {
+            reset();
+            let error = first_error(&server, target, &[sql]);
+            assert!(
+                if is_refused { error.contains(HAS_CHILDREN) } else { error.is_empty() },
+                "{sql}: {error}"
+            );
+            assert!(!is_refused || has_parent(&server), "{sql}");
+        }
+    }
+    reset();
+    let in_savepoint = "SAVEPOINT a; DROP TABLE p; RELEASE a";
+    assert!(first_error(&server, "/db/execute", &[in_savepoint]).contains(HAS_CHILDREN));
+    for sql in [
+        "CREATE TEMP TABLE p(a); DROP TABLE p",
+        "PRAGMA foreign_keys=OFF; DROP TABLE p",
+        "DROP TABLE IF EXISTS p",
+    ] {
+        assert_eq!(first_error(&server, "/db/execute", &[sql]), "", "{sql}");
+    }
+    assert!(!has_parent(&server));
 }
 
 #[test]

@@ -285,6 +285,7 @@ impl Executor<'_> {
     fn sync_foreign_keys(&self, sql: &str) -> Result<(), ExecError> {
         let Some(keys) = self.keys else { return Ok(()) };
         let is_on = keys.borrow_mut().follow(sql, self.connection.is_autocommit());
+        self.note_suspended_keys(keys.borrow().exempts_drops());
         let set = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on);
         set.map(drop).map_err(|error| self.exec_error(&error))
     }
@@ -380,6 +381,7 @@ impl Executor<'_> {
         let bound =
             if self.is_exact { values.bind_exactly(compiled) } else { values.bind(compiled) };
         bound.map_err(|unbound| self.bind_error(unbound))?;
+        self.protect_parents(sql, class).map_err(|error| self.exec_error(&error))?;
         self.execute_bound(compiled, (sql, class), sink)
     }
 

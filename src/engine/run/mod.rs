@@ -5,7 +5,7 @@
 //!
 //! | area | files |
 //! |---|---|
-//! | what SQL may do | `authorizer`, `denial`, `schema` |
+//! | what SQL may do | `authorizer`, `denial`, `schema`, `dropped_parents` |
 //! | compiling | `compile`, `statement_cache`, `literals`, `bind`, `untyped` |
 //! | results | `cursor`, `columns`, `rows`, `row_spool`, `outcome` |
 //! | errors | `fault`, `codes`, `limit_errors` |
@@ -32,6 +32,7 @@ pub(crate) mod counters;
 mod cursor;
 pub(super) mod data_version;
 pub(super) mod denial;
+pub(super) mod dropped_parents;
 mod dumped;
 pub(crate) mod effects;
 pub(super) mod execute;

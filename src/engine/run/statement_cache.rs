@@ -14,6 +14,7 @@ use std::sync::Arc;
 use rusqlite::{Connection, PrepFlags, Result, Statement};
 
 use super::data_version::DataVersion;
+use super::dropped_parents::DroppedParents;
 use crate::engine::keys::{DumpProgress, hiding};
 use crate::engine::locks::LockView;
 
@@ -32,6 +33,8 @@ pub(in crate::engine) struct CachingConnection {
     /// The replacement for `PRAGMA data_version`. `None` for a standalone file, which has no log,
     /// and when replaying SQL from the log.
     pub(in crate::engine) data_version: Option<Arc<DataVersion>>,
+    /// Set only on the connection that runs new writes.
+    pub(in crate::engine) dropped_parents: Option<RefCell<DroppedParents>>,
 }
 
 // SAFETY: a connection may move between threads, and everything that refers to it moves with this
@@ -48,6 +51,7 @@ impl CachingConnection {
             locks,
             dump: Cell::default(),
             data_version: None,
+            dropped_parents: None,
         }
     }
 

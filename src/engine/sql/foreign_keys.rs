@@ -3,7 +3,7 @@
 //! Each request starts with the cluster's setting, and its `PRAGMA foreign_keys` ends with it. The
 //! cluster's setting never applies to DROP or ALTER. A migration that rebuilds a table may have
 //! sent its OFF in an earlier request, and its DROP TABLE would then delete the rows of other
-//! tables.
+//! tables. `run::dropped_parents` refuses such a DROP if it leaves rows without their parent table.
 //!
 //! SQLite ignores the pragma inside a transaction, and so does a plain request. However, the server
 //! wraps a loaded script, or a request with the `transaction` option, in a transaction of its own,
@@ -100,6 +100,11 @@ impl ForeignKeysTracker {
             _ => {}
         }
         self.now.covers(class)
+    }
+
+    /// Whether foreign keys are now on for all statements but DROP and ALTER.
+    pub(in crate::engine) fn exempts_drops(&self) -> bool {
+        self.now == KeyEnforcement::ForRows
     }
 
     fn follow_transactions(&mut self, class: StatementClass, sql: &str) {

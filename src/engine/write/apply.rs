@@ -518,10 +518,14 @@ impl Applier {
     }
 
     pub(super) fn begin(&self) -> Result<(), Fault> {
+        self.executor(ReturnedRows::All, true).forget_dropped_parents();
         self.control("BEGIN IMMEDIATE").map_err(|error| Fault::from_sqlite(&error))
     }
 
     pub(super) fn commit(&self) -> rusqlite::Result<()> {
+        let before_each = &|| self.writer.meter.start(0);
+        Executor { before_each, ..self.executor(ReturnedRows::All, true) }
+            .check_dropped_parents()?;
         self.control("COMMIT")
     }
 

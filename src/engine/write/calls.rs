@@ -314,6 +314,7 @@ impl Applier {
             effects: Some(&self.effects),
             ..self.executor(ReturnedRows::All, false)
         };
+        run.note_suspended_keys(skips_keys);
         let CallResult { context, results, .. } = result;
         let mut perform = || run.perform(step, context, results, None);
         let done = if skips_keys {

@@ -2,6 +2,7 @@
 //! connection. The applier keeps the description, because it opens a new connection after a request
 //! that has left temporary objects.
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -63,6 +64,7 @@ impl WriteDestination {
         if let Self::Draft(..) = self {
             let installed = writer.connection.show_data_version(Arc::default());
             installed.map_err(|error| Fault::from_sqlite(&error))?;
+            writer.connection.dropped_parents = Some(RefCell::default());
         }
         if let Self::Draft(_, Some(recorder)) = self {
             Arc::clone(recorder)

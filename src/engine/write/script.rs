@@ -160,6 +160,7 @@ impl Applier {
             keeps_keys |= is_generated_script(&sql);
             if !is_legacy {
                 self.enforce_foreign_keys(keys.follow(&sql, false)).map_err(ExecError::Fault)?;
+                self.executor(ReturnedRows::All, true).note_suspended_keys(keys.exempts_drops());
             }
             match if is_legacy { rules::classify(&sql) } else { ScriptStatement::classify(&sql) } {
                 ScriptStatement::Begin => own.begin(is_legacy),

@@ -44,7 +44,7 @@ fn execute_refuses_state_that_would_be_lost() {
 }
 
 #[test]
-fn a_drop_cascades_only_after_the_pragma() {
+fn a_drop_cascades_after_the_pragma_and_is_otherwise_refused() {
     let server = start(true);
     let wrapped: [&[&str]; 2] = [&["script", "--transaction", "-"], &["execute", "--transaction"]];
     for words in SESSIONS.into_iter().chain(wrapped).chain([&["execute"][..]]) {
@@ -52,7 +52,10 @@ fn a_drop_cascades_only_after_the_pragma() {
         for (pragma, rows) in [("", 1), ("PRAGMA foreign_keys=ON;\n", rows_after_on)] {
             server.execute(&["DROP TABLE c", "DROP TABLE IF EXISTS p", FAMILY]);
             server.execute(&["INSERT INTO p VALUES(1); INSERT INTO c VALUES(1)"]);
-            quorlite(&server, words).input(format!("{pragma}DROP TABLE p;\n")).run().expect();
+            let ran = quorlite(&server, words).input(format!("{pragma}DROP TABLE p;\n")).run();
+            assert_eq!(ran.status, Some(rows), "{words:?} {pragma}");
+            assert_eq!(ran.stderr.contains("rows of c refer to it"), rows == 1, "{ran:?}");
+            assert_eq!(server.value("SELECT count(*) FROM sqlite_schema WHERE name = 'p'"), rows);
             assert_eq!(server.value("SELECT count(*) FROM c"), rows, "{words:?} {pragma}");
         }
     }

@@ -45,15 +45,22 @@ fn assert_as_on_a_plain_file(server: &Server, statements: &[&str]) {
 }
 
 #[test]
-fn a_rebuild_keeps_all_children_if_each_statement_has_a_session_of_its_own() {
+fn a_rebuild_cannot_drop_the_parent_if_each_statement_has_a_session_of_its_own() {
     let server = start();
     assert_eq!(run_and_close(&server, &["PRAGMA foreign_keys=OFF"]), ["SESSION_CLOSES"]);
     // Some tools hide that error.
-    let migration = [&REBUILD[..], &["PRAGMA foreign_keys=ON"]].concat();
-    for sql in &migration {
+    for sql in &REBUILD[..2] {
         assert_eq!(run_and_close(&server, &[sql]), [Value::Null], "{sql}");
     }
-    assert_as_on_a_plain_file(&server, &migration);
+    assert_eq!(run_and_close(&server, &[REBUILD[2]]), ["SQLITE_CONSTRAINT"]);
+    assert_as_on_a_plain_file(&server, &REBUILD[..2]);
+
+    // As after a deferred foreign key, the transaction stays open and can be completed.
+    let mut stream = Stream::to(server.http());
+    stream.all(&["BEGIN", REBUILD[2]]);
+    assert_eq!(stream.fail("COMMIT"), "SQLITE_CONSTRAINT");
+    stream.all(&[REBUILD[3], "COMMIT"]);
+    assert_as_on_a_plain_file(&server, &REBUILD);
 }
 
 #[test]
@@ -67,7 +74,7 @@ fn a_session_that_never_enabled_foreign_keys_migrates_as_on_a_plain_file() {
         "DROP TABLE old",
         "ALTER TABLE items ADD other REFERENCES posts DEFAULT 1",
     ];
-    for migration in [&REBUILD[..], &in_transaction, &aside] {
+    for migration in [&in_transaction[..], &aside] {
         let server = start();
         let mut stream = Stream::to(server.http());
         // knex restores the setting that it found in this way.
