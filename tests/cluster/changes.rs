@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -262,6 +263,50 @@ fn the_history_changes_only_when_indexes_may_repeat() {
     let recovered = history_of_write(&server, 3);
     let other = history_of_write(&Options::default().flags(&endpoint.flags).start(), 4);
     assert_eq!(BTreeSet::from([first, recovered, other]).len(), 3);
+}
+
+#[test]
+fn the_endpoint_can_tell_a_restart_from_a_return_to_an_image() {
+    let endpoint = Endpoint::start(200, json!({}));
+    let batch_of_write = |server: &Server, id: u64| {
+        server.execute(&[TABLE, &format!("INSERT INTO t(id) VALUES({id})")]);
+        eventually("the event arrives", WAIT_MAX, || {
+            let row = format!("\"new_row_id\":{id},");
+            lock(&endpoint.received)
+                .1
+                .iter()
+                .find(|batch| batch.to_string().contains(&row))
+                .cloned()
+        })
+    };
+    let continues = |earlier: &Value, later: &Value| {
+        let position = earlier["payload"].as_array().unwrap().last().unwrap()["index"].as_u64();
+        later["epochs"][earlier["epoch"].as_str().unwrap()].as_u64() >= position
+    };
+    let has_notice =
+        || lock(&endpoint.received).1.iter().any(|batch| batch.to_string().contains("UNKNOWN"));
+    let mut server = Options::default().flags(&endpoint.flags).start();
+    let first = batch_of_write(&server, 1);
+    server.kill9();
+    let image = server.temp_dir().join("image");
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(server.directory())
+            .arg(&image)
+            .status()
+            .unwrap()
+            .success()
+    );
+    server.start();
+    let lost = batch_of_write(&server, 2);
+    assert!(continues(&first, &lost) && !has_notice());
+    server.kill9();
+    fs::remove_dir_all(server.directory()).unwrap();
+    fs::rename(&image, server.directory()).unwrap();
+    server.start();
+    let repeated = batch_of_write(&server, 3);
+    assert!(continues(&first, &repeated) && !continues(&lost, &repeated) && has_notice());
 }
 
 #[test]

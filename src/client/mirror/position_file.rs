@@ -11,9 +11,8 @@
 //! third line is a `ContentRecord`.
 
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use crate::client::backup::PreserveReason;
 use crate::client::failure::Failure;
@@ -82,17 +81,6 @@ impl TimelinePosition {
     }
 }
 
-/// Returns a word that distinguishes a file from a later one with the same name. The creation time
-/// is preferred, because ext4 reuses inode numbers and FAT changes them at each mount.
-fn identity(path: &Path) -> Option<String> {
-    let metadata = fs::metadata(path).ok()?;
-    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    Some(match created.filter(|created| !created.is_zero()) {
-        Some(created) => format!("created={}", created.as_nanos()),
-        None => format!("inode={}", metadata.ino()),
-    })
-}
-
 /// The position file, with a cached copy of its content.
 pub(super) struct PositionFile {
     mirror: PathBuf,
@@ -119,12 +107,12 @@ impl PositionFile {
     /// Whether another file now has the mirror's name.
     pub(super) fn is_mirror_replaced(&self) -> bool {
         !self.identities.is_empty()
-            && identity(&self.mirror).is_some_and(|found| !self.identities.contains(&found))
+            && fs::identity(&self.mirror).is_some_and(|found| !self.identities.contains(&found))
     }
 
     /// Durably records that the file with the mirror's name is the mirror.
     pub(super) fn adopt_file(&mut self) -> Result<(), Failure> {
-        self.identities = Vec::from_iter(identity(&self.mirror));
+        self.identities = Vec::from_iter(fs::identity(&self.mirror));
         self.write_durably(self.text.clone())
     }
 
@@ -167,7 +155,7 @@ impl PositionFile {
         new_file: Option<&Path>,
     ) -> Result<(), Failure> {
         self.identities =
-            new_file.into_iter().chain([&*self.mirror]).filter_map(identity).collect();
+            new_file.into_iter().chain([&*self.mirror]).filter_map(fs::identity).collect();
         self.write_durably(state.text())
     }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::config::CdcConfig;
+use super::epochs;
 use super::peers::{self, GapResolution};
 use crate::common::os::{self, Worker, lock};
 use crate::common::settings::Setting;
@@ -225,7 +226,7 @@ impl Delivery {
                 self.shared.outbox.wait((batch_delay - gathered).min(IDLE_MAX));
                 return Ok(());
             }
-            if !self.send(&batch) {
+            if !self.send(after, &batch) {
                 return Ok(());
             }
         }
@@ -260,7 +261,7 @@ impl Delivery {
     }
 
     /// Returns whether the batch is finished, which means confirmed, or dropped as configured.
-    fn send(&mut self, batch: &Batch) -> bool {
+    fn send(&mut self, after: Position, batch: &Batch) -> bool {
         // After a configuration change, the batch may hold events that belong to the next endpoint.
         if !self.shared.is_current() {
             self.pause(POLL_EVERY, true);
@@ -270,9 +271,12 @@ impl Delivery {
         let notice = self.notice.as_ref().map_or_default(|notice| format!("{notice},"));
         // Log indexes repeat in a new cluster and after a manual recovery, so tell the endpoint
         // which timeline they belong to. The released key for it is `history`.
-        let history = json!(self.shared.node.monitor().index_space());
+        let (history, log) = self.shared.node.monitor().index_space();
+        let epochs = epochs::fields(&log, after.index, batch.through.index);
         let (head, groups) = (&self.head, batch.groups.join(","));
-        let line = format!("{head}\"history\":{history},\"payload\":[{notice}{groups}]}}\n");
+        let history = json!(history);
+        let line =
+            format!("{head}\"history\":{history},{epochs},\"payload\":[{notice}{groups}]}}\n");
         let count = batch.groups.len() as u64;
         stats::add(Stat::CdcRetries, u64::from(self.failures > 0));
         lock(&self.shared.health).sending_since = Some(os::now());

@@ -11,6 +11,7 @@
 //! | `config` | `-cdc-config`, and the cluster setting of that name |
 //! | `delivery` | the `cdc` thread: batches, retries and the status |
 //! | `endpoint` | sending a batch by HTTP, to standard output, or to a command |
+//! | `epochs` | the fields from which the endpoint detects a cluster that runs from disk images |
 //! | `peers` | asking other nodes for the confirmed position and for missing events |
 //! | `service` | starting and stopping the `cdc` thread as the setting changes |
 //!
@@ -21,6 +22,7 @@
 mod config;
 mod delivery;
 mod endpoint;
+mod epochs;
 mod peers;
 mod service;
 

@@ -211,6 +211,12 @@ impl Leaderships {
         self.point_at(index).is_some() && later_runs as u64 == self.last - index
     }
 
+    /// Returns the last point of each run, oldest first.
+    pub(crate) fn run_ends(&self) -> Vec<Point> {
+        let ends = self.runs[1..].iter().map(|next| next.entry.index - 1).chain([self.last]);
+        ends.filter_map(|index| self.point_at(index)).collect()
+    }
+
     /// Counts the runs that begin at or before `index`.
     fn runs_up_to(&self, index: Index) -> usize {
         self.runs.partition_point(|run| run.entry.index <= index)

@@ -17,6 +17,7 @@ pub(crate) use std::fs::{DirEntry, File as UnwatchedFile, Metadata, Permissions}
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 pub(crate) use file::{File, OpenOptions};
 pub(crate) use held::{HeldDirectory, confirm_all_directories, confirm_directory};
@@ -74,6 +75,17 @@ fn change<T>(path: &Path, call: impl FnOnce() -> T) -> T {
 #[inline(never)]
 fn apply<'a, T>(call: fn(&'a Path) -> T, path: &'a Path) -> T {
     on_path(path, || call(path))
+}
+
+/// Returns a word that distinguishes a file from a later one with the same name. The creation time
+/// is preferred, because ext4 reuses inode numbers and FAT changes them at each mount.
+pub(crate) fn identity(path: &Path) -> Option<String> {
+    let metadata = metadata(path).ok()?;
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Some(match created.filter(|created| !created.is_zero()) {
+        Some(created) => format!("created={}", created.as_nanos()),
+        None => format!("inode={}", metadata.ino()),
+    })
 }
 
 pub(crate) fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {

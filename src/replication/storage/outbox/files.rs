@@ -8,6 +8,7 @@
 //! cdc/
 //!   state         JSON: the version, the position covered by the segments, and the gaps
 //!   delivered     the position that the endpoint has confirmed
+//!   origin        the identity of this directory, which a copy does not share
 //!   17.0.zst      a segment, named after its last group: lines of "POSITION JSON"
 //! ```
 
@@ -22,7 +23,7 @@ use crate::common::disk::durable;
 use crate::common::os::fs;
 use crate::replication::raft::Index;
 
-/// Version of all three kinds of file.
+/// Version of the formats of all files.
 const VERSION: u64 = 1;
 
 /// zstd's default compression level. Events repeat their column names, so they compress well.
@@ -140,6 +141,23 @@ impl OutboxFiles {
 
     pub(super) fn write_delivered(&self, delivered: Position) -> io::Result<()> {
         durable::replace(&self.0.join("delivered"), delivered.to_string().as_bytes())
+    }
+
+    /// Whether the directory is a copy of the one that `record_origin` has seen. An image of a
+    /// whole disk is not recognised.
+    pub(super) fn is_copy(&self) -> bool {
+        let recorded = fs::read_to_string(self.0.join("origin")).ok();
+        recorded.zip(fs::identity(&self.0)).is_some_and(|(recorded, own)| recorded != own)
+    }
+
+    pub(super) fn record_origin(&self) -> io::Result<()> {
+        let (path, Some(own)) = (self.0.join("origin"), fs::identity(&self.0)) else {
+            return Ok(());
+        };
+        if fs::read_to_string(&path).is_ok_and(|recorded| recorded == own) {
+            return Ok(());
+        }
+        durable::replace(&path, own.as_bytes())
     }
 
     /// Lists the segments, the oldest first.

@@ -129,6 +129,13 @@ impl Outbox {
         });
         let covered = covered.max(recorded).min(end);
         gaps.iter_mut().for_each(|gap| gap.last = gap.last.min(end));
+        // The original of a copy may have delivered later events. Its past therefore counts as a
+        // gap, which the endpoint learns of unless another voter confirms the position.
+        let is_copy = files.is_copy();
+        if is_copy {
+            let last = recorded.max(Position::end_of(0)).min(end);
+            gaps.push(Gap { after: Position::default(), last, is_loss: true });
+        }
         let mut segments = VecDeque::from(files.segments()?);
         while let Some(unlisted) = segments.pop_back_if(|segment| segment.last > covered) {
             durable::remove(&files.path_of(unlisted.last))?;
@@ -142,9 +149,10 @@ impl Outbox {
             recorded: recorded.into(),
             wakeup: bounded(1),
         };
-        outbox.confirm(recorded);
+        outbox.confirm(if is_copy { Position::default() } else { recorded });
         outbox.jump_to(applied);
         outbox.save()?;
+        outbox.files.record_origin()?;
         Ok(outbox)
     }
 

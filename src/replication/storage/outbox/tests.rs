@@ -28,6 +28,22 @@ fn drain(outbox: &Outbox) -> Vec<String> {
 }
 
 #[test]
+fn a_copy_reports_a_gap_until_it_is_confirmed_and_keeps_its_undelivered_groups() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |applied| open_at(dir.path(), applied, applied, u64::MAX);
+    let outbox = open(0);
+    (1..=4).for_each(|index| apply(&outbox, index));
+    assert_eq!(deliver(&outbox), "1 2 3");
+    outbox.save().unwrap();
+    fs::write(dir.path().join("origin"), "another directory").unwrap();
+    drop(open(4));
+    let outbox = open(4);
+    assert_eq!(drain(&outbox), ["gap 3 true", "4"]);
+    outbox.save().unwrap();
+    assert!(open(4).backlog().is_empty);
+}
+
+#[test]
 fn crashes_repeat_groups_and_lose_none() {
     let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
     let open = |saved, last| open_at(dir.path(), saved, last, u64::MAX);
