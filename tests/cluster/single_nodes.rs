@@ -142,6 +142,67 @@ fn a_founder_with_a_new_disk_serves_nobody_while_its_peer_has_no_majority() {
     }
 }
 
+/// Stops all nodes, and starts the founder alone with an empty disk. It then accepts a write.
+fn boot_wiped_founder_first(nodes: usize) -> Cluster {
+    let mut cluster = Cluster::start(plan(nodes)).expect("it needs nothing");
+    cluster.node(1).execute(&WRITE);
+    cluster.converge(WAIT_MAX);
+    (1..=nodes).for_each(|number| _ = cluster.kill9(number));
+    cluster.node_mut(1).wipe();
+    cluster.spawn(1);
+    eventually("it is ready", WAIT_MAX, || cluster.node(1).is_ready().then_some(()));
+    cluster.node(1).execute(&["CREATE TABLE apart AS SELECT 7 AS n"]);
+    cluster
+}
+
+fn await_finding(cluster: &Cluster, number: usize, words: &str) {
+    eventually(words, WAIT_MAX, || {
+        let reply = cluster.node(number).try_request("GET", "/doctor", b"").ok()?;
+        reply.text().contains(words).then_some(())
+    });
+}
+
+#[test]
+fn a_wiped_founder_that_has_accepted_writes_stops_saves_them_and_rejoins() {
+    let mut cluster = boot_wiped_founder_first(3);
+    cluster.spawn(2);
+    await_finding(&cluster, 1, "has founded a second cluster");
+    let refused = cluster.node(1).request("POST", "/db/execute", br#"["DELETE FROM apart"]"#);
+    assert_eq!(refused.status(), 503);
+    await_finding(&cluster, 2, "a node of another cluster answers there");
+    cluster.spawn(3);
+    await_row(&mut cluster, &[1]);
+    await_finding(&cluster, 2, "accepted them in a second cluster");
+    let saved =
+        rusqlite::Connection::open(cluster.node(1).directory().join("lost-writes-1.sqlite"));
+    assert_eq!(saved.unwrap().query_row("SELECT n FROM apart", [], |row| row.get(0)), Ok(7));
+}
+
+#[test]
+fn a_claimed_node_with_a_restore_or_a_login_keeps_serving_and_reports_it() {
+    for has_login in [false, true] {
+        let mut cluster = boot_wiped_founder_first(2);
+        let node = cluster.node(1);
+        if has_login {
+            // Anonymous clients may use the data, but need a login for everything else.
+            let users = cluster.temp_dir().join("users.json");
+            let entry =
+                json!([{ "username": "*", "perms": ["execute", "query", "status", "ready"] }]);
+            std::fs::write(&users, entry.to_string()).unwrap();
+            cluster.kill9(1);
+            let flags = ["-auth".to_owned(), users.display().to_string()];
+            cluster.node_mut(1).launch_options.flags.extend(flags);
+            cluster.spawn(1);
+        } else {
+            let backup = node.request("GET", "/db/backup", b"").body;
+            assert_eq!(node.request("POST", "/db/load", &backup).status(), 200);
+        }
+        cluster.spawn(2);
+        await_finding(&cluster, 1, "second-cluster");
+        cluster.node(1).execute(&["DELETE FROM apart"]);
+    }
+}
+
 #[test]
 fn an_old_copy_does_not_replace_its_stopped_original() {
     let plan = Plan { nodes: 3, network: NetworkKind::Loopback, ..Plan::steady() };

@@ -36,6 +36,9 @@ const SCHEMES_MAX: usize = 1000;
 /// certificate needs no membership change.
 pub(in crate::api) type SchemeCache = Mutex<BTreeMap<String, (&'static str, Instant)>>;
 
+/// The probe's error for a node that has the member's id and address, but not its cluster.
+pub(in crate::api) const OTHER_CLUSTER: &str = "a node of another cluster answers there";
+
 /// The reason why a member does not count as reachable.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::api) enum ProbeError {
@@ -45,6 +48,8 @@ pub(in crate::api) enum ProbeError {
     NoAnswer(NodeCallError),
     #[error("node {0} answers there")]
     OtherNode(String),
+    #[error("{OTHER_CLUSTER}")]
+    OtherCluster,
     #[error("it refuses SQL: {0}")]
     RolledBack(String),
 }
@@ -74,10 +79,12 @@ pub(super) struct ProbeResponse {
     /// The address that the node advertises to clients.
     http: String,
     https: bool,
-    /// This field and `in_doubt` are only read here, because the `node` layer writes them into the
-    /// response.
+    /// This and the following fields are only read here, because the `node` layer writes them into
+    /// the response.
     #[serde(skip_serializing)]
     member: Option<RespondingMember>,
+    #[serde(skip_serializing)]
+    cluster: Option<String>,
     /// Whether the node distrusts its log, because it may have lost entries or its vote.
     #[serde(skip_serializing)]
     in_doubt: bool,
@@ -219,6 +226,9 @@ impl Api {
             let response = self.ask_info(&member.raft_address, timeout);
             response.map_err(ProbeError::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
+                if info.cluster.is_some_and(|id| self.node.monitor().is_other_cluster(&id)) {
+                    return Err(ProbeError::OtherCluster);
+                }
                 progress = info.commit.zip(info.applied);
                 (release, priority) = (info.quorlite_version, info.priority);
                 (pages_healed, lost_writes) = (info.pages_healed, info.lost_writes);

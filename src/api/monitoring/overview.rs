@@ -24,6 +24,8 @@ use super::own_report::{ReportRequest, own_report};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::members;
+use crate::api::cluster::messages::ListedMember;
+use crate::api::cluster::peers::OTHER_CLUSTER;
 use crate::common::findings::FindingKind;
 use crate::common::findings::check::{DoctorReport, ListedFinding};
 use crate::node::{Cluster, Member};
@@ -70,7 +72,10 @@ fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) 
     let reachable = members::reachable(&all, &nodes);
     // Fetch the reports before the settings. A follower tests its backup directories for its
     // report, and its settings then include the result.
-    let queried = if request.is_scrape { &reachable } else { &all };
+    let is_ours = |node: &ListedMember| node.error.as_deref() != Some(OTHER_CLUSTER);
+    let ours = all.iter().zip(&nodes).filter(|(_, node)| is_ours(node));
+    let ours: Vec<&Member> = ours.map(|(member, _)| *member).collect();
+    let queried = if request.is_scrape { &reachable } else { &ours };
     let mut overview = reports(api, &cluster, queried, request);
     let settings = if request.is_scrape {
         api.ask_settings(&reachable)

@@ -104,6 +104,7 @@ fn report(api: &Api) -> Value {
 fn local_findings(api: &Api) -> Vec<Finding> {
     let mut all = api.node.directory_findings();
     all.extend(api.node.monitor().removed_node_finding());
+    all.extend(api.node.monitor().second_cluster_finding());
     all.extend(api.server_findings.get().into_iter().flat_map(|find| find()));
     all.extend(api.settings.backups.iter().flat_map(BackupHandle::local_findings));
     all.extend(api.all_users.file_findings());

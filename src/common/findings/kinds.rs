@@ -116,6 +116,7 @@ kinds! {
     VoterMissing = "voter-missing", "survives no failure", Warn, [Doctor], Fix;
     NotMember = "not-member", "not a member", Warn, [Doctor], Fix;
     RemovedBox = "removed-box", "second cluster", Bad, [Doctor], Fix;
+    SecondCluster = "second-cluster", "second cluster", Bad, [Doctor], Accept;
     Unknown = "unknown", "unknown", Warn, [Doctor], Fix;
     LocksHidden = "locks-hidden", "hidden", Bad, [Doctor], Fix;
     CdcFailing = "cdc-failing", "failing", Bad, [Doctor], Fix;

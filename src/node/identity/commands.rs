@@ -25,11 +25,13 @@ use crate::common::disk::durable;
 use crate::common::os::{self, lock};
 use crate::common::settings::calls::{RecordsAnswer, SettingsQuery};
 use crate::engine::files::fork::Fork;
+use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::saved_copies::{BEFORE_REJOIN, BEFORE_REPAIR, LOST_WRITES};
 use crate::node::settings::TICKS_PER_ELECTION;
+use crate::replication::raft::Leaderships;
 
 /// A recovery command from an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -270,12 +272,53 @@ impl IdentityMonitor {
         if !rules::rejoins_by_itself(facts, answers) || *lock(&self.is_recovery_pending) {
             return Ok(());
         }
+        self.rejoin_unasked(|| self.plan_rejoin(facts, answers))
+    }
+
+    /// Saves the writes that this wiped member has accepted in a cluster of its own, and rejoins
+    /// the `cluster` whose `leader` has recalled it.
+    pub(super) fn save_and_rejoin(
+        &self,
+        cluster: String,
+        leader: &Member,
+    ) -> Result<(), RecoveryRefusal> {
+        if *lock(&self.is_recovery_pending) {
+            return Ok(());
+        }
+        self.rejoin_unasked(|| {
+            let own = self.join_state.own();
+            let file = files::unused_path(&self.settings.directory, LOST_WRITES)?;
+            let loss = "This node accepted them in a second cluster, which it had founded when it \
+                        started with an empty disk.";
+            let warning = format!(
+                "Node {} calls this node as a member of its cluster. The writes here are kept as {}.",
+                leader.id,
+                file.display()
+            );
+            let order = RecoveryOrder::Rejoin {
+                id: own.id.clone(),
+                incarnation: own.incarnation.clone(),
+                cluster,
+                address: leader.raft_address.clone(),
+                is_listed: true,
+                loss: Some(loss.to_owned()),
+                file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            };
+            Ok(RecoveryPlan { warning, file: Some(file), lost_settings: None, order })
+        })
+    }
+
+    /// Submits a rejoin that no operator has requested.
+    fn rejoin_unasked(
+        &self,
+        plan: impl FnOnce() -> Result<RecoveryPlan, RecoveryRefusal>,
+    ) -> Result<(), RecoveryRefusal> {
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
         // Do not retry after a failed attempt, or a full disk would cause a restart loop.
         if let Some(Err(error)) = &process.outcome {
             return Err(RecoveryRefusal::Failed(error.to_string()));
         }
-        let plan = self.plan_rejoin(facts, answers)?;
+        let plan = plan()?;
         if let Some(reason) = (process.restart_error)() {
             return Err(RecoveryRefusal::NoRestart(reason));
         }
@@ -347,9 +390,16 @@ impl IdentityMonitor {
         Some(if is_done { RecoveryProgress::Done } else { RecoveryProgress::Running })
     }
 
-    /// A name that changes whenever log indexes may be used again.
-    pub(crate) fn index_space(&self) -> String {
-        self.shared.consensus.with_raft(|view| view.membership.index_space())
+    /// Returns a name that changes whenever the cluster knows that log indexes may be used again,
+    /// and the leaderships of the log, which also differ after a return to a disk image.
+    pub(crate) fn index_space(&self) -> (String, Leaderships) {
+        let consensus = &self.shared.consensus;
+        consensus.with_raft(|view| (view.membership.index_space(), view.log.history.clone()))
+    }
+
+    /// Whether `cluster` is the id of another cluster than this node's.
+    pub(crate) fn is_other_cluster(&self, cluster: &str) -> bool {
+        self.shared.consensus.with_raft(|view| view.membership.cluster != cluster)
     }
 
     /// Returns the timelines that the current timeline, [`Handle::cluster_name`], has replaced

@@ -17,6 +17,7 @@
 //! | is alone and empty, and its flags specify another cluster or other nodes | resets |
 //! | is alone with data, and `-join` lists another cluster or a clone | `refuse_other_cluster` |
 //! | leads, and a voter's address answers as a cluster without data | recalls that node |
+//! | leads, and a voter's address answers as a `NewFounder` | recalls that node too |
 //! | does not lead, and sees such a voter | warns that it may hold the last copy |
 //! | anything else | serves |
 //!
@@ -104,7 +105,7 @@ pub(super) fn decide(
         return IdentityAction::Fence(successor);
     }
     if let Some(address) = &facts.recalled
-        && facts.local_data != LocalData::Written
+        && !facts.local_data.has_writes()
     {
         let reason = format!("the cluster at {address} has called it back");
         return IdentityAction::Reset { reason, yields: false };
@@ -220,7 +221,8 @@ fn refuse_other_cluster(
 ) -> Option<IdentityAction> {
     // After a takeover, `-join` still lists the nodes that were left out. They may have been wiped.
     if facts.membership.takeover.is_some() {
-        let are_all_wiped = others.iter().all(|(_, info)| info.unused || info.restored);
+        let are_all_wiped =
+            others.iter().all(|(_, info)| info.unused || info.restored || info.new_founder);
         if facts.is_starting() || are_all_wiped {
             return None;
         }
@@ -252,7 +254,7 @@ fn for_member(facts: &NodeFacts, answers: &PeerAnswers) -> IdentityAction {
     }
 }
 
-/// Whether a voter now answers as another cluster, with no data that must be kept.
+/// Whether a voter now answers as another cluster, which it would give up if it were recalled.
 fn is_wiped_voter(facts: &NodeFacts, address: &str, info: &NodeInfo) -> bool {
     let membership = &facts.membership;
     if info.cluster.as_ref() == Some(&membership.cluster) {
@@ -270,7 +272,8 @@ fn is_wiped_voter(facts: &NodeFacts, address: &str, info: &NodeInfo) -> bool {
     if info.unused {
         return true;
     }
-    // An empty database must not replace a restored backup.
+    // An empty database must not replace a restored backup or a client's writes.
     let is_empty_leader = facts.phase == NodePhase::Leading { has_data: false };
-    info.restored && !is_empty_leader && !planted(InjectedBug::BackupStays)
+    let is_restored = info.restored && !planted(InjectedBug::BackupStays);
+    (is_restored || info.new_founder) && !is_empty_leader
 }

@@ -27,8 +27,19 @@ pub(in crate::node) enum LocalData {
     Empty,
     /// The node holds nothing but what `-auto-restore` has loaded.
     RestoredBackup,
+    /// Clients have written to a cluster that looks as if a wiped member had founded it: it never
+    /// had a second member, requires no login, and no operator has restored a backup into it. Any
+    /// caller may change such a cluster, so a claim that stops it gives a stranger no new power.
+    NewFounder,
     /// Anything else, including every case that cannot be determined.
     Written,
+}
+
+impl LocalData {
+    /// Whether a reset could lose a client's write.
+    pub(in crate::node) fn has_writes(self) -> bool {
+        matches!(self, Self::NewFounder | Self::Written)
+    }
 }
 
 /// A snapshot of the state on which a node's cluster identity depends.

@@ -74,12 +74,17 @@ pub(super) fn accepts_recall(
     is_claimed || was_left_out
 }
 
-/// Returns the error for the clients of a node that `caller` claims, or `None` if the node has been
-/// written to and so keeps serving.
+/// Returns the error for the clients of a node that `caller` claims, or `None` if the node keeps
+/// serving.
 pub(super) fn claimed_node_error(caller: &str, local_data: LocalData) -> Option<String> {
     let (state, remedy) = match local_data {
         LocalData::Written => return None,
         LocalData::Empty => ("is empty", "restart it with -join"),
+        LocalData::NewFounder => (
+            "has founded a second cluster, whose writes are kept in its data directory",
+            "stop it, save them with `quorlited rescue DIR FILE`, run `quorlited forget DIR`, and \
+             restart it with -join",
+        ),
         LocalData::RestoredBackup => (
             "has only a restored backup, which is the newer data only if a takeover has left \
              the caller out before",

@@ -6,7 +6,7 @@
 //!
 //! * A *wiped member* has lost its disk. Without `-join` it bootstraps a second cluster by mistake.
 //!   Its old cluster *claims* it by addressing it with its node id, and the leader then *recalls*
-//!   it, which makes it reset and rejoin.
+//!   it, which makes it reset and rejoin. If it has accepted writes meanwhile, it saves them first.
 //! * A *clone* runs from a copy of another node's data directory.
 //! * An *incarnation* is the random name of a data directory. A wipe changes it, and a clone shares
 //!   it.

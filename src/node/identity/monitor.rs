@@ -18,6 +18,7 @@ use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files;
 use super::fork_watch::ForkWatch;
 use super::incoming::{self, PeerNotice};
+use crate::common::auth::Users;
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::fs;
 use crate::common::os::{self, lock};
@@ -84,6 +85,10 @@ pub(crate) struct IdentityMonitor {
     stalemate: Mutex<Option<String>>,
     /// The id of the node that claimed this node before the start, and the time of the start.
     claimed_before: Option<(String, Instant)>,
+    /// When an `info` call of another cluster last claimed this node.
+    claimed_at: Mutex<Option<Instant>>,
+    /// Who may use this node. Until this is set, the node counts as one that requires a login.
+    users: OnceLock<Arc<Users>>,
 }
 
 impl IdentityMonitor {
@@ -113,11 +118,17 @@ impl IdentityMonitor {
             forks,
             stalemate,
             claimed_before,
+            claimed_at: Mutex::default(),
+            users: OnceLock::new(),
         };
         if monitor.forks.is_active() {
             monitor.enforce(monitor.facts().dispute(&PeerAnswers::new()).as_ref());
         }
         monitor
+    }
+
+    pub(crate) fn set_users(&self, users: Arc<Users>) {
+        self.users.get_or_init(|| users);
     }
 
     /// Queries the other nodes if there is a reason to, and acts on the answers. A healthy cluster
@@ -205,6 +216,18 @@ impl IdentityMonitor {
         (os::since(seen_at) < CLAIM_LIFETIME).then_some(finding)
     }
 
+    /// Returns a finding if another cluster claims this node, which keeps serving.
+    pub(crate) fn second_cluster_finding(&self) -> Option<Finding> {
+        let claimed_at = (*lock(&self.claimed_at))?;
+        let text =
+            "another cluster calls it as its member, and never gets the writes accepted here";
+        let fix = "if this node has lost its disk, stop it, save its writes with quorlited rescue \
+                   DIR FILE, run quorlited forget DIR, and start it with -join; otherwise remove it \
+                   from the other cluster, whose node its log names";
+        (os::since(claimed_at) < CLAIM_LIFETIME && self.wiped_member_error().is_none())
+            .then(|| Finding::new(FindingKind::SecondCluster, text, fix))
+    }
+
     /// Whether this poll must query the other nodes. If the query is a periodic one, restarts its
     /// interval in `poll_state`.
     fn should_ask(&self, facts: &NodeFacts, poll_state: &mut PollState) -> bool {
@@ -275,12 +298,20 @@ impl IdentityMonitor {
         let request = MemberRequest::from_json(question)?;
         let (leader, own) = (&request.member, self.join_state.own());
         let (flags, is_claimed) = (&self.settings.cluster, self.claimant().is_some());
-        if !incoming::accepts_recall(&request, own, flags, self.local_data(), is_claimed) {
+        let local_data = self.local_data();
+        if !incoming::accepts_recall(&request, own, flags, local_data, is_claimed) {
             return Err(CallRefusal::NotRecallable);
         }
         // Refuse clients from now on, because no write may arrive between this answer and the
         // restart.
         self.own.warn_other_cluster(&leader.id, &own.id);
+        if local_data.has_writes() {
+            let cluster = request.cluster.clone().ok_or(CallRefusal::NotRecallable)?;
+            let accepted = self.save_and_rejoin(cluster, leader);
+            return accepted.map(|()| json!({})).map_err(|error| {
+                CallRefusal::WipedMember(format!("it cannot save its writes and rejoin: {error}"))
+            });
+        }
         self.join_state.identity().recall(&leader.raft_address)?;
         let reason = format!("the cluster at {} calls it as its member", leader.raft_address);
         self.restart_to_join(&reason);
@@ -296,7 +327,12 @@ impl IdentityMonitor {
             Some(PeerNotice::Takeover { address }) => {
                 *lock(&self.announced_takeover) = Some(address.to_owned());
             }
-            Some(PeerNotice::Claim { from, to }) => self.own.warn_other_cluster(from, to),
+            Some(PeerNotice::Claim { from, to }) => {
+                if to == self.join_state.own().id {
+                    *lock(&self.claimed_at) = Some(os::now());
+                }
+                self.own.warn_other_cluster(from, to);
+            }
             None => {}
         }
     }
@@ -352,9 +388,26 @@ impl IdentityMonitor {
             if shared.is_restoring() { LocalData::RestoredBackup } else { LocalData::Empty }
         } else if self.join_state.identity().restored() == Some(changed) {
             LocalData::RestoredBackup
+        } else if self.is_new_founder() {
+            LocalData::NewFounder
         } else {
             LocalData::Written
         }
+    }
+
+    /// See [`LocalData::NewFounder`].
+    fn is_new_founder(&self) -> bool {
+        let was_always_alone = self.shared.consensus.with_raft(|view| {
+            let membership = &view.membership;
+            membership.is_only(self.own.id())
+                && membership.removed.is_empty()
+                && membership.since == 0
+        });
+        // What an operator has restored may be meant to replace the cluster that claims this node.
+        let last_restore = self.shared.writer.disk().restores.latest();
+        was_always_alone
+            && last_restore <= self.join_state.identity().restored().unwrap_or(0)
+            && self.users.get().is_some_and(|users| !users.requires_login())
     }
 
     pub(super) fn facts(&self) -> NodeFacts {

@@ -131,6 +131,7 @@ fn single_node(id: &str, local_data: LocalData) -> NodeInfo {
         members: 1,
         unused,
         restored,
+        new_founder: local_data == LocalData::NewFounder,
         ..answer(id, (1, 1))
     }
 }
@@ -207,6 +208,10 @@ fn only_the_leader_recalls_and_only_voters_without_data() {
         ),
         "a backup is more than nothing"
     );
+    for has_data in [false, true] {
+        let founder = single_node("b", LocalData::NewFounder);
+        assert_eq!(recalls(NodePhase::Leading { has_data }, founder), has_data);
+    }
     assert!(!recalls(NodePhase::NotLeading, single_node("b", LocalData::Empty)));
     assert!(!recalls(NodePhase::Leading { has_data: true }, single_node("b", LocalData::Written)));
     assert!(!recalls(NodePhase::Leading { has_data: true }, answer("b", (1, 1))));
@@ -220,13 +225,15 @@ fn only_the_leader_recalls_and_only_voters_without_data() {
 
 #[test]
 fn a_node_that_was_written_to_after_its_recall_keeps_its_data() {
-    for local_data in [LocalData::Empty, LocalData::RestoredBackup, LocalData::Written] {
+    for (local_data, resets) in [
+        (LocalData::Empty, true),
+        (LocalData::RestoredBackup, true),
+        (LocalData::NewFounder, false),
+        (LocalData::Written, false),
+    ] {
         let facts = NodeFacts { local_data, recalled: Some("b".to_owned()), ..facts_for(&["a"]) };
         let action = decide(&facts, &ClusterSettings::default(), &Vec::new());
-        assert_eq!(
-            matches!(action, IdentityAction::Reset { .. }),
-            local_data != LocalData::Written
-        );
+        assert_eq!(matches!(action, IdentityAction::Reset { .. }), resets);
     }
 }
 

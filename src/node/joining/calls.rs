@@ -443,6 +443,7 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
         last: host.last(),
         unused: local_data == LocalData::Empty,
         restored: local_data == LocalData::RestoredBackup,
+        new_founder: local_data == LocalData::NewFounder,
         takeover: membership.takeover.clone(),
         superseded: host.is_superseded(),
         in_doubt: host.distrusts_log(),

@@ -179,7 +179,7 @@ pub(in crate::node) enum CallRefusal {
     OtherIncarnation(String),
     #[error("it is in use, has discovery, or was not called as a member of that cluster")]
     NotRecallable,
-    /// The text of `IdentityMonitor::wiped_member_error`.
+    /// Why a member that has lost its disk refuses, in the words of `IdentityMonitor`.
     #[error("{0}")]
     WipedMember(String),
     #[error("node {0} has members already")]

@@ -76,6 +76,9 @@ pub(in crate::node) struct NodeInfo {
     /// Whether the node holds nothing but a backup that it has restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) restored: bool,
+    /// Whether the node has the writes of a `LocalData::NewFounder`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) new_founder: bool,
     /// The takeover that began the node's timeline, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,

@@ -6,6 +6,7 @@
 
 use super::reports::{MemberReport, ProbedMember};
 use super::{ClusterFacts, format_span};
+use crate::api::cluster::peers::OTHER_CLUSTER;
 use crate::api::monitoring::status::format_size;
 use crate::common::findings::check::HealthCheck;
 use crate::common::findings::{Finding, FindingKind, Tone};
@@ -41,6 +42,9 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
         let first = if node.error.contains("its certificate cannot be trusted") {
             "it has different keys; if it has missed a rekey, run on that machine: quorlited join \
              TOKEN DIR"
+        } else if node.error.contains(OTHER_CLUSTER) {
+            "it may have lost its disk and accepted writes since; run on that machine: quorlite \
+             doctor"
         } else {
             "start it"
         };
