@@ -5,11 +5,13 @@ import functools
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 import tempfile
 import unittest
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, TypeVar
 
 import libsql
@@ -19,7 +21,7 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy import orm
 
-from cluster import TOKEN, Cluster, eventually, fetch
+from cluster import TOKEN, Cluster, eventually, fetch, reserve_ports
 
 Case = TypeVar("Case")
 
@@ -350,3 +352,30 @@ class Guide(unittest.TestCase):
         self.assertEqual(printed, "[(1, 'fiona')]\n")
         rows = fetch(f"{cluster.leader}/db/query?format=lines&q=SELECT+*+FROM+foo")
         self.assertEqual(rows, b"1\tfiona\n2\tdeclan\n")
+
+    def test_the_program_with_tls_connects_by_address(self) -> None:
+        server = os.environ["QUORLITED"]
+        page = subprocess.check_output([server, "help", "applications"], text=True)
+        (code,) = re.findall(r"```text\n(import \{ readFileSync.*?)```", page, re.DOTALL)
+        reservation = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        http, raft = (f"127.0.0.1:{port}" for port in reserve_ports(reservation, 2))
+        # The program's imports need a directory below the one that has node_modules.
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory(dir="."))).resolve()
+        flags = ["-http-addr", http, "-raft-addr", raft, "-raft-adv-addr", raft]
+        subprocess.run([server, "init", *flags, folder], check=True, capture_output=True)
+        node = self.enterContext(subprocess.Popen([server, folder], stderr=subprocess.DEVNULL))
+        self.addCleanup(node.kill)
+        client = [Path(server).with_name("quorlite"), "ready", "--wait", "2m"]
+        config = {**os.environ, "QUORLITE_CONFIG": str(folder / "client.conf")}
+        subprocess.run(client, env=config, check=True, capture_output=True)
+        password = (folder / "setup/admin.password").read_text().strip()
+        printed = subprocess.check_output(
+            ["node", "--input-type=module"],
+            input='import { createClient } from "@libsql/client";\n'
+            + code.replace("192.168.1.20:4001", http)
+            + 'console.log((await client.execute("SELECT 7 AS n")).rows[0].n);',
+            cwd=folder / "setup",
+            env={**os.environ, "TOKEN": f"admin:{password}"},
+            text=True,
+        )
+        self.assertEqual(printed, "7\n")
