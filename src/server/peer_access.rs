@@ -19,7 +19,7 @@ use crate::common::config::Config;
 use crate::common::http::{Reply, Request};
 use crate::common::stats::{self, Stat};
 use crate::node::{Neighbours, Node, Reach};
-use crate::replication::transport::{HELLO_PATH, LocalNode, SECRET_HEADER, UNKNOWN_HEADER};
+use crate::replication::transport::{HELLO_PATH, LocalNode, Proved, SECRET_HEADER, UNKNOWN_HEADER};
 
 /// This and the next three lists hold the permissions of which a caller needs one: to add a voter,
 /// to add a replica, and to remove either.
@@ -124,13 +124,27 @@ impl PeerAccess {
         // Even an open node checks the keys, because during an upgrade it may have to adopt the
         // shared key. The timeout of `info` is too short for a call in the other direction.
         let is_urgent = is_trusted || request.path == "/node/info";
-        let is_member =
-            request.path != HELLO_PATH && self.neighbours.is_from_member(request, is_urgent);
+        let is_member = request.path != HELLO_PATH && self.is_from_member(request, is_urgent);
         Ok(match (is_trusted, is_member) {
             (true, _) => PeerTrust::Trusted,
             (false, true) => PeerTrust::Member,
             (false, false) => PeerTrust::Stranger,
         })
+    }
+
+    /// Unless the answer `is_urgent`, finding it may take a call.
+    fn is_from_member(&self, request: &Request<'_>, is_urgent: bool) -> bool {
+        let keys = self.neighbours.current_keys();
+        match keys.check(&self.own.cluster(), request) {
+            Proved::Member => true,
+            Proved::UnknownKey { key, address }
+                if !is_urgent && self.neighbours.finds_key(&key, &address) =>
+            {
+                keys.add_guest(key);
+                true
+            }
+            Proved::UnknownKey { .. } | Proved::Nothing => false,
+        }
     }
 
     /// Whether a caller without any credentials can act as a member.

@@ -16,11 +16,10 @@ use super::error::CallRefusal;
 use super::info::InfoQuestion;
 use super::messages::MemberRequest;
 use super::neighbours::{ASK_MAX, Neighbours};
-use crate::common::http::Request;
 use crate::common::os;
 use crate::common::settings::TlsOnly;
 use crate::node::cluster::membership::{Member, Membership, id_of};
-use crate::replication::transport::{self, Hello, KeyRing, LocalNode, NodeKeys, Proved, Way};
+use crate::replication::transport::{self, Hello, KeyRing, LocalNode, NodeKeys, Way};
 
 impl Neighbours {
     /// This node's identity and credentials.
@@ -54,22 +53,8 @@ impl Neighbours {
         new.into_iter().for_each(|ring| keys.set_ring(ring));
     }
 
-    /// Whether a member has sent `request`. Unless the answer `is_urgent`, finding that out may take
-    /// a call.
-    pub(crate) fn is_from_member(&self, request: &Request<'_>, is_urgent: bool) -> bool {
-        let keys = self.keys();
-        match keys.check(&self.handle.inner.transport.cluster(), request) {
-            Proved::Member => true,
-            Proved::UnknownKey { key, address } if !is_urgent && self.finds_key(&key, &address) => {
-                keys.add_guest(key);
-                true
-            }
-            Proved::UnknownKey { .. } | Proved::Nothing => false,
-        }
-    }
-
-    /// Whether `address` is that of a member, and that member has `key`.
-    fn finds_key(&self, key: &str, address: &str) -> bool {
+    /// Whether `address` is that of a member, and a call there finds `key`.
+    pub(crate) fn finds_key(&self, key: &str, address: &str) -> bool {
         let membership = self.membership();
         if membership.with_access().all(|member| member.raft_address != address) {
             return false;
