@@ -7,6 +7,10 @@
 //!
 //! The table is bounded by counting *slots*. A row's `place` is the previous maximum plus the
 //! number of slots that its answer needs.
+//!
+//! The result codes of failed statements have a row of their own (see `codes_key`), because a
+//! leader of release 0.8.0 could not decode an answer that contained them. That row comes first, so
+//! it never outlives its key.
 
 use std::sync::Mutex;
 
@@ -148,8 +152,9 @@ impl Applier {
         }
         let committed = self.run_alone(task, client)?;
         let outcomes = committed.applied.iter().flat_map(|applied| &applied.outcomes);
+        let codes = encode_codes(outcomes.clone());
         let skip_reason = match encode(outcomes) {
-            Some(answer) => self.store_key(key, now, &answer)?,
+            Some(answer) => self.store_key(key, now, &answer, codes.as_deref())?,
             None => Some(SkipReason::AnswerTooLarge),
         };
         let Some(skip_reason) = skip_reason else { return Ok(committed) };
@@ -162,19 +167,23 @@ impl Applier {
         key: &IdempotencyKey,
         now: i64,
         answer: &str,
+        codes: Option<&str>,
     ) -> Result<Option<SkipReason>, Fault> {
         // A key may grow the database beyond its size limit, because a DELETE with a key could
         // otherwise fail.
         self.size_limit.limit(&self.writer, 0)?;
         self.begin()?;
         let connection = &self.writer.connection;
-        let slots = i64::try_from(answer.len().div_ceil(SLOT_BYTES)).unwrap_or(SLOTS_MAX);
+        let codes = codes.map(|codes| (codes_key(key), codes));
         let keep = || {
             let table = self.gather_keys(keys::HIDDEN)?;
-            let old = (EXPIRED_PER_INSERT.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
-            prepare(connection, FORGET, table)?.execute(old)?;
-            let row = (slots, &key.user, &key.name, now, key.request, answer);
-            prepare(connection, INSERT, table)?.execute(row)?;
+            for (name, text) in codes.into_iter().chain([(key.name.clone(), answer)]) {
+                let slots = i64::try_from(text.len().div_ceil(SLOT_BYTES)).unwrap_or(SLOTS_MAX);
+                let old = (EXPIRED_PER_INSERT.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
+                prepare(connection, FORGET, table)?.execute(old)?;
+                let row = (slots, &key.user, name, now, key.request, text);
+                prepare(connection, INSERT, table)?.execute(row)?;
+            }
             self.commit()
         };
         let skip_reason = keep().map(|()| None).or_else(bad_table)?;
@@ -249,7 +258,11 @@ fn find(
                 return Ok(Some(SkipReason::OtherRequest));
             }
             let changed = || SkipReason::BadTable("the answer of this key was changed".to_owned());
-            return Ok(Some(decode(&answer).map_or_else(changed, SkipReason::Repeat)));
+            let codes =
+                prepare(connection, FIND, table)?.query_row((&key.user, codes_key(key)), read);
+            let codes = codes.optional()?.map_or_default(|(_, codes)| codes);
+            let outcomes = decode(&answer).map(|outcomes| with_codes(outcomes, &codes));
+            return Ok(Some(outcomes.map_or_else(changed, SkipReason::Repeat)));
         }
         let limits = (SLOTS_MAX, now - AGE_SECONDS);
         let answer = prepare(connection, IS_FULL, table)?.query_row(limits, |row| row.get(0));
@@ -291,6 +304,27 @@ fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<Str
     }
     let answer = serde_json::to_string(&outcomes.map(result).collect::<Vec<_>>());
     answer.ok().filter(|answer| answer.len() <= ANSWER_BYTES_MAX)
+}
+
+/// The name of the row with the result codes of a key. No client's key has a control character.
+fn codes_key(key: &IdempotencyKey) -> String {
+    format!("{}\tcodes", key.name)
+}
+
+/// Encodes the position and the code of each outcome that has a code. Returns `None` if none has.
+fn encode_codes<'o>(outcomes: impl Iterator<Item = &'o Outcome>) -> Option<String> {
+    let codes = outcomes.enumerate().filter_map(|(at, outcome)| Some((at, outcome.code?)));
+    let codes: Vec<_> = codes.collect();
+    (!codes.is_empty()).then(|| serde_json::json!(codes).to_string())
+}
+
+fn with_codes(mut outcomes: Vec<Outcome>, codes: &str) -> Vec<Outcome> {
+    for (at, code) in serde_json::from_str::<Vec<(usize, i32)>>(codes).unwrap_or_default() {
+        if let Some(outcome) = outcomes.get_mut(at) {
+            outcome.code = Some(code);
+        }
+    }
+    outcomes
 }
 
 fn decode(answer: &str) -> Option<Vec<Outcome>> {
