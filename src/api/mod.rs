@@ -71,7 +71,7 @@ pub(crate) use self::guards::connections::RequestLimits;
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
 use self::monitoring::differences::cache::SettingsCache;
-use self::monitoring::{activity, health, recent};
+use self::monitoring::{activity, health, readings};
 use self::queue::WriteQueue;
 use crate::common::auth::Users;
 use crate::common::findings::Finding;
@@ -92,6 +92,7 @@ pub(crate) use monitoring::health::LEADER_LINE;
 pub(crate) use monitoring::metrics::samples;
 pub(crate) use monitoring::own_report::answer_overview;
 pub(crate) use monitoring::prometheus;
+pub(crate) use monitoring::recent::sample_metrics;
 pub(crate) use offline::query_file;
 pub(crate) use queue::UnwrittenBatch;
 pub use queue::{QueueSettings, QueueThread};
@@ -201,7 +202,7 @@ pub struct Api {
     last_backup: AtomicU64,
     backup_age_cache: health::BackupAgeCache,
     activity: activity::ActivityLog,
-    recent_metrics: recent::RecentMetrics,
+    recent_metrics: readings::RecentMetrics,
     settings_cache: SettingsCache,
     /// The sections of `/status` that optional components have added, by key.
     sections: Mutex<Vec<(&'static str, StatusSection)>>,
@@ -253,7 +254,7 @@ pub fn start(
         last_backup: AtomicU64::new(0),
         backup_age_cache: health::BackupAgeCache::default(),
         activity: activity::ActivityLog::default(),
-        recent_metrics: recent::RecentMetrics::default(),
+        recent_metrics: readings::RecentMetrics::default(),
         settings_cache: SettingsCache::default(),
         sections: Mutex::default(),
         server_findings: OnceLock::new(),

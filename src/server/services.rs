@@ -56,7 +56,7 @@ impl BackgroundServices {
             api.show("extensions", move || json!({ "dir": dir, "names": names }));
         }
         Ok(Self {
-            _activity: api::record_activity(api)?,
+            _activity: api::record_activity(api, api::sample_metrics)?,
             _differences: api::watch_differences(api)?,
             cdc: deliver_changes(components, node, api),
             _metrics: pushed.map(|(to, every)| push_metrics(to, every, node, api)).transpose()?,

@@ -3,7 +3,6 @@
 //!
 //! The thread `activity` takes one sample per `STEP`, and keeps the samples only in memory. Writes
 //! are counted on the leader, so the figures for the cluster are the sums of those of its members.
-//! The same thread takes the samples of `recent`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -66,18 +65,19 @@ impl ActivityLog {
     }
 }
 
-/// Starts the sampling thread, which stops when the returned `Worker` is dropped.
-pub(crate) fn record_activity(api: &Arc<Api>) -> io::Result<Worker> {
+/// Starts the sampling thread, which stops when the returned `Worker` is dropped. It also calls
+/// `each_step` at the start and after each sample, so that other samplers need no thread.
+pub(crate) fn record_activity(api: &Arc<Api>, each_step: fn(&Api)) -> io::Result<Worker> {
     let api = Arc::clone(api);
     // On a busy machine, the first write may arrive before the new thread runs.
     let baseline = stats::writes();
-    Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper, baseline))
+    Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper, baseline, each_step))
 }
 
-fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2]) {
+fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2], each_step: fn(&Api)) {
     let (mut due, mut before) = (Instant::now() + STEP, baseline);
     let (mut measured_at, mut bytes) = (None, None);
-    api.recent_metrics.record(api);
+    each_step(api);
     while sleeper.sleep(due.saturating_duration_since(Instant::now())) {
         // Measure the size only after a change, so that an idle node runs no SQL.
         let applied = Some(api.node.progress().1);
@@ -91,7 +91,7 @@ fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2]) {
         let (writes, micros) = (now[0] - before[0], now[1] - before[1]);
         let writes = (writes > 0 || api.node.is_leader()).then_some(writes);
         api.activity.push(ActivitySample { writes, micros, bytes }, count);
-        api.recent_metrics.record(api);
+        each_step(api);
         before = now;
     }
 }

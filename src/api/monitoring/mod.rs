@@ -9,5 +9,6 @@ pub(super) mod metrics;
 pub(super) mod overview;
 pub(super) mod own_report;
 pub(crate) mod prometheus;
+pub(super) mod readings;
 pub(super) mod recent;
 pub(super) mod status;

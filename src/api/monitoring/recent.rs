@@ -5,16 +5,16 @@
 //! `/metrics` that need SQL, the disk or other nodes, so that an idle node stays idle. The samples
 //! are kept only in memory, as bare numbers in the order of `read_metrics`.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::activity::STEP;
 use super::metrics::{grouped_samples, resident_bytes};
+use super::readings::Reading;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -22,43 +22,11 @@ use crate::common::http::Reply;
 use crate::common::stats::Sample;
 use crate::common::{duration, os};
 
-const AGE_MAX: SignedDuration = SignedDuration::from_mins(30);
-
-/// The values of all metrics at one time.
-#[derive(Clone)]
-struct Reading {
-    time: Timestamp,
-    role: &'static str,
-    values: Box<[u64]>,
-}
-
-/// This node's samples, oldest first.
-#[derive(Default)]
-pub(in crate::api) struct RecentMetrics(Mutex<VecDeque<Reading>>);
-
-impl RecentMetrics {
-    pub(super) fn record(&self, api: &Api) {
-        let values = read_metrics(api).iter().map(|metric| metric.value).collect();
-        self.push(Reading { time: timestamp(os::wall_clock()), role: api.node.role(), values });
-    }
-
-    fn push(&self, reading: Reading) {
-        let mut all = os::lock(&self.0);
-        all.retain(|other| other.time != reading.time && other.is_recent(reading.time));
-        all.push_back(reading);
-    }
-
-    fn up_to(&self, now: Timestamp) -> Vec<Reading> {
-        os::lock(&self.0).iter().filter(|reading| reading.is_recent(now)).cloned().collect()
-    }
-}
-
-impl Reading {
-    /// A reading can be in the future if the clock was set back. It does not count then, because
-    /// clients rely on the order of the times.
-    fn is_recent(&self, now: Timestamp) -> bool {
-        self.time <= now && now.duration_since(self.time) <= AGE_MAX
-    }
+/// Takes a sample.
+pub(crate) fn sample_metrics(api: &Api) {
+    let values = read_metrics(api).iter().map(|metric| metric.value).collect();
+    let (time, role) = (timestamp(os::wall_clock()), api.node.role());
+    api.recent_metrics.push(Reading { time, role, values });
 }
 
 fn timestamp(since_epoch: Duration) -> Timestamp {
@@ -168,23 +136,5 @@ fn unit(key: &str) -> &'static str {
         Some("us") => "us",
         _ if key.contains("bytes") || key.ends_with("_size") => "By",
         _ => "",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn samples_expire_and_stay_in_order_when_the_clock_is_set_back() {
-        let at = |minute| timestamp(Duration::from_mins(minute));
-        let recent = RecentMetrics::default();
-        for minute in [0, 10, 20, 35, 40, 35] {
-            recent.push(Reading { time: at(minute), role: "Leader", values: Box::default() });
-        }
-        let times = |now| Vec::from_iter(recent.up_to(at(now)).iter().map(|sample| sample.time));
-        assert_eq!(times(40), [at(10), at(20), at(35)]);
-        assert_eq!(times(41), [at(20), at(35)]);
-        assert_eq!(times(30), [at(10), at(20)]);
     }
 }
