@@ -27,18 +27,21 @@ fn an_insert_that_adds_no_row_reports_no_id_of_another_request() {
 }
 
 #[test]
-fn row_id_and_row_count_persist_until_a_statement_changes_them() {
+fn only_a_statement_that_changes_rows_has_a_row_id_and_a_row_count() {
     let mut db = Database::new();
     assert_eq!(db.execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE)"]), ["id=0 rows=0"]);
     assert_eq!(db.execute(&["INSERT INTO t(a) VALUES('x'),('y')"]), ["id=2 rows=2"]);
-    assert_eq!(db.execute(&["CREATE TABLE u(b)", "UPDATE t SET a=a||1"]), ["id=2 rows=2"; 2]);
+    assert_eq!(
+        db.execute(&["CREATE TABLE u(b)", "UPDATE t SET a=a||1"]),
+        ["id=0 rows=0", "id=2 rows=2"]
+    );
     let outcomes = db.execute(&[
         "INSERT INTO t(a) VALUES(1)",
         "UPDATE t SET a=0 WHERE 0",
         "SELECT 1",
         "DELETE FROM t",
     ]);
-    assert_eq!(outcomes, ["id=3 rows=1", "id=3 rows=0", "id=3 rows=0", "id=3 rows=3"]);
+    assert_eq!(outcomes, ["id=3 rows=1", "id=0 rows=0", "id=0 rows=0", "id=3 rows=3"]);
     assert_eq!(db.execute(&[";", "-- nothing\n", "/**/"]), ["id=0 rows=0"; 3]);
 }
 
@@ -101,7 +104,10 @@ fn a_transaction_stops_at_the_first_failure_and_leaves_nothing() {
         ["id=1 rows=1", "error: cannot start a transaction within a transaction"]
     );
     assert_eq!(db.query("SELECT count(*) n FROM t"), ["n: 0"]);
-    assert_eq!(db.transaction(&["INSERT INTO t VALUES(1)", "VALUES(2)"]), ["id=1 rows=1"; 2]);
+    assert_eq!(
+        db.transaction(&["INSERT INTO t VALUES(1)", "VALUES(2)"]),
+        ["id=1 rows=1", "id=0 rows=0"]
+    );
     assert_eq!(db.query("SELECT * FROM t"), ["a: 1"]);
 }
 
@@ -118,7 +124,7 @@ fn rows_are_returned_for_returning_and_for_queries_in_a_request() {
     );
     assert_eq!(
         db.execute(&["SELECT \"returning\" FROM t", "EXPLAIN SELECT 1", "PRAGMA user_version"]),
-        ["id=7 rows=1"; 3]
+        ["id=0 rows=0"; 3]
     );
     assert_eq!(
         db.request(&["INSERT INTO t VALUES(8,'y'); SELECT id FROM t; -- end"]),
@@ -132,7 +138,7 @@ fn rows_are_returned_for_returning_and_for_queries_in_a_request() {
     assert_eq!(db.request(&["DELETE FROM t WHERE 0 RETURNING id"]), ["id: "]);
     assert_eq!(
         db.request(&["ALTER TABLE t ADD COLUMN more", "SELECT * FROM t WHERE id=8"]),
-        ["id=9 rows=0", "id returning more: 8 'y' NULL"]
+        ["id=0 rows=0", "id returning more: 8 'y' NULL"]
     );
 }
 
@@ -236,7 +242,7 @@ fn a_transaction_left_open_is_rolled_back_and_reported() {
     assert_eq!(db.execute(&["SAVEPOINT quorlite_statement; INSERT INTO t VALUES(1)"]), [left]);
     let outcomes =
         db.execute(&["BEGIN", "INSERT INTO t VALUES(2)", "COMMIT", "INSERT INTO t VALUES(3)"]);
-    assert_eq!(outcomes, ["id=1 rows=1", "id=1 rows=1", "id=1 rows=1", "id=2 rows=1"]);
+    assert_eq!(outcomes, ["id=0 rows=0", "id=1 rows=1", "id=0 rows=0", "id=2 rows=1"]);
     assert_eq!(db.query("SELECT * FROM t"), ["a: 2 | 3"]);
 }
 

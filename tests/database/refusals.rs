@@ -173,7 +173,7 @@ fn permitted_statements_and_pragmas_work() {
         "PRAGMA user_version=3",
         "PRAGMA application_id=4",
     ]);
-    assert_eq!(outcomes, ["id=1 rows=1"; 6], "as the insert before them");
+    assert_eq!(outcomes, ["id=0 rows=0"; 6]);
     let queries = [
         "PRAGMA user_version",
         "PRAGMA journal_mode",
@@ -204,7 +204,7 @@ fn permitted_statements_and_pragmas_work() {
             "ALTER TABLE t RENAME TO u",
             "DROP TABLE docs"
         ]),
-        ["id=1 rows=1"; 3]
+        ["id=0 rows=0"; 3]
     );
 }
 

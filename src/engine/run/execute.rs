@@ -521,7 +521,10 @@ impl Executor<'_> {
     /// Classifies an error from SQLite. Also records its result code, and clears the authorizer's
     /// last refusal.
     pub(in crate::engine) fn exec_error(&self, error: &Error) -> ExecError {
-        self.authorizer.note_code(error.sqlite_extended_error_code().unwrap_or(0));
+        // rusqlite reports no code for an error that has a position in the SQL text.
+        let has_position = matches!(error, Error::SqlInputError { .. });
+        let code = error.sqlite_extended_error_code().or(has_position.then_some(ffi::SQLITE_ERROR));
+        self.authorizer.note_code(code.unwrap_or(0));
         let denial = self.authorizer.take_denial();
         match error.sqlite_extended_error_code().map(|code| code & 0xff) {
             Some(code) if let Some(stop) = self.beyond_budget(code, error) => stop,
