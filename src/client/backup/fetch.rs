@@ -31,6 +31,7 @@ use crate::client::terminal::Terminal;
 use crate::common::disk::pacing::WriteBehind;
 use crate::common::encrypt::Recipients;
 use crate::common::os;
+use crate::engine::export::dump::UnknownTable;
 use crate::engine::files::lineage::{self, Lineage};
 use crate::engine::files::verdict::DataVersion;
 use crate::recovery::restore::SourceSettings;
@@ -309,7 +310,7 @@ impl BackupRequest<'_> {
 }
 
 pub(super) fn no_such_table(name: &str) -> Failure {
-    Failure::refused(format!("no such table: {name}"))
+    Failure::refused(UnknownTable(name.to_owned()).to_string())
 }
 
 pub(super) fn truncated(reason: &str) -> Failure {

@@ -57,7 +57,7 @@ fn tables_are_aligned_by_display_width() {
 fn csv_quotes_distinguish_text_from_null_and_blobs() {
     let expected = "n,a,a,w>\n9223372036854775807,1,\"it's \"\"q\"\", x\",\n\
                     -1,1e+30,\"two\nlines\t\\\",\\x00ff\n,9.0e+999,\"\",\\x00ff\n\
-                    0,-0.0, \u{4e16}\u{754c}<b>,\"\\x00\"\n";
+                    0,-0.0,\" \u{4e16}\u{754c}<b>\",\"\\x00\"\n";
     assert_eq!(written(&style(RowFormat::Csv), ODD), expected);
     assert_eq!(written(&rqlite(RowFormat::Csv), ODD), expected);
     let zero =
@@ -66,7 +66,7 @@ fn csv_quotes_distinguish_text_from_null_and_blobs() {
     assert_eq!(written(&zero, json), "0,\"0\"\n\"0\",1\n");
     assert_eq!(written(&rqlite(RowFormat::Csv), EMPTY), "id,name\n");
     let json = r#"{"results":[{"columns":["a||';'"," b"],"types":["",""],"values":[["x;"," \\N"],["\\N",1]]}]}"#;
-    let expected = "\"a||';'\",\" b\"\nx;, \\N\n\"\\N\",1\n";
+    let expected = "\"a||';'\",\" b\"\nx;,\" \\N\"\n\"\\N\",1\n";
     assert_eq!(written(&style(RowFormat::Csv), json), expected);
 }
 
@@ -85,7 +85,7 @@ fn spreadsheet_formulas_can_be_escaped() {
     let json = r#"{"results":[{"columns":["@a","b"],"types":["",""],
         "values":[["=HYPERLINK(\"x\")",-5],["-5","a=b"],["\t=1","a;=1"]]}]}"#;
     let safe = RowStyle { has_no_formulas: true, ..style(RowFormat::Csv) };
-    let expected = "'@a,b\n\"'=HYPERLINK(\"\"x\"\")\",-5\n'-5,a=b\n'\t'=1,a;'=1\n";
+    let expected = "'@a,b\n\"'=HYPERLINK(\"\"x\"\")\",-5\n'-5,a=b\n\"'\t'=1\",a;'=1\n";
     assert_eq!(written(&safe, json), expected);
 }
 

@@ -122,7 +122,7 @@ fn a_dump_of_a_missing_table_fails() {
     wrong.fails(1, "no such table: zz");
     assert!(file_names(&dir).is_empty());
     quorlite(&server, &["dump", "zz"]).run().fails(1, "no such table: zz");
-    quorlite(&server, &["dump", "a "]).run().fails(1, "no such table");
+    quorlite(&server, &["dump", "a "]).run().fails(1, "no such table: \"a \"");
     server.execute(&["CREATE TABLE \"a \" AS SELECT 7 x"]);
     let dump = quorlite(&server, &["dump", "a "]).run().expect();
     assert!(dump.contains("INSERT INTO \"a \" VALUES(7);"), "{dump}");

@@ -239,5 +239,7 @@ impl RowParser {
 /// Whether a line looks like UTF-16 that was read as something else. Dropping its NUL bytes as noise
 /// would leave a fragment, which might pass for a row.
 fn is_utf16(line: &[u8]) -> bool {
-    unmarked_utf16(line).is_some()
+    // The upper bytes of European letters and signs. The line may begin with one.
+    let mut upper = line.trim_prefix(b"\0").iter().skip(1).step_by(2);
+    unmarked_utf16(line).is_some() && upper.all(|byte| *byte <= 0x20)
 }

@@ -63,10 +63,14 @@ pub enum Selection {
     Tables(Vec<String>),
 }
 
-/// A selected name is neither a table nor a view.
+/// A selected name is neither a table nor a view. The message shows any spaces around it.
 #[derive(Debug, thiserror::Error)]
-#[error("no such table: {0:?}. Names must match exactly, including case and spaces")]
-pub(crate) struct UnknownTable(String);
+#[error("no such table: {}", visible(.0))]
+pub(crate) struct UnknownTable(pub(crate) String);
+
+fn visible(name: &str) -> String {
+    if name.trim() == name { name.to_owned() } else { format!("{name:?}") }
+}
 
 /// Dumps a snapshot. The stream fails if the snapshot is aborted or SQLite fails.
 ///
