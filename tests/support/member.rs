@@ -27,6 +27,6 @@ pub(crate) fn proof(directory: &Path, address: SocketAddr) -> String {
     let hello = serde_json::json!({ "key": key, "vouchers": file["ring"]["vouchers"] }).to_string();
     let mut client = Client::connect(address).expect("it listens");
     let answer = client.request("POST", "/node/hello", &[], hello.as_bytes()).unwrap().json();
-    let text = format!("quorlite proof\n{}\n{address}", answer["key"].as_str().unwrap());
+    let text = format!("Quorlite proof\n{}\n{address}", answer["key"].as_str().unwrap());
     format!("{key}.{}", BASE64.encode(pair.sign(text.as_bytes())))
 }

@@ -38,7 +38,7 @@ impl Voucher {
 }
 
 fn voucher_text(cluster: &str, key: &str, (since, index): LogPosition) -> String {
-    format!("quorlite voucher\n{cluster}\n{key}\n{since}\n{index}")
+    format!("Quorlite voucher\n{cluster}\n{key}\n{since}\n{index}")
 }
 
 /// The keys of one membership.

@@ -357,7 +357,7 @@ pub(crate) fn id_of(node: &str) -> &str {
 }
 
 fn proof_text(receiver: &str, address: &str) -> String {
-    format!("quorlite proof\n{receiver}\n{address}")
+    format!("Quorlite proof\n{receiver}\n{address}")
 }
 
 /// A listener for both IP versions sees an IPv4 address in its IPv6 form.
