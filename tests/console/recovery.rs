@@ -8,13 +8,14 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::backups::bucket::{BUCKET, Bucket, ID, SECRET};
+use crate::client::program::RunOutput;
 use crate::console::WAIT_MAX;
 use crate::console::browser::{Browser, scenario};
 use crate::console::restores::{
     COUNT, add_row_and_back_up, choose_file, confirm_restore, downloaded, downloaded_rows,
     key_pair, node, open, post, url_of,
 };
-use crate::promises::terminal::enter;
+use crate::promises::terminal::{enter, output, shell};
 use crate::support::eventually;
 use crate::support::server::{Server, basic};
 
@@ -40,14 +41,13 @@ fn type_time(browser: &Browser, time: Timestamp) {
     browser.until("the field", || (browser.script(script, &[&time]) == true).then_some(()));
 }
 
-/// Takes the first step of the recovery. `key` is for a bucket.
-fn enter_target(browser: &Browser, url: &str, key: &[(&str, &str)]) {
+/// Runs the command that the page suggests for the first step of a recovery.
+fn add_target(browser: &Browser, server: &Server, url: &str) -> RunOutput {
     browser.await_text("Recover a lost cluster");
-    browser.script("document.querySelector('[aria-label=\"Target URL\"]').value = ''", &[]);
-    for (label, text) in [&[("Target URL", url)], key].concat() {
-        browser.type_into("input", label, text);
-    }
-    browser.press("Find its backups");
+    let command = browser.script("return document.querySelector('main code').textContent", &[]);
+    let command = command.as_str().expect("it is text").replace("URL", &format!("'{url}'"));
+    let keys = [("AWS_ACCESS_KEY_ID", ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];
+    output(shell(server.temp_dir(), &command).envs(keys))
 }
 
 #[test]
@@ -91,6 +91,12 @@ fn a_typed_time_and_the_end_of_a_period_are_exact_without_the_key() {
             assert_eq!(listed["log"][1]["last_entry"], deleted["entry"]);
             assert_eq!(end.as_millisecond(), deleted["unix_ms"]);
         }
+        browser.reload();
+        browser.await_text("Choose a point in time");
+        browser.script("document.querySelectorAll('main summary')[1].click()", &[]);
+        browser.press(&format!("Download the end of the period, entry {}", deleted["entry"]));
+        choose_file(&browser, &key);
+        assert_eq!(downloaded_rows(&browser), 0);
     });
 }
 
@@ -148,10 +154,10 @@ fn a_new_node_is_guided_through_a_recovery_that_names_a_lost_file() {
         assert!(listed.contains(&format!("{middle}, which the newest state needs")), "{listed}");
         let Some(browser) = open(&new, "", "backup") else { return };
         let elsewhere = tempfile::tempdir().unwrap();
-        enter_target(&browser, &url_of(elsewhere.path(), ""), &[]);
-        browser.await_text("holds no backups of another cluster");
-        browser.await_text(&format!("quorlite -H {} restore --from URL", new.http()));
-        enter_target(&browser, &url, &[]);
+        let refusal = add_target(&browser, &new, &url_of(elsewhere.path(), "")).stderr;
+        assert!(refusal.contains("holds no backups of another cluster"), "{refusal}");
+        add_target(&browser, &new, &url).expect();
+        browser.press("Find its backups");
         browser.await_text("The newest state cannot be restored");
         eventually("the node refuses to back up", WAIT_MAX, || {
             new.get("/status?key=auto_backups").text().find("this database is empty")
@@ -166,12 +172,14 @@ fn a_new_node_is_guided_through_a_recovery_that_names_a_lost_file() {
         browser.press("Restore this data");
         browser.await_text("there will be nothing to undo");
         browser.press("Replace the data");
-        browser.await_text("Target nas is up to date");
+        // The leader may or may not have reported the lost file by now.
+        let outcomes = ["Target nas is up to date", "Target nas needs attention"];
+        browser.until("a backup", || outcomes.into_iter().find(|text| browser.has_text(text)));
         assert_eq!(new.value(COUNT), 2);
         assert!(!browser.has_text("Undo the last restore"));
 
-        let refusal = new.post("/backups/targets", &json!({"recover": {"url": url}}));
-        assert!(refusal.status() == 409 && refusal.text().contains("has been written to"));
+        let refusal = enter(&new, &format!("quorlite backups add '{url}' --recover")).stderr;
+        assert!(refusal.contains("has been written to"), "{refusal}");
     });
 }
 
@@ -190,13 +198,14 @@ fn a_new_node_recovers_an_encrypted_bucket_with_its_users_and_backs_up_again() {
 
         let new = Server::fresh();
         let Some(browser) = open(&new, "", "backup") else { return };
-        enter_target(&browser, &plain, &[("Access key ID", ID), ("Secret access key", SECRET)]);
-        browser.await_text("add recipient=KEY");
-        enter_target(&browser, &url, &[]);
+        let refusal = add_target(&browser, &new, &plain).stderr;
+        assert!(refusal.contains("add recipient=KEY"), "{refusal}");
+        add_target(&browser, &new, &url).expect();
+        browser.press("Find its backups");
         browser.press("Restore the newest data");
         choose_file(&browser, &key);
         confirm_restore(&browser, "the state of ");
-        assert!(!browser.has_text("backups resume") && !new.log().contains(SECRET));
+        assert!(!browser.has_text("backups resume") && !browser.has_text("Recover a lost"));
         let root = [("Authorization", &*basic("root", "root"))];
         let backup = eventually("a backup follows unasked", WAIT_MAX, || {
             let list = new.request("GET", "/backups", &root, b"").json();
@@ -220,7 +229,7 @@ fn a_new_node_recovers_an_encrypted_bucket_with_its_users_and_backs_up_again() {
         browser.press("Restore");
         browser.await_text("You can undo that");
         browser.press("Replace the data");
-        browser.await_text("Restored ");
+        browser.await_text("The cluster loaded it");
         browser.view("Backup");
         browser.press("Back up now");
         browser.await_text("is up to date");

@@ -28,7 +28,7 @@ pub(super) fn node(url: &str, has_users: bool) -> Server {
     if !has_users {
         return node_with(url, "").start();
     }
-    let mut server = configured(Options::default().login("root", "root"), "-auth", |_| {
+    let mut server = configured(node_with("", "").login("root", "root"), "-auth", |_| {
         json!([
             {"username": "root", "password": "root", "perms": ["all"]},
             {"username": "keeper", "password": "keeper", "perms": ["ui", "backup"]},

@@ -39,6 +39,11 @@ const LOCKED = 423;
 
 const BUSY = "Wait until the restore has ended.";
 
+const CLAIMS_ALL = "This cluster then replaces that one at the targets.";
+
+const CLAIMS_PART = `A restore from the targets still prefers that cluster's later writes, until you
+  run: quorlite backups claim`;
+
 const OUTDATED = "The archive has later writes, which this data lacks.";
 
 /** @type {(reason: Failure, send: (identity: string) => unknown) => HTMLElement[]} */
@@ -88,12 +93,12 @@ const warningsOf = ({ outdated }, { warnings }) => [...warnings, outdated && OUT
 
 /** @type {(fetched: any, choice: Choice, onDone: (canUndo: boolean) => void, place: HTMLElement) => Promise<void>} */
 async function load(fetched, choice, onDone, place) {
-  const { name, ticket, tag, foreign, settings } = fetched;
+  const { name, ticket, tag, foreign, outdated, settings } = fetched;
   const undo = await undoOutlook();
   const texts = [
     `The data${ofTime(fetched)} (${totals(fetched)}) replaces the whole database on every node.`,
     undo.text,
-    foreign && "It is another cluster's data. This cluster then replaces that one at the targets.",
+    foreign && `It is another cluster's data. ${outdated ? aimed(CLAIMS_PART) : CLAIMS_ALL}`,
     settings.length > 0 && "The listed users and settings take effect first.",
     ...warningsOf(fetched, choice),
   ];
@@ -133,8 +138,11 @@ const save = async ({ ticket, unix_ms, pages, page_bytes }) => {
   ];
 };
 
-/** @type {(onChange: () => void) => Picker & { element: HTMLElement }} */
-export function fetchedView(onChange) {
+/**
+ * `onNewUsers` replaces `onChange` after a restore whose users may require another login.
+ * @type {(onChange: () => void, onNewUsers: () => void) => Picker & { element: HTMLElement }}
+ */
+export function fetchedView(onChange, onNewUsers) {
   const [element, undo] = [outcomePlace(), stack()];
   let stopper = new AbortController();
   // Nothing may hide the outcome of a restore that still runs.
@@ -179,9 +187,10 @@ export function fetchedView(onChange) {
         element,
         notice("good", `Restored ${withLocalTimes(name)}`, loaded, ...notesOf(fetched)),
       );
-      // The restored users may require another login.
-      if (settings.length > 0)
-        return element.append(row(button("Reload the page", () => location.reload(), "primary")));
+      if (settings.length > 0) {
+        element.append(row(button("Reload the page", () => location.reload(), "primary")));
+        return onNewUsers();
+      }
       if (canUndo && !undo.hasChildNodes()) fill(undo, undoControl(onChange));
       if (!foreign) return onChange();
       // A recovery is complete once the targets have a backup of this cluster.

@@ -73,11 +73,12 @@ export function shorten(text, max) {
 }
 
 /**
- * Formats a server error, which begins in lower case and has no full stop, as a sentence.
+ * Formats a server error, which begins in lower case and has no full stop, as a sentence. A file
+ * name at its start keeps its case.
  * @param {string} text
  */
 export const sentence = (text) =>
   text
     .trim()
-    .replace(/^./, (it) => it.toUpperCase())
+    .replace(/^(?!\S*[./]\S)./, (it) => it.toUpperCase())
     .replace(/\.?$/, ".");

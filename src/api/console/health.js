@@ -47,7 +47,7 @@ export function problemLine({ check, text, fix, id, can_accept, node }) {
   const lines = adviceLine(`Fix: ${words}`, command);
   if (can_accept)
     lines.push(...adviceLine("Or accept it: ", aimed(`quorlite doctor --accept ${id}`)));
-  return el("span", {}, sentence(`${check}: ${text}`), ...lines);
+  return el("span", {}, sentence(`${check}: ${aimedFix(text, node)}`), ...lines);
 }
 
 /** @param {Accepted} accepted */

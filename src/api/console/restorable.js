@@ -5,7 +5,7 @@ import { aimed, Failure, json, may } from "./api.js";
 import { badge, button, card, el, empty, folded, notice, row, stack } from "./dom.js";
 import { bytes, count, instant, moment, sentence } from "./format.js";
 import { ofLeader, problemLine } from "./health.js";
-import { restoreStep, targetForm } from "./recovery.js";
+import { restoreStep, targetStep } from "./recovery.js";
 
 /** @import { Choice, Picker } from "./fetched.js" */
 
@@ -186,7 +186,7 @@ export async function restorable(picker, reload) {
     error.status === 409 ? { reason: error.message } : Promise.reject(error),
   );
   if (reason)
-    return [is_new && targetForm(reload), empty("There are no scheduled backups", aimed(reason))];
+    return [is_new && targetStep(reload), empty("There are no scheduled backups", aimed(reason))];
   const overview = may("status") ? await json("overview").catch(() => null) : null;
   /** @type {import("./health.js").Check[]} */
   const checks = overview && ofLeader(overview) ? overview.doctor.checks : [];

@@ -26,8 +26,10 @@ export async function backUpNow() {
   /** @type {{ targets: any[] }} */
   const { targets } = await json("backups", { method: "POST" });
   return targets.map(({ label, result, copy, error }) => {
-    if (error) return notice("bad", `Target ${label} has failed`, sentence(aimed(error)));
+    const problem = error && sentence(aimed(error));
+    if (result === "failed") return notice("bad", `Target ${label} has failed`, problem);
     const text = result === "taken" ? `Stored ${copy}.` : `Nothing has changed since ${copy}.`;
+    if (problem) return notice("bad", `Target ${label} needs attention`, text, problem);
     return notice("good", `Target ${label} is up to date`, text);
   });
 }

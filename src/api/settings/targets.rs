@@ -16,7 +16,6 @@ use super::trial::try_on_members;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::common::fields::forbid;
 use crate::common::os;
 use crate::common::settings::ClusterState;
 use crate::common::util::hex;
@@ -32,35 +31,15 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields)]
 struct AddTargets {
     /// Parsed in a second step, because the error of an invalid body does not name the field.
-    #[serde(default)]
     targets: Vec<Value>,
-    /// In place of `targets`: that of a lost cluster, which this new cluster is about to restore.
-    recover: Option<LostTarget>,
     /// Add the targets even if a voter cannot use them, or if their retention becomes shorter.
     #[serde(default)]
     force: bool,
     #[serde(default)]
     allow_cleartext: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct LostTarget {
-    url: String,
-    access_key_id: Option<String>,
-    secret_access_key: Option<String>,
-}
-
-impl AddTargets {
-    fn specs(&self) -> Result<Vec<TargetSpec>, TargetError> {
-        let Some(LostTarget { url, access_key_id, secret_access_key }) = &self.recover else {
-            let parse = |target: &Value| Ok(TargetSpec::try_from(target.clone())?);
-            return self.targets.iter().map(parse).collect();
-        };
-        forbid(!self.targets.is_empty(), "give either targets or recover")?;
-        let s3_key = access_key_id.as_deref().zip(secret_access_key.as_deref());
-        Ok(vec![TargetSpec::from_sent_url(url, s3_key.map(Into::into))?])
-    }
+    /// The targets are those of a lost cluster, which this new one is about to restore.
+    #[serde(default)]
+    recover: bool,
 }
 
 #[derive(Deserialize)]
@@ -153,16 +132,19 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let (request, is_private) = call.secret_settings_request(|request: &AddTargets| {
-        let is_public = |specs: Vec<TargetSpec>| !specs.iter().any(TargetSpec::has_secret);
-        !request.allow_cleartext && !request.specs().is_ok_and(is_public)
-    })?;
-    let (mut targets, force) = (request.specs().map_err(ApiError::from)?, request.force);
+    let (AddTargets { targets, force, recover, .. }, is_private) =
+        call.secret_settings_request(|request: &AddTargets| {
+            let is_public =
+                |target| TargetSpec::deserialize(target).is_ok_and(|spec| !spec.has_secret());
+            !request.allow_cleartext && !request.targets.iter().all(is_public)
+        })?;
+    let targets: Result<Vec<_>, _> = targets.into_iter().map(TargetSpec::try_from).collect();
+    let mut targets = targets.map_err(|error| ApiError::from(TargetError::Invalid(error)))?;
     check(call, &targets)?;
     let mut warnings = call.api.admit_targets(&targets, force)?;
     let before = call.api.target_summaries();
     for target in &mut targets {
-        if request.recover.is_some() {
+        if recover {
             target.check_recovery(&call.api.node).map_err(ApiError::from)?;
         } else if !force {
             warnings.extend(target.check_no_other_writer(&call.api.node).map_err(ApiError::from)?);

@@ -3,7 +3,8 @@
 //! A target is a configured destination of scheduled backups: a directory, a bucket or a command.
 //! These commands change or list the targets that the cluster stores for all its members. `add`
 //! reads the targets from a URL or a file, sends them to the cluster, and waits until a backup has
-//! been read back from each.
+//! been read back from each. With `--recover` there is no backup to wait for, because the cluster
+//! has no data yet.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -41,6 +42,9 @@ pub(crate) struct AddTargetOptions {
     /// For add and resume: send the target's secrets to the other nodes even without TLS
     #[arg(long)]
     allow_cleartext: bool,
+    /// For add: the target is that of a lost cluster, which this new one will restore and replace
+    #[arg(long, conflicts_with = "timeout")]
+    recover: bool,
     /// For add, resume, accept and sync: stop waiting for the backups after this long
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
@@ -63,7 +67,7 @@ struct ChangedTargets {
 impl AddTargetOptions {
     /// Whether any option is given that only `backups add` and `backups resume` accept.
     pub(crate) fn is_given(&self) -> bool {
-        self.force || self.allow_cleartext || self.url.is_given()
+        self.force || self.allow_cleartext || self.recover || self.url.is_given()
     }
 
     pub(crate) fn check_keep(&self) -> Result<(), Failure> {
@@ -84,7 +88,8 @@ impl AddTargetOptions {
             return Err(unusable(targets.unshared.join("; ")));
         }
         self.send(&targets, as_json, session)?;
-        session.terminal.remark(recovery_advice(&source, &targets));
+        let advice = recovery_advice(&source, &targets, self.recover, session);
+        session.terminal.remark(advice);
         Ok(())
     }
 
@@ -96,6 +101,9 @@ impl AddTargetOptions {
         as_json: bool,
         session: &mut Session,
     ) -> Result<(), Failure> {
+        if self.recover {
+            return Err(Failure::usage("--recover needs backups add URL|FILE"));
+        }
         if self.url.is_given() {
             return Err(Failure::usage(
                 "backups resume cannot change the options of a target: use add",
@@ -114,12 +122,21 @@ impl AddTargetOptions {
     ) -> Result<(), Failure> {
         let waiting = session.terminal.spinner("trying the target");
         let Self { force, allow_cleartext, .. } = self;
-        let body = json!({ "targets": targets.shared, "force": force, "allow_cleartext": allow_cleartext });
+        let mut body = json!({ "targets": targets.shared, "force": force, "allow_cleartext": allow_cleartext });
+        if self.recover {
+            body["recover"] = true.into();
+        }
         let answer = change("POST", ROUTE, &body, session);
         drop(waiting);
         let added = answer?;
         targets.notices.iter().for_each(warn);
         let changed: ChangedTargets = answers::read(&added)?;
+        if self.recover {
+            if as_json {
+                writeln!(session.output, "{added}")?;
+            }
+            return changed.report(as_json, session);
+        }
         // With `--json`, `report` prints only warnings, because a single document follows at the
         // end.
         let announce = |session: &mut Session| changed.report(as_json, session);
@@ -132,8 +149,14 @@ impl AddTargetOptions {
     }
 }
 
-/// Tells the user what to keep in order to restore from these targets if the cluster is lost.
-fn recovery_advice(source: &str, targets: &FileTargets) -> String {
+/// Tells the user what to keep in order to restore from these targets if the cluster is lost, or
+/// how to restore now if that has happened.
+fn recovery_advice(
+    source: &str,
+    targets: &FileTargets,
+    is_lost: bool,
+    session: &Session,
+) -> String {
     let (kept, full_source) = match TargetUrl::parse(source) {
         Ok(mut url) => {
             // Put these settings into the URL, because this machine's environment variables may be
@@ -150,6 +173,10 @@ fn recovery_advice(source: &str, targets: &FileTargets) -> String {
     let command =
         advice!("quorlite restore --from {}", target_url::reader_part(full_source.as_ref()))
             .and([TargetSpec::restore_options(&targets.specs)]);
+    if is_lost {
+        let command = session.client.settings().with_connection_options(command);
+        return format!("Now restore the data in the console's Backup view, or run: {command}");
+    }
     format!(
         "Keep {kept} and its keys outside the cluster. If the cluster is lost, you need them for: \
          {command}"

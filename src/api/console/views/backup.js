@@ -8,6 +8,7 @@ import {
   checkbox,
   clearOutcomes,
   el,
+  fill,
   heading,
   outcomePlace,
   row,
@@ -51,7 +52,10 @@ async function download(parameters) {
 /** @returns {import("../main.js").View} */
 function scheduled() {
   const [taken, targets, list] = [outcomePlace(), stack(), stack()];
-  const picker = fetchedView(() => reload());
+  const picker = fetchedView(
+    () => reload(),
+    () => fill(list),
+  );
   const reload = () => {
     attempt(targets, { doing: "Asking the node", failed: "The targets are unknown" }, targetList);
     const words = { doing: "Reading the targets", failed: "The backups cannot be listed" };

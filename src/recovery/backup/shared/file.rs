@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::record::TargetError;
 use crate::common::encrypt::Recipients;
 use crate::common::fields::ConfigError;
-use crate::common::util::target_url::{TargetUrl, url_in};
+use crate::common::util::target_url::url_in;
 use crate::common::{text, tls};
 use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment, source};
 use crate::recovery::backup::TargetSpec;
@@ -70,20 +70,6 @@ impl FileTargets {
             }
         }
         Ok(Self { specs, ..targets })
-    }
-}
-
-impl TargetSpec {
-    /// Converts a URL that a request has supplied, with the id and the secret of its S3 key. The
-    /// variables and files of this machine are not used.
-    pub(crate) fn from_sent_url(url: &str, s3_key: Option<[&str; 2]>) -> Result<Self, TargetError> {
-        TargetUrl::parse(url).map_err(ConfigError::rule)?;
-        let mut target = source::parse(url, &|_| None)?;
-        if let Some([id, secret]) = s3_key {
-            target["sub"]["access_key_id"] = id.into();
-            target["sub"]["secret_access_key"] = secret.into();
-        }
-        Ok(Self::try_from(target)?)
     }
 }
 
