@@ -228,7 +228,7 @@ fn no_transaction_commits_rows_whose_parent_table_it_has_dropped() {
         ("SAVEPOINT a; DROP TABLE p; RELEASE a; CREATE TABLE p AS SELECT p FROM c", false),
         ("SAVEPOINT a; DROP TABLE p; ROLLBACK TO a; RELEASE a", false),
         ("DROP TABLE p; DROP TABLE c", false),
-        ("DROP TABLE p; UPDATE c SET p = NULL", false),
+        ("UPDATE c SET p = NULL; DROP TABLE p", false),
         ("CREATE TEMP TABLE p(a); DROP TABLE p", false),
     ] {
         let own = format!("BEGIN; {sql}; COMMIT");

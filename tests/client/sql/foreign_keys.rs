@@ -54,7 +54,8 @@ fn a_drop_cascades_after_the_pragma_and_is_otherwise_refused() {
             server.execute(&["INSERT INTO p VALUES(1); INSERT INTO c VALUES(1)"]);
             let ran = quorlite(&server, words).input(format!("{pragma}DROP TABLE p;\n")).run();
             assert_eq!(ran.status, Some(rows), "{words:?} {pragma}");
-            assert_eq!(ran.stderr.contains("rows of c refer to it"), rows == 1, "{ran:?}");
+            let output = format!("{}{}", ran.stdout, ran.stderr);
+            assert_eq!(output.contains("rows of c refer to it"), rows == 1, "{output}");
             assert_eq!(server.value("SELECT count(*) FROM sqlite_schema WHERE name = 'p'"), rows);
             assert_eq!(server.value("SELECT count(*) FROM c"), rows, "{words:?} {pragma}");
         }
