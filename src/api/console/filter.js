@@ -103,7 +103,9 @@ export async function condition({ column, test, value }, columns) {
   if (!column || test === "contains") return contains(value, column ? [column] : columns);
   const own = cell(column.name);
   if (test.startsWith("is")) return [`${own} ${test}`];
-  const kind = await json(`console/column-kind?${new URLSearchParams({ q: column.type })}`);
+  const kind = await json(
+    `console/column-kind?${new URLSearchParams({ q: column.type || "ANY" })}`,
+  );
   const all = comparisons(own, test === "!=" ? "=" : test, value, kind);
   const any = all.map(([sql]) => `(${sql})`).join(" OR ");
   return [test === "!=" ? `(${any}) IS NOT 1` : any, ...all.map(([, parameter]) => parameter)];
