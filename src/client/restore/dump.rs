@@ -15,7 +15,7 @@ use crate::common::util::advice::{absolute, advice};
 use crate::common::util::sql_cause::SqlCause;
 use crate::engine::check::dump;
 use crate::engine::check::inventory::Element;
-use crate::engine::check::upload::Kind;
+use crate::engine::check::upload::{self, Kind};
 use crate::engine::files::lineage::Lineage;
 
 /// For `--replace`: returns the database that verifying the dump has built, as the file to upload.
@@ -53,13 +53,17 @@ pub(super) fn has_tables_advice(source: &CheckedInput, settings: &ConnectionSett
     let path = Some(Path::new(&source.name)).filter(|path| !source.is_stdin && path.is_file());
     let file = path.map_or("FILE".to_owned(), absolute);
     let keys = settings.identity_files.iter().map(|key| advice!("--identity {}", absolute(key)));
+    // `script` reads only plain text.
+    let start = path.and_then(|path| inspect::start_of(path, 8).ok()).unwrap_or_default();
+    let is_packed = source.was_encrypted || upload::is_compressed(&start);
+    let (what, text) = if is_packed { ("its unpacked text", "FILE") } else { ("it", &*file) };
     format!(
         "the database already has tables, and {} is SQL text, which would add to them.\nTo replace \
-         the whole database with it, which also removes the tables that it lacks:\n  {}\nTo run it \
-         in the existing database:\n  {}",
+         the whole database with it, which also removes the tables that it lacks:\n  {}\nTo run \
+         {what} in the existing database:\n  {}",
         source.name,
         settings.with_connection_options(advice!("quorlite restore --replace {}", file).and(keys)),
-        settings.with_connection_options(advice!("quorlite script --transaction {}", file))
+        settings.with_connection_options(advice!("quorlite script --transaction {}", text))
     )
 }
 

@@ -348,6 +348,10 @@ fn detect_compression(start: &[u8]) -> Option<Pack> {
     }
 }
 
+pub(crate) fn is_compressed(start: &[u8]) -> bool {
+    detect_compression(start).is_some()
+}
+
 /// Returns an error if a length of `bytes` contradicts the database header in `start`.
 pub fn judge_length(start: &[u8], bytes: u64) -> Option<LoadError> {
     let header = DatabaseHeader::parse(start.first_chunk::<HEADER_BYTES>()?).ok()?;

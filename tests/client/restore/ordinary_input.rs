@@ -135,6 +135,8 @@ fn sql_text_is_restored_only_into_a_database_without_tables() {
             ran.fails(1, "quorlite restore --replace ");
             ran.fails(1, "quorlite script --transaction ");
         }
+        run_shell(&server, "gzip < text > text.gz; quorlite restore --yes text.gz")
+            .fails(1, "To run its unpacked text");
         assert_eq!(server.post_bytes("/db/load?no_append", sql.as_bytes()).status(), 409, "{sql}");
         assert_eq!(digest(&server), before, "{sql}");
     }
