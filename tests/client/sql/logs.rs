@@ -167,6 +167,10 @@ fn a_long_greeting_or_noise_does_not_end_the_import() {
     quorlite(&server, &words[..4]).run().fails(7, "add --encoding utf-8");
     let _client = quorlite(&server, &words).start();
     await_rows(&server, "1,2");
+
+    let line = r"printf '\377\376n\0\n\0\024\004\n\0' | quorlite import --follow - t";
+    let errors = shell(&server, line).output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&errors).contains("UTF-16: add --encoding utf-16le"));
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub(in crate::client) struct ImportCommand {
     /// The encoding, such as windows-1252 or utf-16le. A byte order mark overrides it, except with
     /// --follow [default: utf-8]
     #[arg(long, value_name = "NAME", value_parser = read_encoding)]
-    encoding: Option<&'static Encoding>,
+    pub(super) encoding: Option<&'static Encoding>,
     #[command(flatten)]
     pub(super) values: ValueOptions,
     /// How to treat rows whose fields are all empty, such as cleared spreadsheet rows, or empty

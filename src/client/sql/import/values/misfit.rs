@@ -151,8 +151,8 @@ impl Misfit {
                  --decimal point or --decimal comma, or text with --decimal as-is"
             ),
             Problem::QuotedNumber => format!(
-                "{value:?} in column {column:?} may be a number, or text that \"query --format \
-                 csv\" has exported. For a number, {CHOOSE_SIGN}. For an exact copy, export with \
+                "{value:?} in column {column:?} may be a number, or text that \"query\" has \
+                 exported. For a number, {CHOOSE_SIGN}. For an exact copy, export with \
                  --format jsonl and import with --misfits keep"
             ),
             Problem::TooManyDigits => format!(
