@@ -22,7 +22,7 @@ use crate::common::encrypt::Recipients;
 use crate::common::fields::ConfigError;
 use crate::common::util::target_url::url_in;
 use crate::common::{text, tls};
-use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment, source};
+use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment};
 use crate::recovery::backup::TargetSpec;
 use crate::recovery::backup::settings::config;
 
