@@ -233,7 +233,9 @@ impl From<io::Error> for BackupError {
         let (text, inner) = (error.to_string(), error.get_ref());
         match inner.and_then(|inner| inner.downcast_ref::<MemoryShortage>()) {
             Some(shortage) => Self::NoMemory(shortage.code(), text),
-            None if inner.is_some_and(|inner| inner.is::<UnknownTable>()) => {
+            None if inner
+                .is_some_and(<dyn std::error::Error + Send + Sync>::is::<UnknownTable>) =>
+            {
                 Self::UnknownTable(text)
             }
             None if os::is_no_room(&error) => Self::NoSpace(text),

@@ -400,10 +400,10 @@ fn plain_settings(target: &Value) -> BTreeMap<String, String> {
         let below = |name: &dyn std::fmt::Display| format!("{path}/{name}");
         match value {
             Value::Object(fields) => {
-                open.extend(fields.iter().map(|(name, value)| (below(name), value)))
+                open.extend(fields.iter().map(|(name, value)| (below(name), value)));
             }
             Value::Array(values) => {
-                open.extend(values.iter().zip(0..).map(|(value, at)| (below(&at), value)))
+                open.extend(values.iter().zip(0..).map(|(value, at)| (below(&at), value)));
             }
             Value::Null => {}
             _ if path.starts_with("/keep/") && *value == 0 => {}

@@ -244,7 +244,7 @@ fn lineage_from_log(archive: &Archive, changed: EntryId, backup: &BackupRecord) 
 fn holes(archive: &Archive) -> Result<Vec<Hole>, ArchiveError> {
     let (index, mut holes) = (&archive.index, unlisted_entries(archive)?);
     let breaks = index.breaks.iter().map(|gap| gap.first..=gap.last);
-    holes.extend(breaks.chain([0..=index.expired]).map(|entries| Hole { entries, file: None }));
+    holes.extend(breaks.chain(Some(0..=index.expired)).map(|entries| Hole { entries, file: None }));
     for loss in index.check.iter().flat_map(|check| &check.losses).filter(|loss| !loss.is_backup) {
         holes.push(Hole { entries: loss.first..=loss.last, file: Some(loss.file.clone()) });
     }

@@ -449,7 +449,8 @@ impl<'p> ChangedTable<'p> {
         row: Values<'_>,
         then: impl FnOnce(Option<Values<'_>>) -> Result<(), DiffError>,
     ) -> Result<(), DiffError> {
-        let Some((lookup, text)) = lookup else { return then(None) };
+        let Some(lookup) = lookup else { return then(None) };
+        let (lookup, text) = lookup;
         for (value, position) in self.key_of(row).zip(1_usize..) {
             text.bind(lookup, position, value)?;
         }

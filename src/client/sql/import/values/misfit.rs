@@ -120,6 +120,15 @@ impl Misfit {
         format!("column {column:?} holds {kind}, and {value:?} is not one: {remedy}, {OR_STORE}")
     }
 
+    fn may_be_exported(&self) -> String {
+        let Misfit { column, value, .. } = self;
+        format!(
+            "{value:?} in column {column:?} may be a number, or text that \"query\" has exported. \
+             For a number, {CHOOSE_SIGN}. For an exact copy, export with --format jsonl and import \
+             with --misfits keep"
+        )
+    }
+
     fn message(&self) -> String {
         let Misfit { column, value, problem } = self;
         match *problem {
@@ -150,11 +159,7 @@ impl Misfit {
                 "{value:?} may be a number or text in column {column:?}: store numbers with \
                  --decimal point or --decimal comma, or text with --decimal as-is"
             ),
-            Problem::QuotedNumber => format!(
-                "{value:?} in column {column:?} may be a number, or text that \"query\" has \
-                 exported. For a number, {CHOOSE_SIGN}. For an exact copy, export with \
-                 --format jsonl and import with --misfits keep"
-            ),
+            Problem::QuotedNumber => self.may_be_exported(),
             Problem::TooManyDigits => format!(
                 "{value:?} is an integer of more than 64 bits, and would lose digits in column \
                  {column:?}: import it into a TEXT column"
