@@ -223,7 +223,8 @@ pub fn start(
     let handle = node.clone();
     let all_users = settings.users.clone().unwrap_or_else(|| Arc::new(Users::without_file()));
     all_users.follow(node.cluster_state());
-    node.monitor().set_users(Arc::clone(&all_users));
+    let users = Arc::clone(&all_users);
+    node.monitor().set_login_check(Box::new(move || users.requires_login()));
     let (users, has_tls) = (Arc::clone(&all_users), settings.tls.is_some());
     let (queue, thread) =
         queue::start(Arc::clone(&remote), users, queue, limits, apply_timeout, has_tls)?;

@@ -8,15 +8,12 @@
 //!
 //! Only new writes are checked. SQL from the log must keep its result when it is replayed.
 
-use std::collections::BTreeSet;
-
 use rusqlite::{Connection, Error, OptionalExtension as _, Result, ffi};
 
 use super::execute::Executor;
 use crate::engine::export::dump::literal::quote_name;
 use crate::engine::sql::class::StatementClass;
 use crate::engine::sql::lexer::{Token, non_blank};
-use crate::engine::sql::nesting::TransactionNesting;
 
 /// Each foreign key from another table to `?1`, with the condition for a row that uses it.
 const REFERENCES: &str = "SELECT child.name,
@@ -25,17 +22,6 @@ const REFERENCES: &str = "SELECT child.name,
     WHERE child.type = 'table' AND child.rootpage > 0 AND child.name != ?1 COLLATE NOCASE
         AND link.\"table\" = ?1 COLLATE NOCASE
     GROUP BY child.name, link.id";
-
-/// The unchecked drops on one connection.
-#[derive(Default)]
-pub(in crate::engine) struct DroppedParents {
-    /// Whether foreign keys are off for the next statement although nobody has turned them off.
-    are_keys_suspended: bool,
-    /// The tables that the open transaction has dropped in that way.
-    tables: BTreeSet<String>,
-    /// The client's own transaction. It is not open inside a transaction of the server.
-    nesting: TransactionNesting,
-}
 
 impl Executor<'_> {
     /// States whether the next statement runs without the foreign keys that are on by default.

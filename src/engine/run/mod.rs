@@ -32,7 +32,7 @@ pub(crate) mod counters;
 mod cursor;
 pub(super) mod data_version;
 pub(super) mod denial;
-pub(super) mod dropped_parents;
+mod dropped_parents;
 mod dumped;
 pub(crate) mod effects;
 pub(super) mod execute;

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use rusqlite::{Connection, PrepFlags, Result, Statement};
 
 use super::data_version::DataVersion;
-use super::dropped_parents::DroppedParents;
 use crate::engine::keys::{DumpProgress, hiding};
 use crate::engine::locks::LockView;
+use crate::engine::sql::foreign_keys::DroppedParents;
 
 /// Field order matters: the statements must drop before the connection.
 #[derive(derive_more::Deref)]

@@ -271,10 +271,10 @@ impl Delivery {
         let notice = self.notice.as_ref().map_or_default(|notice| format!("{notice},"));
         // Log indexes repeat in a new cluster and after a manual recovery, so tell the endpoint
         // which timeline they belong to. The released key for it is `history`.
-        let (history, log) = self.shared.node.monitor().index_space();
-        let epochs = epochs::fields(&log, after.index, batch.through.index);
+        let history = json!(self.shared.node.monitor().index_space());
+        let leaderships = self.shared.node.monitor().leaderships();
+        let epochs = epochs::fields(leaderships, after.index, batch.through.index);
         let (head, groups) = (&self.head, batch.groups.join(","));
-        let history = json!(history);
         let line =
             format!("{head}\"history\":{history},{epochs},\"payload\":[{notice}{groups}]}}\n");
         let count = batch.groups.len() as u64;

@@ -8,45 +8,40 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::replication::raft::{Index, Leaderships, Point};
-
 /// How many epochs are listed before that of the confirmed position. That position may have
 /// advanced over entries without events, which the endpoint has not seen.
 const EARLIER_EPOCHS: usize = 8;
 
-/// Returns the JSON fields for a batch that covers the entries from `after` to `through`.
-pub(super) fn fields(log: &Leaderships, after: Index, through: Index) -> String {
-    let mut ends = log.run_ends();
+/// Returns the JSON fields for a batch that covers the entries from `after` to `through`. `ends`
+/// has the name and the last index of each epoch, oldest first.
+pub(super) fn fields(mut ends: Vec<(String, u64)>, after: u64, through: u64) -> String {
     // The published state of the log may lag behind the outbox.
-    if let Some(newest) = ends.last_mut() {
-        newest.entry.index = newest.entry.index.max(through);
+    if let Some((_, newest)) = ends.last_mut() {
+        *newest = through.max(*newest);
     }
-    let position_of = |index| ends.partition_point(|end| end.entry.index < index);
-    let name = |end: &Point| format!("{}-{:x}", end.entry.term, end.leadership.unwrap_or(0));
+    let position_of = |index: u64| ends.partition_point(|(_, end)| *end < index);
     let listed = &ends[position_of(after).saturating_sub(EARLIER_EPOCHS)..];
     let epochs: Map<String, Value> =
-        listed.iter().map(|end| (name(end), end.entry.index.into())).collect();
-    let epoch = ends.get(position_of(through)).map(name);
+        listed.iter().map(|(name, end)| (name.clone(), Value::from(*end))).collect();
+    let epoch = ends.get(position_of(through)).map(|(name, _)| name);
     format!(r#""epoch":{},"epochs":{}"#, json!(epoch), json!(epochs))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::raft::EntryId;
 
     #[test]
     fn a_batch_names_its_epoch_and_the_end_of_each_recent_one() {
-        let log = Leaderships::parse("1::1,2:a:2,4:b:10", EntryId { term: 4, index: 12 }).unwrap();
-        assert_eq!(fields(&log, 5, 9), r#""epoch":"2-a","epochs":{"1-0":1,"2-a":9,"4-b":12}"#);
-        assert_eq!(fields(&log, 9, 13), r#""epoch":"4-b","epochs":{"1-0":1,"2-a":9,"4-b":13}"#);
+        let ends = || vec![("a".to_owned(), 9), ("b".to_owned(), 12)];
+        assert_eq!(fields(ends(), 5, 9), r#""epoch":"a","epochs":{"a":9,"b":12}"#);
+        assert_eq!(fields(ends(), 9, 13), r#""epoch":"b","epochs":{"a":9,"b":13}"#);
     }
 
     #[test]
     fn elections_since_the_confirmed_position_are_all_listed() {
-        let mut log = Leaderships::default();
-        (1..=50).for_each(|term| _ = log.push(term, 0xa));
-        let batch: Value = serde_json::from_str(&format!("{{{}}}", fields(&log, 20, 50))).unwrap();
+        let ends = (0..=50_u64).map(|index| (index.to_string(), index)).collect();
+        let batch: Value = serde_json::from_str(&format!("{{{}}}", fields(ends, 20, 50))).unwrap();
         assert_eq!(batch["epochs"].as_object().unwrap().len(), 31 + EARLIER_EPOCHS);
     }
 }

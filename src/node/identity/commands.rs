@@ -31,7 +31,6 @@ use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::saved_copies::{BEFORE_REJOIN, BEFORE_REPAIR, LOST_WRITES};
 use crate::node::settings::TICKS_PER_ELECTION;
-use crate::replication::raft::Leaderships;
 
 /// A recovery command from an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -390,11 +389,19 @@ impl IdentityMonitor {
         Some(if is_done { RecoveryProgress::Done } else { RecoveryProgress::Running })
     }
 
-    /// Returns a name that changes whenever the cluster knows that log indexes may be used again,
-    /// and the leaderships of the log, which also differ after a return to a disk image.
-    pub(crate) fn index_space(&self) -> (String, Leaderships) {
-        let consensus = &self.shared.consensus;
-        consensus.with_raft(|view| (view.membership.index_space(), view.log.history.clone()))
+    /// A name that changes whenever the cluster knows that log indexes may be used again.
+    pub(crate) fn index_space(&self) -> String {
+        self.shared.consensus.with_raft(|view| view.membership.index_space())
+    }
+
+    /// Returns the name and the last index of each leadership in the log, oldest first. The names
+    /// are unique even if a return to a disk image repeats a term.
+    pub(crate) fn leaderships(&self) -> Vec<(String, u64)> {
+        let ends = self.shared.consensus.with_raft(|view| view.log.history.run_ends());
+        let named = ends.into_iter().map(|end| {
+            (format!("{}-{:x}", end.entry.term, end.leadership.unwrap_or(0)), end.entry.index)
+        });
+        named.collect()
     }
 
     /// Whether `cluster` is the id of another cluster than this node's.

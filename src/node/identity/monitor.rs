@@ -18,7 +18,6 @@ use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files;
 use super::fork_watch::ForkWatch;
 use super::incoming::{self, PeerNotice};
-use crate::common::auth::Users;
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::fs;
 use crate::common::os::{self, lock};
@@ -87,8 +86,8 @@ pub(crate) struct IdentityMonitor {
     claimed_before: Option<(String, Instant)>,
     /// When an `info` call of another cluster last claimed this node.
     claimed_at: Mutex<Option<Instant>>,
-    /// Who may use this node. Until this is set, the node counts as one that requires a login.
-    users: OnceLock<Arc<Users>>,
+    /// Returns whether this node requires a login. Until it is set, a login counts as required.
+    requires_login: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl IdentityMonitor {
@@ -119,7 +118,7 @@ impl IdentityMonitor {
             stalemate,
             claimed_before,
             claimed_at: Mutex::default(),
-            users: OnceLock::new(),
+            requires_login: OnceLock::new(),
         };
         if monitor.forks.is_active() {
             monitor.enforce(monitor.facts().dispute(&PeerAnswers::new()).as_ref());
@@ -127,8 +126,8 @@ impl IdentityMonitor {
         monitor
     }
 
-    pub(crate) fn set_users(&self, users: Arc<Users>) {
-        self.users.get_or_init(|| users);
+    pub(crate) fn set_login_check(&self, requires_login: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.requires_login.get_or_init(|| requires_login);
     }
 
     /// Queries the other nodes if there is a reason to, and acts on the answers. A healthy cluster
@@ -407,7 +406,7 @@ impl IdentityMonitor {
         let last_restore = self.shared.writer.disk().restores.latest();
         was_always_alone
             && last_restore <= self.join_state.identity().restored().unwrap_or(0)
-            && self.users.get().is_some_and(|users| !users.requires_login())
+            && self.requires_login.get().is_some_and(|requires_login| !requires_login())
     }
 
     pub(super) fn facts(&self) -> NodeFacts {

@@ -247,6 +247,13 @@ mod tests {
     }
 
     #[test]
+    fn a_run_ends_before_the_next_one() {
+        let ends = history("1::1,2:a:2,4:b:10", 4, 12).run_ends();
+        let ends: Vec<String> = ends.iter().map(Point::to_string).collect();
+        assert_eq!(ends, ["1::1", "2:a:9", "4:b:12"]);
+    }
+
+    #[test]
     fn a_point_matches_by_term_and_id() {
         let history = history("3::10,4:0:12,6:aa:20", 6, 25);
         for (point, expected) in [
