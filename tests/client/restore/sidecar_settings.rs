@@ -105,6 +105,10 @@ fn a_scheduled_backup_needs_its_login_as_a_file_too() {
             quorlite(&new, words).run().fails(1, "--allow-anonymous");
         }
     }
+    for url in [&first, &copy].map(|file| format!("file://{file}")) {
+        let ran = quorlite(&new, &["restore", "--newest-copy", "--from", &url]).run();
+        ran.fails(1, "--allow-anonymous");
+    }
     let piped = quorlite(&new, &["restore", "-"]).input(fs::read(&copy).unwrap());
     piped.run().fails(1, "--allow-anonymous");
     assert_empty(&new);

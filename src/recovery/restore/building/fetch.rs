@@ -7,14 +7,19 @@
 //! if a target is unread (see `presence`), or if the local disk fails, because an older backup
 //! would then lose data needlessly.
 
+use std::io::Read as _;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use super::checksum::RecordedChecksum;
 use super::download::{UnusableCause, download_checked};
 use super::protected_file::RestoredFile;
 use super::purpose::RestorePurpose;
 use crate::common::disk::durable;
+use crate::common::encrypt::Identities;
+use crate::common::os;
 use crate::common::util::stop::Stop;
+use crate::common::util::streams;
 use crate::engine::export::start::Start;
 use crate::engine::files::lineage::Lineage;
 use crate::migrate;
@@ -29,7 +34,11 @@ use crate::recovery::restore::reading::contents::{Logs, TargetContents};
 use crate::recovery::restore::reading::location::TargetLocation;
 use crate::recovery::restore::reading::open_target::OpenTarget;
 use crate::recovery::restore::reading::presence::{UnreadTarget, check_access};
+use crate::recovery::restore::reading::single_file::ScheduledFile;
 use crate::recovery::restore::reading::store::ArchiveError;
+
+/// Enough for the header of an encrypted backup, and the two chunks of 64 KiB that hold its label.
+const HEAD_BYTES: usize = 192 << 10;
 
 /// The backups that remain to be tried.
 pub struct BackupCandidates {
@@ -57,6 +66,20 @@ pub(crate) struct FetchedBackup {
     pub(crate) settings: SourceSettings,
     /// Set if it is the backup of a protected file.
     pub(crate) protected: Option<RestoredFile>,
+}
+
+/// Returns the same stream, and a copy of its first bytes that grows as they are read.
+fn keep_head(mut stream: BoxedReader) -> (BoxedReader, Arc<Mutex<Vec<u8>>>) {
+    let head = Arc::<Mutex<Vec<u8>>>::default();
+    let shared = Arc::clone(&head);
+    let reader = streams::FnReader(move |buffer: &mut [u8]| {
+        let count = stream.read(buffer)?;
+        let mut kept = os::lock(&shared);
+        let wanted = HEAD_BYTES.saturating_sub(kept.len());
+        kept.extend_from_slice(&buffer[..count.min(wanted)]);
+        Ok(count)
+    });
+    (Box::new(reader), head)
 }
 
 impl BackupCandidates {
@@ -298,17 +321,31 @@ impl BackupCandidates {
         let checksum = self.checksum()?;
         let protected =
             self.protected_start().map(|start| RestoredFile::in_backup(start, &identities));
-        let in_record =
-            self.chosen.as_ref().map_or_default(|chosen| chosen.backup.standing.settings);
         let in_sidecar = checksum.as_ref().and_then(|recorded| recorded.settings);
-        let settings = in_sidecar.unwrap_or(in_record).with_source(protected.as_ref());
+        let (stream, head) = keep_head(stream);
         let check = (self.purpose, protected.as_ref());
         let bytes = download_checked(stream, path, checksum, &identities, check, &self.stop)
             .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })?;
+        let settings = in_sidecar.or_else(|| self.own_settings(&os::lock(&head), &identities));
+        let settings = settings.unwrap_or_default().with_source(protected.as_ref());
         let taken_at =
             self.chosen.as_ref().map(|chosen| chosen.backup.taken_at).filter(|time| *time > 0);
         let (location, ancestry) = (self.describe(), self.ancestry.clone());
         Ok(FetchedBackup { bytes, location, ancestry, taken_at, settings, protected })
+    }
+
+    /// The settings that the chosen backup records. A URL that names one scheduled backup finds no
+    /// catalogue, so they then come from the `head` of the stored file.
+    fn own_settings(&self, head: &[u8], identities: &Identities) -> Option<SourceSettings> {
+        let StoredState { target, backup, .. } = self.chosen.as_ref()?;
+        if !backup.tag.is_empty() {
+            return Some(backup.standing.settings);
+        }
+        let start = streams::read_prefix(identities.open(head).ok()?, ScheduledFile::START_BYTES);
+        let dir = self.sources[*target].location.address.directory();
+        let file = dir.map(|dir| dir.join(&backup.name));
+        let found = ScheduledFile::recognise(file.as_deref(), file.as_deref(), &start.ok()?)?;
+        Some(found.settings(identities).1)
     }
 
     /// The metadata of the chosen backup, if it or another backup of its source shows that this
