@@ -88,8 +88,12 @@ impl<'s> SourceState<'s> {
         let Some(schema) = self.schema.as_ref().filter(|_| !self.sample.is_empty()) else {
             return earlier.is_empty();
         };
-        let rows: Survival = earlier.find_in(schema).into_iter().map(|(_, rows)| rows).sum();
-        !rows.is_lost() && !rows.has_gone_back()
+        let tables = earlier.find_in(schema);
+        let rows: Survival = tables.iter().map(|(_, rows)| *rows).sum();
+        // The seed tables that all tenants share may outweigh the table that tells them apart.
+        !rows.is_lost()
+            && !rows.has_gone_back()
+            && !tables.iter().any(|(_, rows)| rows.is_refilled())
     }
 
     fn unseal(&self, record: &SourceFile) -> Option<RowSample> {

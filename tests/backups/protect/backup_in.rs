@@ -135,6 +135,16 @@ fn a_file_that_is_overwritten_in_place_keeps_its_backups() {
 }
 
 #[test]
+fn a_large_seed_table_does_not_hide_another_tenant() {
+    let seeds = "CREATE TABLE seed AS SELECT 'word ' || a.id || ' ' || b.id FROM post a, post b;";
+    let [machine, other] =
+        ["ann", "bob"].map(|name| Machine::new(&format!("{};{seeds}", tenant(name))));
+    assert!(is_continued(&machine, &[]));
+    fs::copy(other.path("app.db"), machine.path("app.db")).unwrap();
+    assert!(!is_continued(&machine, &[]));
+}
+
+#[test]
 fn only_a_broken_structure_fails_the_verification() {
     let machine = Machine::new("");
     let application = machine.connect();
