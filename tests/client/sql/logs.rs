@@ -162,7 +162,7 @@ fn a_long_greeting_or_noise_does_not_end_the_import() {
     await_rows(&server, "1");
     assert_eq!(client.status(), Some(7));
 
-    fs::write(server.temp_dir().join("log"), b"\xff\xfe\nx\0y\0\nn\n2\n").unwrap();
+    fs::write(server.temp_dir().join("log"), b"\xff\xfe\nx\0y\0\nn\n1\x0034\n2\n").unwrap();
     let words = ["import", "--follow", "log", "t", "--encoding=utf-8"];
     quorlite(&server, &words[..4]).run().fails(7, "add --encoding utf-8");
     let _client = quorlite(&server, &words).start();

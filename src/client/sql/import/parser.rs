@@ -25,7 +25,7 @@ pub(super) struct RowParser {
     pub(super) context: Context,
     /// `None` until the format is known.
     format: Option<Format>,
-    /// Whether the input is a followed file, in which every NUL byte stands for lost data.
+    /// Whether the input is a followed file, in which every run of NUL bytes stands for lost data.
     pub(super) is_log_file: bool,
     /// The number of notes that `report_new_notes` has seen.
     reported: usize,
@@ -183,7 +183,8 @@ impl RowParser {
         while let Some(offset) = memchr::memchr(0, &text[at..]) {
             let first = at + offset;
             at = first + text[first..].iter().take_while(|byte| **byte == 0).count();
-            if self.is_log_file || holes::is_hole(at - first, text.get(at).copied()) {
+            let length = at - first;
+            if self.is_log_file && length > 1 || holes::is_hole(length, text.get(at).copied()) {
                 before_hole.get_or_insert(&text[start..first.min(start + FOLLOWED_BYTES_MAX)]);
                 start = at;
             } else if first == 0 {
