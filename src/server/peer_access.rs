@@ -46,8 +46,8 @@ pub(super) enum Refusal {
     Secret,
     #[error(
         "this node requires a login, and the calling node is not a member of its cluster. A new \
-         node joins with -join and -join-as: see quorlite help users. If the caller is a \
-         member, stop it, run quorlited forget DIR, and let it join again"
+         node joins with -join and -join-as: see quorlite help users. If both are members, \
+         stop the one that was offline, run quorlited forget DIR there, and start it with -join"
     )]
     Stranger,
     #[error("{0}")]

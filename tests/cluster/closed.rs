@@ -289,6 +289,15 @@ fn a_new_or_removed_node_joins_only_with_a_login() {
     await_working(&cluster, new);
     await_closed(cluster.node(new));
 
+    // Readmission must not make a copy of the removed node's disk valid again.
+    let old_key = key_file(cluster.node(removed).directory())["seed"].clone();
+    allow_join(&mut cluster, removed);
+    cluster.spawn(removed);
+    await_working(&cluster, removed);
+    eventually("the node has a new key", CONVERGE_MAX, || {
+        (key_file(cluster.node(removed).directory())["seed"] != old_key).then_some(())
+    });
+
     let is_reported = || {
         let report = client(&cluster, new, ADMIN, &["doctor", "--json"]).stdout;
         assert!(report.contains("Majority"), "{report}");

@@ -28,7 +28,7 @@ use serde_json::json;
 use crate::engine::files::fork::Fork;
 use crate::replication::raft::{Configuration, Index, NodeId, Term};
 pub(in crate::node) use crate::replication::transport::id_of;
-use crate::replication::transport::{KeyRing, NodeKeys, PublicKey, VOUCHERS_MAX, Voucher};
+use crate::replication::transport::{KeyRing, NodeKeys, PublicKey, Voucher, prune_vouchers};
 
 /// Limit on an address's length, because every membership entry holds all addresses.
 const ADDRESS_BYTES_MAX: usize = 512;
@@ -148,19 +148,23 @@ impl Membership {
         self.away.drain(..self.away.len().saturating_sub(REMOVED_MAX));
     }
 
-    /// Signs the keys that this membership, in the entry at `index`, adds to those of `before`.
+    /// Signs the keys of the voters that this membership, in the entry at `index`, adds to `before`.
+    /// Only a voter can become the leader that a lagging node has to recognise.
     pub(in crate::node) fn vouch_for_new_keys(
         &mut self,
         before: &Self,
         index: Index,
         keys: &NodeKeys,
     ) {
-        let known = before.key_ring(0, "").keys;
-        let new = self.members.values().filter_map(|member| member.key.as_ref());
-        let new = new.filter(|key| !known.is_empty() && !known.contains(*key));
+        let [known, voters] = [before, &*self].map(|membership| {
+            let voters =
+                membership.members.values().filter(|member| member.is_voter || member.is_joining);
+            voters.filter_map(|member| member.key.clone()).collect::<BTreeSet<_>>()
+        });
+        let new = voters.difference(&known);
         self.vouchers
             .extend(new.filter_map(|key| keys.vouch(&self.cluster, key, (self.since, index))));
-        self.vouchers.drain(..self.vouchers.len().saturating_sub(VOUCHERS_MAX));
+        prune_vouchers(&mut self.vouchers, voters);
     }
 
     /// Returns the keys that the node `own_id` accepts, if this membership is in force at `index`.

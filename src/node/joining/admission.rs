@@ -130,10 +130,9 @@ impl Neighbours {
 /// Returns the ring that replaces `old`, if any. A node without a ring takes any membership's keys.
 fn next_ring(old: Option<KeyRing>, new: KeyRing, is_in_force: bool) -> Option<KeyRing> {
     let Some(old) = old else { return Some(new) };
-    // The shared key stays invalid, and a checkpoint that only moves the index changes nothing.
+    // Once void, the shared key stays so.
     let new = KeyRing { is_upgrading: old.is_upgrading && new.is_upgrading, ..new };
-    let is_same = KeyRing { at: (old.at.0, new.at.1), ..old } == new;
-    (is_in_force && !is_same).then_some(new)
+    (is_in_force && new != old).then_some(new)
 }
 
 /// Whether the node with the Raft id `node` may act for a member that is listed at `address`. The
@@ -171,7 +170,7 @@ mod tests {
         let old = || Some(ring(1, "a", false));
         assert_eq!(next_ring(None, ring(1, "a", false), false), old());
         assert_eq!(next_ring(old(), ring(2, "b", false), false), None);
-        assert_eq!(next_ring(old(), ring(2, "a", false), true), None);
+        assert_eq!(next_ring(old(), ring(1, "a", false), true), None);
         assert_eq!(next_ring(old(), ring(2, "b", true), true), Some(ring(2, "b", false)));
     }
 }

@@ -429,8 +429,7 @@ impl Joiner<'_> {
                 self.join_state.bind(&cluster, self.host)?;
                 // A member takes keys only from its log, because a removed node may answer here.
                 if !question.known {
-                    ring.into_iter().for_each(|ring| self.host.keys().set_ring(ring));
-                    key.inspect(|key| self.host.keys().replace_shared_key(&cluster, key));
+                    self.host.keys().record_admission(&cluster, ring, key.as_deref());
                 }
                 return Ok(address);
             }

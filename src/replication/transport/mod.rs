@@ -91,8 +91,8 @@ pub use interfaces::{
     SnapshotSource, SnapshotStream,
 };
 pub(crate) use keys::{
-    HELLO_PATH, Hello, KeyHeaders, KeyRing, Proved, SHARED_KEY_HEADER, UNKNOWN_HEADER,
-    VOUCHERS_MAX, Voucher, id_of,
+    HELLO_PATH, Hello, KeyHeaders, KeyRing, Proved, SHARED_KEY_HEADER, UNKNOWN_HEADER, Voucher,
+    id_of, prune_vouchers,
 };
 pub use keys::{NodeKeys, PublicKey};
 pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};

@@ -19,6 +19,8 @@ pub(super) struct KeyFile {
     /// The Raft id of the node that the key belongs to.
     pub(super) node: String,
     pub(super) seed: String,
+    /// The private key that is to replace `seed`.
+    pub(super) next_seed: Option<String>,
     pub(super) ring: KeyRing,
 }
 

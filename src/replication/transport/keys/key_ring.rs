@@ -2,8 +2,8 @@
 //! I/O happens here.
 //!
 //! A node that was offline may not know its cluster's present leader, and so could never receive
-//! the log entries that list that leader. Each leader therefore signs a *voucher* for every key
-//! that it records. For example, if A admits D, and D later admits E, the two vouchers prove E to a
+//! the log entries that list that leader. Each leader therefore signs a *voucher* for the key of
+//! each new voter. For example, if A admits D, and D later admits E, the two vouchers prove E to a
 //! node that knows only A. A voucher counts only if it is newer than the node's own list, so a
 //! removed node's voucher means nothing to a node that has seen the removal.
 
@@ -15,7 +15,7 @@ use super::pair::{KeyPair, PublicKey, has_signed};
 use crate::replication::raft::{Index, Term};
 
 /// How many vouchers a membership keeps. Each adds 220 bytes to every checkpoint record.
-pub(crate) const VOUCHERS_MAX: usize = 16;
+const VOUCHERS_MAX: usize = 16;
 
 /// The term of the last manual recovery, and a log index. The term comes first, because a node that
 /// takes over reuses the indexes of entries that it never received.
@@ -35,6 +35,18 @@ impl Voucher {
         let signature = leader.sign(&voucher_text(cluster, key, at));
         Self { key: key.to_owned(), at, by: leader.public.clone(), signature }
     }
+}
+
+/// Keeps the vouchers for `voters`, and for the former leaders that have signed those.
+pub(crate) fn prune_vouchers(vouchers: &mut Vec<Voucher>, mut voters: BTreeSet<PublicKey>) {
+    vouchers.reverse();
+    vouchers.retain(|voucher| {
+        let is_needed = voters.contains(&voucher.key);
+        voters.extend(is_needed.then(|| voucher.by.clone()));
+        is_needed
+    });
+    vouchers.truncate(VOUCHERS_MAX);
+    vouchers.reverse();
 }
 
 fn voucher_text(cluster: &str, key: &str, (since, index): LogPosition) -> String {
@@ -88,6 +100,10 @@ mod tests {
         assert_eq!(ring((0, 5)).vouched_for(&chain), [d.public.clone(), e.public.clone()].into());
         assert!(ring((0, 15)).vouched_for(&chain).is_empty(), "D was removed");
         assert!(ring((9, 5)).vouched_for(&chain).is_empty(), "a takeover has dropped both");
+        let gone = (30..60).map(|index| Voucher::new("c", &index.to_string(), (0, index), &e));
+        let mut kept = Vec::from_iter(chain.iter().cloned().chain(gone));
+        prune_vouchers(&mut kept, [e.public.clone()].into());
+        assert_eq!(kept, chain);
         for invalid in [
             chain[1].clone(),
             Voucher::new("c", &d.public, (0, 99), &d),

@@ -40,7 +40,7 @@ use serde_json::{Value, json};
 
 use self::file::KeyFile;
 use self::key_ring::LogPosition;
-pub(crate) use self::key_ring::{KeyRing, VOUCHERS_MAX, Voucher};
+pub(crate) use self::key_ring::{KeyRing, Voucher, prune_vouchers};
 pub use self::pair::PublicKey;
 use self::pair::{KeyPair, has_signed};
 use self::shared::SharedKey;
@@ -115,6 +115,8 @@ struct SharedKeys {
 #[derive(Default)]
 struct KeyState {
     pair: Option<KeyPair>,
+    /// The pair that replaces `pair` once a cluster has recorded it; see [`NodeKeys::assign_to`].
+    next: Option<KeyPair>,
     /// The Raft id that `pair` belongs to; empty if that is not known yet.
     node: String,
     ring: KeyRing,
@@ -138,6 +140,12 @@ impl KeyState {
         [proof.map(|proof| (PROOF_HEADER, proof)), shared]
     }
 
+    fn use_next_pair(&mut self) {
+        if let Some(next) = self.next.take() {
+            (self.pair, self.proofs) = (Some(next), BTreeMap::new());
+        }
+    }
+
     fn uses_shared_key(&self, cluster: &str) -> bool {
         self.ring_of(cluster).is_none_or(|ring| ring.is_upgrading)
     }
@@ -148,9 +156,10 @@ impl NodeKeys {
     pub(crate) fn open(directory: &Path, address: String) -> Self {
         let (file, shared) = (KeyFile::read(directory), SharedKey::read(directory));
         let pair = file.as_ref().and_then(|file| KeyPair::from_seed(&file.seed));
+        let next = file.as_ref().and_then(|file| KeyPair::from_seed(file.next_seed.as_ref()?));
         let (node, ring) = file.clone().map_or_default(|file| (file.node, file.ring));
         let (pair, stored) = (pair.or_else(|| Some(KeyPair::generate())), (file, shared.clone()));
-        let state = Mutex::new(KeyState { pair, node, ring, shared, ..KeyState::default() });
+        let state = Mutex::new(KeyState { pair, next, node, ring, shared, ..KeyState::default() });
         let (directory, stored) = (Some(directory.to_owned()), Mutex::new(stored));
         Self(Arc::new(SharedKeys { directory, address, state, stored }))
     }
@@ -159,15 +168,34 @@ impl NodeKeys {
         os::lock(&self.0.state)
     }
 
-    /// Assigns the pair to the node with this Raft id, and returns the public key. If the pair
-    /// belonged to another node id, as on a copy of a member's disk, a new pair replaces it.
+    /// Assigns the keys to the node with this Raft id, and returns the public key to record for it.
+    ///
+    /// Each data directory gets its own key, so that readmitting a removed node does not make old
+    /// copies of its disk valid again. Under the same node id, the earlier key stays in use until
+    /// the new one is recorded, which lets a member replace its data without a login.
     pub(crate) fn assign_to(&self, node: &str) -> Option<PublicKey> {
         let mut state = self.state();
-        if state.pair.is_some() && !state.node.is_empty() && id_of(&state.node) != id_of(node) {
-            *state = KeyState { pair: Some(KeyPair::generate()), ..KeyState::default() };
+        if state.pair.is_some() && !state.node.is_empty() && state.node != node {
+            if id_of(&state.node) == id_of(node) {
+                state.next = Some(KeyPair::generate());
+            } else {
+                *state = KeyState { pair: Some(KeyPair::generate()), ..KeyState::default() };
+            }
         }
         node.clone_into(&mut state.node);
-        Some(state.pair.as_ref()?.public.clone())
+        Some(state.next.as_ref().or(state.pair.as_ref())?.public.clone())
+    }
+
+    /// Takes what the response to this node's join has about keys.
+    pub(crate) fn record_admission(
+        &self,
+        cluster: &str,
+        ring: Option<KeyRing>,
+        shared: Option<&str>,
+    ) {
+        self.state().use_next_pair();
+        ring.into_iter().for_each(|ring| self.set_ring(ring));
+        shared.inspect(|key| self.replace_shared_key(cluster, key));
     }
 
     /// The cluster whose keys this node has.
@@ -186,6 +214,9 @@ impl NodeKeys {
         let mut state = self.state();
         if !ring.is_upgrading && state.shared.0.take().is_some() {
             log::info!("every member has its own key, so the shared key is no longer valid");
+        }
+        if state.next.as_ref().is_some_and(|next| ring.keys.contains(&next.public)) {
+            state.use_next_pair();
         }
         (state.ring, state.guests) = (ring, BTreeSet::new());
         drop(state);
@@ -231,7 +262,8 @@ impl NodeKeys {
             return;
         };
         let (node, seed, ring) = (state.node.clone(), pair.seed.clone(), state.ring.clone());
-        let (file, shared) = (KeyFile { node, seed, ring }, state.shared.clone());
+        let next_seed = state.next.as_ref().map(|next| next.seed.clone());
+        let (file, shared) = (KeyFile { node, seed, next_seed, ring }, state.shared.clone());
         drop(state);
         let mut write = || {
             if stored.0.as_ref() != Some(&file) {

@@ -45,7 +45,7 @@ fn a_removal_revokes_a_key_also_after_a_restart() {
     let unknown = Proved::UnknownKey { key: b.key, address: "b:4002".to_owned() };
     assert_eq!(check(&a.keys, &proof), unknown);
     let restarted = NodeKeys::open(a.dir.path(), "a:4002".to_owned());
-    assert_eq!(restarted.assign_to("a/2"), Some(a.key));
+    assert_eq!(restarted.assign_to("a/1"), Some(a.key));
     assert_eq!(check(&restarted, &proof), Proved::Nothing);
 }
 
@@ -82,6 +82,18 @@ fn a_copied_directory_gets_its_own_key_under_another_id() {
     let copy = NodeKeys::open(a.dir.path(), "b:4002".to_owned());
     assert_ne!(copy.assign_to("b/2"), Some(a.key));
     assert_eq!(copy.ring("c"), None);
+}
+
+#[test]
+fn a_new_data_directory_uses_the_old_key_only_until_its_own_is_recorded() {
+    let a = node("a");
+    let new = a.keys.assign_to("a/2").unwrap();
+    a.keys.set_ring(ring(1, &[&a]));
+    let restarted = NodeKeys::open(a.dir.path(), "a:4002".to_owned());
+    assert_eq!(restarted.assign_to("a/2").as_ref(), Some(&new));
+    assert!(new != a.key && restarted.hello().unwrap().key == a.key);
+    restarted.set_ring(KeyRing { keys: [new.clone()].into(), ..ring(2, &[]) });
+    assert_eq!(restarted.hello().unwrap().key, new);
 }
 
 #[test]
