@@ -69,9 +69,19 @@ pub(super) fn apply(database: &Connection, request: &[Statement]) -> bool {
     let is_enforced: bool =
         database.query_row("PRAGMA foreign_keys", [], |row| row.get(0)).unwrap();
     database.pragma_update(None, "foreign_keys", is_enforced && !is_migration).unwrap();
-    let has_succeeded = execute_atomically(database, request);
+    let is_refused = is_enforced && drops_used_parent(database, request);
+    let has_succeeded = !is_refused && execute_atomically(database, request);
     database.pragma_update(None, "foreign_keys", is_enforced).unwrap();
     has_succeeded
+}
+
+/// Whether the request is a lone DROP TABLE that would leave rows without their parent table.
+fn drops_used_parent(database: &Connection, request: &[Statement]) -> bool {
+    let [statement] = request else { return false };
+    let Some(table) = statement.sql.strip_prefix("DROP TABLE ") else { return false };
+    let _rolled_back = database.unchecked_transaction().unwrap();
+    let orphans = "SELECT 1 FROM pragma_foreign_key_check WHERE parent = ?1";
+    statement.execute(database).is_ok() && database.query_row(orphans, [table], |_| Ok(())).is_ok()
 }
 
 fn execute_atomically(database: &Connection, request: &[Statement]) -> bool {
