@@ -442,7 +442,7 @@ impl CsvRows {
         let (import, name) = (&context.import, &context.name);
         let reopen = context.reopen.as_ref().expect("only a file has undecided values");
         let source = reopen().map_err(|error| Failure::unreadable(name, &error))?;
-        let decoded = text::decoded(source, import.charset(true), import.follow);
+        let decoded = text::decoded(source, import.charset(true), import.start_check(true));
         let mut reader = TextReader::new(name, Box::new(decoded));
         let (mut record, mut is_same_header) = (CsvRecord::default(), true);
         let header = context.layout.header.as_ref().map(String::as_bytes);

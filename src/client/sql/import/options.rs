@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use encoding_rs::{Encoding, UTF_8};
 
+use super::text::StartCheck;
 use super::values::ValueOptions;
 use crate::client::command_line::values::BadValue;
 use crate::common::text::Charset;
@@ -74,7 +75,7 @@ pub(in crate::client) struct ImportCommand {
     /// The encoding, such as windows-1252 or utf-16le. A byte order mark overrides it, except with
     /// --follow [default: utf-8]
     #[arg(long, value_name = "NAME", value_parser = read_encoding)]
-    pub(super) encoding: Option<&'static Encoding>,
+    encoding: Option<&'static Encoding>,
     #[command(flatten)]
     pub(super) values: ValueOptions,
     /// How to treat rows whose fields are all empty, such as cleared spreadsheet rows, or empty
@@ -175,6 +176,14 @@ impl ImportCommand {
             Charset::Fixed(encoding)
         } else {
             Charset::BomOr(encoding)
+        }
+    }
+
+    pub(super) fn start_check(&self, is_file: bool) -> StartCheck {
+        match (self.follow, is_file || self.encoding.is_some()) {
+            (false, _) => StartCheck::Format,
+            (true, false) => StartCheck::Utf16,
+            (true, true) => StartCheck::Nothing,
         }
     }
 

@@ -57,7 +57,6 @@ impl RowParser {
     pub(super) fn read(&mut self, lines: &mut Lines<'_>, rows: &mut Rows) -> Result<Step, Failure> {
         while !rows.is_full() {
             if self.context.import.follow {
-                self.check_mark(lines)?;
                 self.drop_noise(lines);
             }
             let mut after = lines.clone();
@@ -153,24 +152,6 @@ impl RowParser {
             ));
         }
         !is_data
-    }
-
-    /// Fails if a stream without `--encoding` begins with the byte order mark and has the line
-    /// ending of UTF-16. Parts of its lines could pass for rows.
-    fn check_mark(&self, lines: &Lines<'_>) -> Result<(), Failure> {
-        if lines.number > 0 || self.context.import.encoding.is_some() {
-            return Ok(());
-        }
-        let mut after = lines.clone();
-        let name = match (after.next().map(|line| line.text), after.rest) {
-            (Some([0xff, 0xfe, ..]), [0, ..]) => "utf-16le",
-            (Some([0xfe, 0xff, .., 0]), _) => "utf-16be",
-            _ => return Ok(()),
-        };
-        Err(Failure::bad_file(format!(
-            "{} seems to be UTF-16: add --encoding {name}, or --encoding utf-8 if that is noise",
-            self.context.name
-        )))
     }
 
     /// Consumes the start of the next line if it is damaged or is not data.

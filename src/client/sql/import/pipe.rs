@@ -101,10 +101,11 @@ impl Pipe {
 
     /// Copies `file` to the backlog, which for a followed named pipe includes all later writers.
     fn read_all(&self, file: &UnwatchedFile, import: &ImportCommand) -> io::Result<()> {
-        let charset = import.charset(file.metadata()?.is_file());
+        let is_file = file.metadata()?.is_file();
+        let (charset, check) = (import.charset(is_file), import.start_check(is_file));
         let followed = (import.follow && import.file != "-").then(|| named_pipe(&import.file));
         loop {
-            self.fill(text::decoded(self.until_signal(file), charset, import.follow), import)?;
+            self.fill(text::decoded(self.until_signal(file), charset, check), import)?;
             let Some(Some(path)) = &followed else { return Ok(()) };
             // Otherwise the next writer's first line would continue this one.
             if self.state().counts.is_within_line() {

@@ -73,7 +73,11 @@ impl Input {
             (None, reopen) => {
                 let file = reopen.as_ref().expect("the input is a pipe or a file")();
                 let file = file.map_err(|error| Failure::unreadable(name, &error))?;
-                Box::new(text::decoded(counted(file), import.charset(true), false))
+                Box::new(text::decoded(
+                    counted(file),
+                    import.charset(true),
+                    text::StartCheck::Format,
+                ))
             }
         };
         Ok(TextReader::new(name, source))

@@ -41,30 +41,59 @@ fn not_text(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the file is {what}"))
 }
 
+/// Which first bytes make an import fail. With `--follow` they may be a device's noise, so the
+/// parser judges each line instead.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StartCheck {
+    /// Those that are not text in the expected encoding.
+    Format,
+    /// A byte order mark with a line of UTF-16, parts of which could pass for rows in UTF-8.
+    Utf16,
+    Nothing,
+}
+
+fn check_utf16(start: &[u8]) -> io::Result<()> {
+    let (name, line_feed) = match start {
+        [0xff, 0xfe, ..] => ("utf-16le", b"\n\0"),
+        [0xfe, 0xff, ..] => ("utf-16be", b"\0\n"),
+        _ => return Ok(()),
+    };
+    if !start.as_chunks().0.contains(line_feed) {
+        return Ok(());
+    }
+    Err(not_text(&format!("UTF-16: add --encoding {name}, or --encoding utf-8 if that is noise")))
+}
+
 /// Returns the text of `source` as UTF-8. A read does not wait for more input than it needs.
-///
-/// Reading fails if the first bytes are not text. With `is_followed` they may be a device's noise,
-/// so the parser judges each line instead.
-pub(super) fn decoded(source: impl Read, charset: Charset, is_followed: bool) -> impl Read {
-    let (mut source, mut is_checked) = (io::BufReader::new(source), is_followed);
+pub(super) fn decoded(source: impl Read, charset: Charset, check: StartCheck) -> impl Read {
+    let (mut source, mut is_checked) = (io::BufReader::new(source), check == StartCheck::Nothing);
     let checked = streams::FnReader(move |buffer: &mut [u8]| {
         if !is_checked {
             let start = source.fill_buf()?;
-            check_format(start)?;
-            if charset.resolve(start).0.is_ascii_compatible()
-                && let Some(encoding) = unmarked_utf16(start)
-            {
-                let name = encoding.name().to_ascii_lowercase();
-                let what = format!("UTF-16 without a byte order mark: add --encoding {name}");
-                return Err(not_text(&what));
-            } else if start.is_empty() {
+            if start.is_empty() {
                 return Ok(0);
+            } else if check == StartCheck::Utf16 {
+                check_utf16(start)?;
+            } else {
+                check_start(start, charset)?;
             }
             is_checked = true;
         }
         source.read(buffer)
     });
     Utf8::lenient(checked, charset)
+}
+
+fn check_start(start: &[u8], charset: Charset) -> io::Result<()> {
+    check_format(start)?;
+    if charset.resolve(start).0.is_ascii_compatible()
+        && let Some(encoding) = unmarked_utf16(start)
+    {
+        let name = encoding.name().to_ascii_lowercase();
+        let what = format!("UTF-16 without a byte order mark: add --encoding {name}");
+        return Err(not_text(&what));
+    }
+    Ok(())
 }
 
 /// What follows the text that has been read so far.

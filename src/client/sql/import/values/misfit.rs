@@ -123,9 +123,9 @@ impl Misfit {
     fn may_be_exported(&self) -> String {
         let Misfit { column, value, .. } = self;
         format!(
-            "{value:?} in column {column:?} may be a number, or text that \"query\" has exported. \
-             For a number, {CHOOSE_SIGN}. For an exact copy, export with --format jsonl and import \
-             with --misfits keep"
+            "{value:?} in column {column:?} may be a number, or text that \"query --format csv\" \
+             has exported. For a number, {CHOOSE_SIGN}. For an exact copy, export with \
+             --format jsonl and import with --misfits keep"
         )
     }
 

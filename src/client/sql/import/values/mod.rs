@@ -12,8 +12,8 @@
 //! them around everything.
 //!
 //! A number with a comma needs quotes anyway, so `"2,50"` may be a spreadsheet's number or an
-//! export's text, and so may `2,50` between tabs. It is converted only with `--decimal`, or if the
-//! file has something that no export has: a CR at the end of a record, or a number like `950.00`.
+//! export's text. It is converted only with `--decimal`, or if the file has something that no export
+//! has: a CR at the end of a record, or a number that is spelled like `950.00`.
 //!
 //! Some fields, such as `1.234` or `03/04/2024`, depend on the other rows. The first one makes the
 //! caller examine the whole file, so that other files are read only once. Ordinary fields are
@@ -88,8 +88,6 @@ pub(super) struct Converter {
     is_tsv: bool,
     /// Whether quotes mark a CSV field as text, as in an export.
     quotes_mark_text: bool,
-    /// Whether the file may be an export in TSV that is read without `--tsv`.
-    has_tabs: bool,
     /// Whether the line endings and the examined numbers are as an export writes them.
     may_be_export: bool,
     lookahead: Lookahead,
@@ -116,7 +114,6 @@ impl Converter {
             options,
             is_tsv,
             quotes_mark_text: has_commas,
-            has_tabs: dialect == Dialect::Csv { separator: b'\t' },
             may_be_export: true,
             lookahead: if can_examine { Lookahead::Possible } else { Lookahead::Impossible },
             columns: Vec::new(),
@@ -218,15 +215,7 @@ impl Converter {
             return Ok(Value::Null);
         }
         let value = self.convert_text(index, field.into(), is_marked, line)?;
-        let is_as_exported = if is_quoted {
-            !is_marked && self.quotes_mark_text
-        } else {
-            self.has_tabs
-                && self.is_number(index)
-                && field.contains(',')
-                && numbers::is_number(field)
-        };
-        let may_be_text = is_as_exported && self.may_be_export;
+        let may_be_text = is_quoted && !is_marked && self.quotes_mark_text && self.may_be_export;
         match self.lookahead {
             _ if !may_be_text || self.options.decimal.is_some() => Ok(value),
             Lookahead::Possible => Err(self.misfit(index, field, Problem::Undecided)),

@@ -167,7 +167,6 @@ fn a_quoted_number_is_converted_only_if_it_cannot_be_exported_text() {
             assert!(reals.with(options).refuses(rows, 1, "--format jsonl").needs_option());
         }
     }
-    file(Dialect::Csv { separator: b'\t' }, "REAL").refuses("2,50", 1, "--format jsonl");
     reals.with("--decimal comma").stores("\"2,50\"", "2.5");
     reals.with("--decimal as-is --misfits keep").stores("\"2,50\"", "'2,50'");
     reals.stores("\"1,234.50\"|950.00", "1234.5 950.0");
