@@ -25,6 +25,9 @@ const NOT_RUN: &str = "not run, because an earlier statement has failed in a tra
 /// The part of an error that reports a counter which the request has not set.
 pub(super) const UNSET_COUNTER: &str = "() is unknown";
 
+/// The part of an error that refuses to drop a table to which rows refer.
+pub(super) const DROPS_PARENT: &str = "cannot drop table";
+
 pub(super) struct Plain {
     path: PathBuf,
     /// The cluster's setting `fk`.
@@ -40,7 +43,7 @@ impl Plain {
 
     /// Runs a request on a new connection. For a query, the caller passes read-only `flags`.
     pub(super) fn run(&self, request: &Request, flags: OpenFlags) -> Answer {
-        let connection = Connection::open_with_flags(&self.path, flags).unwrap();
+        let mut connection = Connection::open_with_flags(&self.path, flags).unwrap();
         connection.pragma_update(None, "synchronous", "OFF").unwrap();
         if self.refuses_counters && flags == OpenFlags::SQLITE_OPEN_READ_ONLY {
             refuse_counters(&connection);
@@ -49,12 +52,22 @@ impl Plain {
             connection.execute_batch("BEGIN").unwrap();
         }
         let (mut answer, mut uncommitted) = (Vec::new(), Vec::new());
+        let mut dropped = Vec::new();
         for statement in &request.statements {
             let begins = |words: &[&str]| words.iter().any(|word| statement.sql.starts_with(word));
             let is_on = self.foreign_keys && !begins(&["DROP", "ALTER"]);
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on).unwrap();
             let (was_open, total) = (!connection.is_autocommit(), connection.total_changes());
-            answer.push(run(&connection, statement).unwrap_or_else(failed));
+            dropped.retain(|_| was_open);
+            let table = statement.sql.strip_prefix("DROP TABLE ").filter(|_| self.foreign_keys);
+            let leaves_orphans = match table {
+                Some(table) if !was_open => is_referred_to(&connection, table),
+                _ => has_orphans(&connection, &dropped),
+            };
+            dropped.extend(table);
+            let result =
+                refusing_commit(&mut connection, leaves_orphans, |inner| run(inner, statement));
+            answer.push(result.unwrap_or_else(failed));
             if request.transaction && has_failed(&answer) {
                 return answer;
             }
@@ -72,12 +85,47 @@ impl Plain {
             }
         }
         if request.transaction
-            && let Err(error) = connection.execute_batch("COMMIT")
+            && let is_refused = has_orphans(&connection, &dropped)
+            && let Err(error) =
+                refusing_commit(&mut connection, is_refused, |inner| inner.execute_batch("COMMIT"))
         {
             *answer.last_mut().unwrap() = failed(error);
         }
         answer
     }
+}
+
+/// Whether rows refer to one of the `dropped` tables that has not been created again.
+fn has_orphans(connection: &Connection, dropped: &[&str]) -> bool {
+    let is_gone = |table: &str| !connection.table_exists(Some("main"), table).unwrap();
+    dropped.iter().any(|table| is_gone(table) && is_referred_to(connection, table))
+}
+
+fn is_referred_to(connection: &Connection, parent: &str) -> bool {
+    let sql =
+        "SELECT format('SELECT 1 FROM main.\"%w\" WHERE \"%w\" NOTNULL', child.name, link.\"from\")
+        FROM main.sqlite_schema child, pragma_foreign_key_list(child.name, 'main') link
+        WHERE child.type = 'table' AND child.name != ?1 AND link.\"table\" = ?1";
+    let mut links = connection.prepare(sql).unwrap();
+    let mut queries = links.query_map([parent], |row| row.get::<_, String>(0)).unwrap();
+    queries.any(|query| connection.prepare(&query.unwrap()).unwrap().exists([]).unwrap())
+}
+
+/// Runs `work`, and with `is_refused` makes any commit in it fail with [`DROPS_PARENT`].
+fn refusing_commit<T>(
+    connection: &mut Connection,
+    is_refused: bool,
+    work: impl FnOnce(&Connection) -> Result<T>,
+) -> Result<T> {
+    connection.commit_hook(Some(move || is_refused)).unwrap();
+    work(connection).map_err(|error| match error {
+        Error::SqliteFailure(code, _)
+            if code.extended_code.get() == rusqlite::ffi::SQLITE_CONSTRAINT_COMMITHOOK =>
+        {
+            Error::SqliteFailure(code, Some(DROPS_PARENT.to_owned()))
+        }
+        error => error,
+    })
 }
 
 fn refuse_counters(connection: &Connection) {

@@ -13,7 +13,7 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::files;
 use super::generator::{Generator, Request};
-use super::plain::{Answer, BackupKind, Plain, UNSET_COUNTER, contents};
+use super::plain::{Answer, BackupKind, DROPS_PARENT, Plain, UNSET_COUNTER, contents};
 use crate::support::golden::print_stderr;
 
 const ROUNDS: usize = 30;
@@ -240,6 +240,9 @@ fn normalise(
                 rows.values = opcodes.cloned().collect::<Vec<Value>>();
             }
             StatementResult::Rows(rows)
+        }
+        StatementResult::Failed(message) if message.contains(DROPS_PARENT) => {
+            StatementResult::Failed(DROPS_PARENT.to_owned())
         }
         StatementResult::Failed(message) if message.contains(UNSET_COUNTER) => {
             StatementResult::Failed(UNSET_COUNTER.to_owned())

@@ -216,6 +216,10 @@ fn the_latest_state_is_never_older_than_a_backup_at_another_target() {
         combine_configs(&logged, [logged.config(&archive_fields()), copied.config(&json!({}))]);
     let mut server = start_archiving(&config);
     await_target(&server, "1");
+    eventually("a first copy", WAIT_MAX, || {
+        let index = status(&server)["targets"]["2"]["last_index"].take();
+        (index.as_str()?.parse::<u64>().ok()? > 0).then_some(())
+    });
     assert_eq!(restored(&logged, &["--at", "latest"]), Ok(contents(&server)));
     fs::rename(logged.dir(), logged.sibling("away")).unwrap();
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);

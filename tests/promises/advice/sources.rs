@@ -21,12 +21,13 @@ use crate::support::{database, eventually};
 
 /// Sample values for the placeholders that a user or the program fills in. Any other `{}`
 /// becomes 1.
-const SAMPLES: [(&str, &str); 13] = [
+const SAMPLES: [(&str, &str); 14] = [
     ("--from {}", "--from URL"),
     ("--from FILE", "--from URL"),
     ("--from CONFIG", "--from URL"),
     ("--from TARGET", "--from URL"),
     ("add FILE", "add URL"),
+    ("backups add {}", "backups add URL"),
     ("help {}", "help TOPIC"),
     ("users {}", "users token"),
     ("quorlited {}", "quorlited -version DIR"),
