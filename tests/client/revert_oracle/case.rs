@@ -79,9 +79,12 @@ pub(super) fn apply(database: &Connection, request: &[Statement]) -> bool {
 fn drops_used_parent(database: &Connection, request: &[Statement]) -> bool {
     let [statement] = request else { return false };
     let Some(table) = statement.sql.strip_prefix("DROP TABLE ") else { return false };
-    let _rolled_back = database.unchecked_transaction().unwrap();
+    database.execute_batch("SAVEPOINT trial").unwrap();
     let orphans = "SELECT 1 FROM pragma_foreign_key_check WHERE parent = ?1";
-    statement.execute(database).is_ok() && database.query_row(orphans, [table], |_| Ok(())).is_ok()
+    let has_orphans = statement.execute(database).is_ok()
+        && database.query_row(orphans, [table], |_| Ok(())).is_ok();
+    database.execute_batch("ROLLBACK TO trial; RELEASE trial").unwrap();
+    has_orphans
 }
 
 fn execute_atomically(database: &Connection, request: &[Statement]) -> bool {
