@@ -406,7 +406,7 @@ fn no_data_is_lost_without_a_warning() {
         browser.view("Restore");
         for (name, content, words) in [
             ("same.sql", server.get("/db/backup?fmt=sql").body, "removes the tables"),
-            ("same.gz", server.get("/db/backup?compress").body, "Undo can reverse that"),
+            ("same.gz", server.get("/db/backup?compress").body, "A SQLite file replaces"),
         ] {
             let file = server.temp_dir().join(name);
             std::fs::write(&file, content).unwrap();
@@ -417,5 +417,7 @@ fn no_data_is_lost_without_a_warning() {
             browser.await_text(words);
             assert_eq!(browser.script("return /added/.test(document.body.innerText)", &[]), false);
         }
+        browser.press("Restore");
+        browser.await_text("You can undo that");
     });
 }
