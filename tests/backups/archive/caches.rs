@@ -244,7 +244,7 @@ fn every_harm_of_every_kind_of_target_costs_only_its_own_data() {
 }
 
 #[test]
-#[ignore = "builds an S3 server: scripts/check --all runs it"]
+#[ignore = "builds an S3 server: scripts/check --release runs it"]
 fn a_damaged_file_in_a_bucket_loses_only_its_own_data() {
     let bucket = Bucket::start();
     let mut populated = PopulatedTarget::new(json!({ "type": "s3", "sub": bucket.sub("x/b.gz") }));

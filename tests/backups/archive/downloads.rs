@@ -101,7 +101,7 @@ fn a_lack_of_space_reports_the_directory_and_how_to_choose_another() {
 }
 
 #[test]
-#[ignore = "builds an S3 server: scripts/check --all runs it"]
+#[ignore = "builds an S3 server: scripts/check --release runs it"]
 fn the_fiftieth_boot_costs_at_most_twice_the_requests_of_the_second() {
     let (target, bucket) = (TestTarget::new(), Bucket::start());
     let config = target.config(&json!({
