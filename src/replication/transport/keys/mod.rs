@@ -13,8 +13,8 @@
 //! A node accepts the keys of its last committed membership, its [`KeyRing`]. An uncommitted
 //! removal must not count, because the removed node may be the next leader. Until the ring changes,
 //! the node also accepts *guests*: keys that a voucher proves (see `key_ring`), and keys that the
-//! node has found at a member's address (see `node::joining::admission`). A node that has no ring
-//! for its cluster has no data of that cluster either, and refuses nobody.
+//! node has found at a member's address (see `node::joining::admission`). A node that has no keys
+//! for its cluster yet, such as one with an empty disk, refuses nobody.
 //!
 //! | file | contents |
 //! |---|---|
