@@ -242,7 +242,9 @@ pub fn start(
         revert_step: Mutex::default(),
         hold_lease: Arc::default(),
         recent_senders: Mutex::default(),
-        temp_db: temp_db::TempWorkspace::new(node.folder(), move || handle.disk().free_bytes_min),
+        temp_db: temp_db::TempWorkspace::new(node.folder(), node.space().clone(), move || {
+            handle.disk().free_bytes_min
+        }),
         node,
         listener,
         nodes_listener: OnceLock::new(),

@@ -18,12 +18,13 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::backups::origin::FetchedOrigin;
 use super::encode::errors::ApiError;
-use crate::common::os;
 use crate::common::os::fs;
+use crate::common::os::{self, SpaceSource};
 use crate::engine::check::upload::Room;
 use crate::engine::query::readers::Gone;
 use crate::engine::virtual_file::VirtualDatabase;
 use crate::recovery::restore::Point;
+use crate::replication::storage::space_claim;
 
 /// The name of the temporary directory within the data directory.
 const DIR_NAME: &str = "scratch";
@@ -61,13 +62,13 @@ pub(super) enum TempSource {
 impl TempSource {
     /// Adds the directory `dir` and a remedy to an out-of-space error. Other errors are returned
     /// unchanged.
-    pub(super) fn with_advice(self, error: ApiError, dir: &Path) -> ApiError {
+    pub(super) fn with_advice(self, error: ApiError, space: &SpaceSource, dir: &Path) -> ApiError {
         let ApiError::NoSpace(message) = error else { return error };
         let remedy = match self {
             Self::External => "use the command quorlite on another machine",
             Self::UndoLog => "enlarge that disk",
         };
-        ApiError::NoSpace(format!("{message}. {}", os::space_advice(dir, remedy)))
+        ApiError::NoSpace(format!("{message}. {}", space.advice(dir, remedy)))
     }
 }
 
@@ -92,6 +93,7 @@ struct CachedState {
 /// The temporary directory, and the lock that guards it.
 pub(super) struct TempWorkspace {
     data_dir: PathBuf,
+    space: SpaceSource,
     /// Returns the node's minimum of free space. It is a function because the node may not have
     /// published the value yet when the API starts.
     free_bytes_min: Box<dyn Fn() -> u64 + Send + Sync>,
@@ -113,12 +115,18 @@ impl TempWorkspace {
     /// data directory.
     pub(super) fn new(
         directory: &Path,
+        space: SpaceSource,
         free_bytes_min: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (directory, dir) = (directory.to_owned(), directory.join(DIR_NAME));
         let free_bytes_min = Box::new(free_bytes_min);
-        let workspace =
-            Arc::new(Self { data_dir: directory, free_bytes_min, temp_dir: dir, free: bounded(1) });
+        let workspace = Arc::new(Self {
+            data_dir: directory,
+            space,
+            free_bytes_min,
+            temp_dir: dir,
+            free: bounded(1),
+        });
         drop(TempGuard { workspace: Arc::clone(&workspace), cached: None });
         workspace
     }
@@ -129,7 +137,7 @@ impl TempWorkspace {
         let guard = self.acquire(wait_max)?;
         let copies = COPIES_MAX * os::folder_bytes(&self.data_dir.join("db"));
         let needed = self.reserve(TempSource::External).saturating_add(copies);
-        drop(os::reclaim_space(&self.data_dir, needed));
+        drop(self.space.reclaim(&self.data_dir, needed, os::SpaceNeed::Optional));
         Ok(guard)
     }
 
@@ -142,7 +150,7 @@ impl TempWorkspace {
     fn reserve(&self, source: TempSource) -> u64 {
         let limit = (self.free_bytes_min)();
         // The undo log can be trimmed, so it counts as free space for up to half of the limit.
-        let for_writes = limit - os::undo_log_bytes(&self.data_dir).min(limit / 2);
+        let for_writes = limit - self.space.expendable_bytes(&self.data_dir).min(limit / 2);
         for_writes.saturating_add(match source {
             TempSource::External => os::margin(&self.data_dir, MARGIN_BYTES),
             TempSource::UndoLog => 0,
@@ -151,11 +159,11 @@ impl TempWorkspace {
 
     fn is_short(&self, source: TempSource) -> bool {
         os::free_bytes(&self.data_dir).is_ok_and(|free| free < self.reserve(source))
-            || os::check_unclaimed(&self.data_dir).is_err()
+            || space_claim::check_unclaimed(&self.data_dir).is_err()
     }
 
     fn no_space(&self, source: TempSource) -> ApiError {
-        source.with_advice(too_large(self.reserve(source)), &self.data_dir)
+        source.with_advice(too_large(self.reserve(source)), &self.space, &self.data_dir)
     }
 
     /// Deletes the cached state and all files, unless a request is using them.
@@ -220,13 +228,21 @@ impl TempGuard {
     ) -> Result<T, ApiError> {
         self.cached = None;
         let workspace = Arc::clone(&self.workspace);
-        let space = Room { folder: workspace.temp_dir.clone(), reserve: workspace.reserve(source) };
+        let space = Room {
+            folder: workspace.temp_dir.clone(),
+            reserve: workspace.reserve(source),
+            source: workspace.space.clone(),
+        };
         fs::remove_dir_all(&space.folder).ok();
-        drop(os::reclaim_space(&workspace.data_dir, workspace.reserve(source)));
+        drop(space.source.reclaim(
+            &workspace.data_dir,
+            workspace.reserve(source),
+            os::SpaceNeed::Optional,
+        ));
         if workspace.is_short(source) {
             return Err(workspace.no_space(source));
         }
-        fs::create_dir(&space.folder).map_err(write_failed(&workspace.data_dir))?;
+        fs::create_dir(&space.folder).map_err(write_failed(&space.source, &workspace.data_dir))?;
         let (working, ended) = bounded::<()>(0);
         let watch = move || {
             while ended.recv_timeout(WATCH_EVERY) == Err(RecvTimeoutError::Timeout) {
@@ -269,8 +285,8 @@ impl Drop for TempGuard {
     }
 }
 
-pub(super) fn no_space(dir: &Path, reserve: u64) -> ApiError {
-    TempSource::UndoLog.with_advice(too_large(reserve), dir)
+pub(super) fn no_space(space: &SpaceSource, dir: &Path, reserve: u64) -> ApiError {
+    TempSource::UndoLog.with_advice(too_large(reserve), space, dir)
 }
 
 pub(super) fn too_large(reserve: u64) -> ApiError {
@@ -279,8 +295,8 @@ pub(super) fn too_large(reserve: u64) -> ApiError {
     ))
 }
 
-pub(super) fn write_failed(dir: &Path) -> impl Fn(io::Error) -> ApiError {
-    move |error| TempSource::UndoLog.with_advice(failed(error), dir)
+pub(super) fn write_failed(space: &SpaceSource, dir: &Path) -> impl Fn(io::Error) -> ApiError {
+    move |error| TempSource::UndoLog.with_advice(failed(error), space, dir)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
@@ -313,7 +329,7 @@ mod tests {
     #[test]
     fn state_is_cached_until_idle_and_the_lock_is_exclusive() {
         let directory = tempfile::tempdir().unwrap();
-        let workspace = TempWorkspace::new(directory.path(), || 0);
+        let workspace = TempWorkspace::new(directory.path(), SpaceSource::default(), || 0);
         let mut guard = workspace.lock(Duration::ZERO).unwrap();
         assert_eq!(workspace.lock(Duration::ZERO).err(), Some(ApiError::Busy(BUSY.into())));
         guard.fill(TempSource::External, Arc::new(|| false), || (), |_| Ok(())).unwrap();
@@ -337,8 +353,9 @@ mod tests {
 
     #[test]
     fn only_out_of_space_errors_have_the_directory_and_a_remedy() {
+        let space = SpaceSource::default();
         let message =
-            |kind: io::ErrorKind| format!("{:?}", write_failed("/d".as_ref())(kind.into()));
+            |kind: io::ErrorKind| format!("{:?}", write_failed(&space, "/d".as_ref())(kind.into()));
         assert!(message(io::ErrorKind::StorageFull).contains("Free some space in /d, or enlarge"));
         assert!(!message(io::ErrorKind::PermissionDenied).contains("room"));
     }
@@ -347,7 +364,9 @@ mod tests {
     fn work_needs_free_space_and_a_connected_client() {
         let directory = tempfile::tempdir().unwrap();
         let guard = |min: u64| {
-            TempWorkspace::new(directory.path(), move || min).lock(Duration::ZERO).unwrap()
+            TempWorkspace::new(directory.path(), SpaceSource::default(), move || min)
+                .lock(Duration::ZERO)
+                .unwrap()
         };
         let refused =
             guard(u64::MAX).fill(TempSource::External, Arc::new(|| false), || (), |_| Ok(()));

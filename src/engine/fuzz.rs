@@ -109,7 +109,7 @@ fn unpack(source: impl Read, space: &Room) -> Result<(Kind, Vec<u8>), LoadError>
 /// accepted database is usable.
 pub(crate) fn upload(data: &[u8]) {
     let dir = FuzzDir::new();
-    let space = Room { folder: dir.path().to_owned(), reserve: 0 };
+    let space = Room::new(dir.path().to_owned(), 0);
     let is_compressed = may_be_file(data) && !data.starts_with(MAGIC_PREFIX);
     // With several defects in a compressed file, read sizes decide which is found first.
     let explain = |error: LoadError| match error {

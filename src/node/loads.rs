@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use super::bodies::BodyRefs;
 use super::requests::{Accept, LoadError, ProposeError};
-use crate::common::os;
+use super::undo_trimming::UndoTrimming;
 use crate::common::os::fs::File;
+use crate::common::os::{self, SpaceSource};
 use crate::common::util::error_code::ErrorCode;
 use crate::common::util::streams;
 use crate::engine::check::load::{self, LoadError as FileError};
@@ -45,6 +46,7 @@ pub(super) struct UploadStore {
     pub(super) body_refs: Arc<BodyRefs>,
     /// Where uploads are stored.
     pub(super) dir: PathBuf,
+    pub(super) space: SpaceSource,
 }
 
 /// A complete, synced and validated upload. Dropping it releases its reference to the body.
@@ -118,11 +120,11 @@ impl UploadStore {
         &self,
         upload: &mut dyn Read,
         accept: Accept,
-        undo_use: os::UndoTrimming,
+        undo_use: UndoTrimming,
     ) -> Result<Option<StagedBody>, LoadError> {
         self.store(&mut running::receiving(upload), accept, undo_use).map_err(|error| {
             let LoadError::NoSpace(reason) = error else { return error };
-            LoadError::NoSpace(format!("{reason}. {}", os::space_advice(&self.dir, os::MOVE_DATA)))
+            LoadError::NoSpace(format!("{reason}. {}", self.space.advice(&self.dir, os::MOVE_DATA)))
         })
     }
 
@@ -130,17 +132,17 @@ impl UploadStore {
         &self,
         upload: &mut dyn Read,
         accept: Accept,
-        undo_use: os::UndoTrimming,
+        undo_use: UndoTrimming,
     ) -> Result<Option<StagedBody>, LoadError> {
         let margin = os::margin(&self.dir, FREE_BYTES_MIN);
         // The log can obtain most of that margin by trimming the undo log. A revert, which must not
         // trim the undo log, has to work on a nearly full disk too, so it also gets a reduced
         // margin.
-        let is_revert = undo_use == os::UndoTrimming::Keep && matches!(accept, Accept::FileOrText);
-        let waived = if is_revert { margin } else { os::undo_log_bytes(&self.dir) };
+        let is_revert = undo_use == UndoTrimming::Keep && matches!(accept, Accept::FileOrText);
+        let waived = if is_revert { margin } else { self.space.expendable_bytes(&self.dir) };
         // At least an eighth of the margin always stays free.
         let reserve = margin.saturating_sub(waived).max(margin / 8);
-        let capacity = Room { folder: self.dir.clone(), reserve };
+        let capacity = Room { folder: self.dir.clone(), reserve, source: self.space.clone() };
         let mut upload = Upload::new(upload, capacity).map_err(upload_error)?;
         let kind = upload.kind();
         match (kind, accept) {

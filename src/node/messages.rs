@@ -25,7 +25,7 @@ use super::scrub::error::{RepairError, RepairRefusal, ScrubError};
 use super::sessions::table::Sessions;
 use super::shared::SharedState;
 use super::status::PeerStatus;
-use crate::common::os::UndoTrimming;
+use super::undo_trimming::UndoTrimming;
 use crate::engine::check::scrub::Slice;
 use crate::engine::export::snapshot::{Snapshot, SnapshotConnection};
 use crate::engine::files::mark::AppliedState;

@@ -112,9 +112,11 @@ mod sessions;
 mod settings;
 mod shared;
 mod snapshot_transfers;
+mod space_manager;
 mod start;
 mod status;
 mod unarchived;
+mod undo_trimming;
 mod writer;
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::requests::Answer;
 use super::shared::SharedState;
-use crate::common::os::UndoTrimming;
+use super::undo_trimming::UndoTrimming;
 
 #[derive(Default)]
 pub(crate) struct RequestContext {

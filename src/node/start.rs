@@ -31,9 +31,11 @@ use super::peer_requests::{PeerInbox, SnapshotProvider};
 use super::requests::MemberError;
 use super::settings::{Capture, ClusterSettings, HostSettings, Settings};
 use super::shared::SharedState;
+use super::space_manager::NodeSpaceManager;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
 use crate::common::disk::lock::DirectoryLock;
+use crate::common::os::SpaceSource;
 use crate::common::{memory, os};
 use crate::engine::files::stopped;
 use crate::engine::query::readers::Readers;
@@ -92,6 +94,7 @@ pub struct Node {
     interrupter: Interrupter,
     /// Closed by the writer thread when it ends.
     writer_ended: Receiver<()>,
+    _space_manager: Arc<NodeSpaceManager>,
     /// Held until the node has stopped.
     _lock: DirectoryLock,
 }
@@ -252,7 +255,11 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
         move || Some(shared.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
     handle.inner.readers.healer().set_source(Some(peers));
-    os::register_space_manager(&settings.directory, Arc::<HandleInner>::downgrade(&handle.inner));
+    let space_manager = NodeSpaceManager::attach(
+        &settings.directory,
+        handle.inner.writer.clone(),
+        &handle.inner.shared,
+    );
     let (writer_alive, writer_ended) = bounded(0);
     let consensus = move || consensus.run();
     let writer = move || {
@@ -276,17 +283,18 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
         scrub,
         interrupter,
         writer_ended,
+        _space_manager: space_manager,
         _lock: lock,
     })
 }
 
 /// Creates the outbound and inbound sides of the transport.
 fn connect(parts: TransportParts) -> (Box<dyn Outbound>, Inbound) {
-    let TransportParts { own: local, log, inbox, snapshots, body_refs } = parts;
+    let TransportParts { own: local, log, inbox, snapshots, body_refs, space } = parts;
     let bodies = body_refs.bodies.clone();
     let events = Arc::clone(&inbox);
     let links = Links::new(Arc::clone(&local), log.clone(), snapshots, body_refs, events);
-    (Box::new(links), Inbound::new(local, log, inbox, bodies))
+    (Box::new(links), Inbound::new(local, log, inbox, bodies, space))
 }
 
 /// Waits until this node leads and has applied its log, including its first entries as leader.
@@ -324,6 +332,8 @@ pub(super) struct TransportParts {
     pub(super) snapshots: Arc<SnapshotProvider>,
     /// Provides the detached bodies sent to other nodes.
     pub(super) body_refs: Arc<BodyRefs>,
+    /// Provides the disk space for incoming files.
+    pub(super) space: SpaceSource,
 }
 
 /// Builds the parts of a node and calls `connect` to attach the transport.
@@ -342,7 +352,7 @@ pub(super) fn assemble<T>(
     // other sender waits for its reply.
     let (writer_queue, writer_inbox) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
-    let (shared, sessions) = (Arc::default(), Arc::default());
+    let (shared, sessions) = (Arc::new(SharedState::new(directory.space.clone())), Arc::default());
     let channels = NodeChannels { events, writer_queue, tasks, shared, sessions };
     let shared = || Arc::clone(&channels.shared);
     publish_restrictions(&channels.shared, settings)?;
@@ -359,7 +369,11 @@ pub(super) fn assemble<T>(
     let last = directory.log.last();
     channels.shared.writer.cluster_state.set_logged(logged, last.term, last.index);
     channels.shared.set_start(machine.applied(), directory.log.last());
-    let loads = UploadStore { body_refs: Arc::clone(&body_refs), dir: settings.directory.clone() };
+    let loads = UploadStore {
+        body_refs: Arc::clone(&body_refs),
+        dir: settings.directory.clone(),
+        space: directory.space.clone(),
+    };
 
     let snapshots = SnapshotProvider {
         writer_queue: channels.writer_queue.clone(),
@@ -376,6 +390,7 @@ pub(super) fn assemble<T>(
         inbox: Arc::new(inbox),
         snapshots: Arc::new(snapshots),
         body_refs,
+        space: directory.space.clone(),
     });
     let network = (Arc::clone(&local), links);
     consensus.init(&mut directory, settings, &channels, event_queue, network);

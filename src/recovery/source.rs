@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::backends::BoxedReader;
 use super::restore::LiveState;
 use super::restore::format::sightings::{Approach, Sighting};
+use crate::common::os::SpaceSource;
 use crate::engine::export::snapshot::Content;
 use crate::engine::export::start::Start;
 use crate::engine::files::fork::Fork;
@@ -117,6 +118,11 @@ pub(crate) trait ClusterMember {
     /// `None` in a simulation, whose nodes have none.
     fn data_dir(&self) -> Option<&Path>;
 
+    /// The source of free space on the node's disk.
+    fn space_source(&self) -> SpaceSource {
+        SpaceSource::default()
+    }
+
     /// Registers a backup in the node's list of running work, where a user can kill it.
     fn begin_work(&self) -> Option<ListedWork>;
 }
@@ -205,6 +211,10 @@ impl dyn Source + '_ {
 
     pub(crate) fn wait_applied(&self, wait_max: Duration) -> Result<(), String> {
         self.member().map_or(Ok(()), |member| member.wait_applied(wait_max))
+    }
+
+    pub(crate) fn space_source(&self) -> SpaceSource {
+        self.member().map_or_default(ClusterMember::space_source)
     }
 
     pub(crate) fn replaced(&self) -> Vec<String> {

@@ -26,7 +26,7 @@ const ROWS: &str = "CREATE TABLE t(a INTEGER PRIMARY KEY, b TEXT); CREATE INDEX 
 
 /// Stages an upload in `dir` and checks it, as a node does. Returns its kind and the staged file.
 fn load(dir: &Path, source: impl Read) -> Result<(Kind, PathBuf), LoadError> {
-    let space = Room { folder: dir.to_owned(), reserve: 0 };
+    let space = Room::new(dir.to_owned(), 0);
     let mut upload = Upload::new(source, space)?;
     let staged = dir.join("staged?%#");
     io::copy(&mut upload, &mut fs::File::create(&staged).expect("the test is right"))?;
@@ -261,7 +261,7 @@ fn utf16_scripts_and_tar_or_zip_archives_are_recognised() {
 fn a_gzip_bomb_stops_when_free_space_runs_out() {
     let home = temp_dir();
     let bomb = gzip(&vec![b' '; 64 << 20]);
-    let space = Room { folder: home.path().to_owned(), reserve: u64::MAX / 2 };
+    let space = Room::new(home.path().to_owned(), u64::MAX / 2);
     let mut upload = Upload::new(bomb.as_slice(), space).unwrap();
     let error = LoadError::from(io::copy(&mut upload, &mut io::sink()).unwrap_err());
     assert!(matches!(error, LoadError::NoSpace { .. }), "{error}");
@@ -269,7 +269,7 @@ fn a_gzip_bomb_stops_when_free_space_runs_out() {
     let mut padded = fs::read(create_database(home.path(), ROWS)).unwrap();
     let database_bytes = padded.len() as u64;
     padded.resize(64 << 20, 0);
-    let space = Room { folder: home.path().to_owned(), reserve: 0 };
+    let space = Room::new(home.path().to_owned(), 0);
     let mut upload = Upload::new(io::Cursor::new(gzip(&padded)), space).unwrap();
     assert_eq!(io::copy(&mut upload, &mut io::sink()).unwrap(), database_bytes);
 }

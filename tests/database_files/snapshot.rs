@@ -8,6 +8,7 @@ use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
 use flate2::read::MultiGzDecoder;
+use quorlite::common::os::SpaceSource;
 use quorlite::engine::export::dump::{self, Selection};
 use quorlite::engine::export::pages::{Journal, Pages};
 use quorlite::engine::export::snapshot::{Breach, Limits, OpenSnapshots, WAL_BYTES_WORTH_FREEING};
@@ -126,7 +127,9 @@ fn a_vacuumed_copy_is_smaller_and_equal() {
     let snapshot = node.snapshot(&pins);
     let plain = snapshot.bytes();
     let temporary = temp_dir();
-    let mut copy = vacuum::vacuum(snapshot, temporary.path(), "b'1", 0, || true).unwrap();
+    let mut copy =
+        vacuum::vacuum(snapshot, temporary.path(), "b'1", 0, &SpaceSource::default(), || true)
+            .unwrap();
     assert_eq!(pins.status().pinned, 0, "the WAL is free before the first byte");
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "nothing is left behind");
     let mut bytes = Vec::new();
@@ -147,9 +150,22 @@ fn a_vacuum_stops_without_free_space_or_when_its_client_leaves() {
     let mut node = Node::start(home.path());
     node.apply(TABLES);
     let pins = unlimited_pins();
-    let full = vacuum::vacuum(node.snapshot(&pins), home.path(), "v", u64::MAX, || true);
+    let full = vacuum::vacuum(
+        node.snapshot(&pins),
+        home.path(),
+        "v",
+        u64::MAX,
+        &SpaceSource::default(),
+        || true,
+    );
     assert_eq!(full.unwrap_err().kind(), ErrorKind::StorageFull);
-    assert!(vacuum::vacuum(node.snapshot(&pins), home.path(), "v", 0, || false).is_err(), "gone");
+    assert!(
+        vacuum::vacuum(node.snapshot(&pins), home.path(), "v", 0, &SpaceSource::default(), || {
+            false
+        })
+        .is_err(),
+        "gone"
+    );
     assert_eq!(pins.status().pinned, 0);
     assert!(!home.path().join("v-vacuumed.tmp").exists(), "nothing is left behind");
 }

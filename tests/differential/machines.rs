@@ -71,7 +71,7 @@ impl Subject for Machines {
     }
 
     fn restore(&mut self, file: &[u8]) {
-        let space = Room { folder: self.dir.path().to_owned(), reserve: 0 };
+        let space = Room::new(self.dir.path().to_owned(), 0);
         let (file, path) =
             (read_all(Upload::new(file, space).unwrap()), self.dir.path().join("body"));
         for machine in &mut self.machines {

@@ -12,12 +12,12 @@ use serde_json::json;
 use super::node::Node;
 use super::random::Random;
 use super::serializability::TABLES;
-use crate::common::os::UndoTrimming;
 use crate::engine::run::outcome::{Outcome, StatementResult};
 use crate::node::loads::{Replaces, StagedBody};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{self, Proposal};
 use crate::node::requests::{Accept, Allowance, AnswerReceiver, ProposeError};
+use crate::node::undo_trimming::UndoTrimming;
 use crate::replication::command::{Command, Stamp, Work};
 use crate::replication::raft::Index;
 

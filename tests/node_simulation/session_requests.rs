@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use crate::common::memory::MemoryTimeout;
-use crate::common::os::UndoTrimming;
 use crate::engine::run::session_step::ResultBudget;
 use crate::engine::session::SessionStep;
 use crate::node::handle::HandleInner;
@@ -14,6 +13,7 @@ use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};
 use crate::node::sessions::request::{SessionClient, SessionRequest};
 use crate::node::sessions::session::Session;
 use crate::node::sessions::session::{BatchProgress, BatchWait, ClientRequestState, SessionError};
+use crate::node::undo_trimming::UndoTrimming;
 use crate::replication::raft::Index;
 
 enum Wait {

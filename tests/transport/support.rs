@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorlite::common::http::{Count, Limits, Listener, Server};
+use quorlite::common::os::SpaceSource;
 use quorlite::replication::raft::{
     Append, Configuration, EntryId, EntryKind, Index, Message, NodeId, Payload, ProvenanceTag, Term,
 };
@@ -365,7 +366,13 @@ fn serve(
     recorder: &Arc<RecordingNode>,
 ) -> io::Result<(Server, String)> {
     let inbox: Arc<dyn Inbox> = Arc::<RecordingNode>::clone(recorder);
-    let inbound = Inbound::new(Arc::clone(identity), log, inbox, recorder.bodies.clone());
+    let inbound = Inbound::new(
+        Arc::clone(identity),
+        log,
+        inbox,
+        recorder.bodies.clone(),
+        SpaceSource::default(),
+    );
     let listener = Listener::bind(address, Limits::default())?;
     let address = listener.local_address().to_string();
     Ok((listener.start("peers", Arc::new(inbound))?, address))

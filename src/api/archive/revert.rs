@@ -118,7 +118,9 @@ fn build_response(
     match run(call, goal, &mut report, file) {
         Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
             return Err(match error {
-                DiffError::Output(error) => temp_db::write_failed(call.node.folder())(error),
+                DiffError::Output(error) => {
+                    temp_db::write_failed(call.node.space(), call.node.folder())(error)
+                }
                 error => ApiError::Text(500, format!("cannot rehearse the revert: {error}")),
             });
         }
@@ -160,12 +162,14 @@ fn run(
     let rehearse = |temp_space: &Room| -> NodeResult<_> {
         let (dir, reserve) = (temp_space.folder.clone(), temp_space.reserve);
         let mut source = match source_of_state {
-            StateSource::Local(past) => RevertSource::local(past, call.node.clone(), dir.clone()),
-            StateSource::Archive(archive) => RevertSource::archive(archive.leaving(reserve)),
+            StateSource::Local(past) => RevertSource::local(past, call.node.clone(), dir),
+            StateSource::Archive(archive) => {
+                RevertSource::archive(archive.leaving(reserve, &temp_space.source))
+            }
         };
         let mut host = NodeRevertHost {
             call,
-            temp_space: Room { folder: dir, reserve },
+            temp_space: temp_space.clone(),
             files: 0,
             bytes: 0,
             write_hold: None,
@@ -342,9 +346,14 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<TempCopy, ApiError> {
         archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
         let dir = self.temp_path()?;
-        fs::create_dir(&dir).map_err(temp_db::write_failed(self.call.node.folder()))?;
+        fs::create_dir(&dir)
+            .map_err(temp_db::write_failed(self.call.node.space(), self.call.node.folder()))?;
         let (_, file) = archive.build_checked(entry, &dir, &mut drop).map_err(|error| {
-            error.with_dir_advice(self.call.node.folder(), source::REBUILD_ELSEWHERE)
+            error.with_space_advice(
+                self.call.node.space(),
+                self.call.node.folder(),
+                source::REBUILD_ELSEWHERE,
+            )
         })?;
         self.bytes = file.length();
         VirtualDatabase::from_file(file).map(TempCopy::Virtual).map_err(temp_db::failed)
@@ -355,14 +364,20 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         self.bytes = live.length.unwrap_or(0);
         let copy = self.temp_path()?;
         let copied = File::create(&copy).and_then(|mut file| io::copy(&mut live.source, &mut file));
-        copied.map(|_| TempCopy::File(copy)).map_err(temp_db::write_failed(self.call.node.folder()))
+        copied
+            .map(|_| TempCopy::File(copy))
+            .map_err(temp_db::write_failed(self.call.node.space(), self.call.node.folder()))
     }
 
     fn temp_path(&mut self) -> Result<PathBuf, ApiError> {
         let Room { folder: dir, reserve, .. } = &self.temp_space;
         let free = os::free_bytes(dir).map_err(temp_db::failed)?;
         if free < reserve.saturating_add(self.bytes) {
-            return Err(temp_db::no_space(self.call.node.folder(), *reserve));
+            return Err(temp_db::no_space(
+                self.call.node.space(),
+                self.call.node.folder(),
+                *reserve,
+            ));
         }
         self.files += 1;
         Ok(dir.join(self.files.to_string()))

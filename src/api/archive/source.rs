@@ -391,7 +391,7 @@ fn find_or_build(
         return Ok(state);
     }
     let build = |temp_space: &Room| {
-        let built = archive.leaving(temp_space.reserve).build_checked(
+        let built = archive.leaving(temp_space.reserve, &temp_space.source).build_checked(
             point.entry,
             &temp_space.folder,
             &mut |step| {
@@ -400,7 +400,9 @@ fn find_or_build(
                 }
             },
         );
-        Ok(built.map_err(|error| error.with_dir_advice(call.node.folder(), REBUILD_ELSEWHERE))?)
+        Ok(built.map_err(|error| {
+            error.with_space_advice(&temp_space.source, call.node.folder(), REBUILD_ELSEWHERE)
+        })?)
     };
     let (_, file) = guard.fill(TempSource::External, call.gone(), move || stop.set(), build)?;
     let database = Arc::new(VirtualDatabase::from_file(file).map_err(temp_db::failed)?);

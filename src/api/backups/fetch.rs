@@ -83,7 +83,9 @@ pub(in crate::api) fn fetch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let explain = |error| match error {
         ArchiveError::Locked(_) if identities.is_some() => ApiError::Text(LOCKED, WRONG_KEY.into()),
         ArchiveError::Locked(_) => ApiError::Text(LOCKED, NEEDS_KEY.into()),
-        error => error.with_dir_advice(call.node.folder(), source::REBUILD_ELSEWHERE).into(),
+        error => error
+            .with_space_advice(call.node.space(), call.node.folder(), source::REBUILD_ELSEWHERE)
+            .into(),
     };
     let api = call.api;
     let was_idle = |timeline: &str, entry: u64, time: i64| {

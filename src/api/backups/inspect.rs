@@ -103,8 +103,9 @@ pub(super) fn stage(call: &mut RouteCall<'_, '_>, start: &[u8]) -> Result<Staged
         };
         Ok((database, upload.kind(), upload.is_packed(), warnings))
     };
-    let work =
-        |temp_space: &Room| check(temp_space).map_err(|error| source.with_advice(error, &dir));
+    let work = |temp_space: &Room| {
+        check(temp_space).map_err(|error| source.with_advice(error, &temp_space.source, &dir))
+    };
     let (database, kind, is_packed, warnings) = guard.fill(source, gone, halt, work)?;
     if let Some(large) = load::large_schema(&database)? {
         return Err(ApiError::MemoryLimit(large.to_string()));

@@ -73,7 +73,7 @@ pub(crate) fn examine_with_reserve(
     depth: CheckDepth,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let disk_space = Room { folder: temp_dir.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
+    let disk_space = Room::new(temp_dir.to_owned(), free_min.max(FREE_BYTES_MIN));
     FileCheck { name: &path.display().to_string(), path, disk_space, depth, terminal }.run()
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn examine(
     temp_dir: &Path,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let disk_space = Room { folder: temp_dir.to_owned(), reserve: FREE_BYTES_MIN };
+    let disk_space = Room::new(temp_dir.to_owned(), FREE_BYTES_MIN);
     FileCheck { name, path, disk_space, depth: CheckDepth::Whole, terminal }.run()
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn examine_to_depth(
     depth: CheckDepth,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
+    let disk_space = Room::new(temp_file_dir(), FREE_BYTES_MIN);
     FileCheck { name, path, disk_space, depth, terminal }.run()
 }
 
@@ -182,7 +182,7 @@ enum FileCheckError {
 fn explain(name: &str, error: FileCheckError, dir: &Path) -> Failure {
     let alternative =
         if dir == temp_file_dir() { os::SET_TMPDIR } else { "choose a file on another disk" };
-    let space_advice = format!(". {}", os::space_advice(dir, alternative));
+    let space_advice = format!(". {}", os::SpaceSource::default().advice(dir, alternative));
     let (status, advice) = match error {
         FileCheckError::Local(failure) => return failure,
         FileCheckError::File(LoadError::NoSpace { .. }) => {

@@ -28,6 +28,7 @@ use crate::client::input::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
 use crate::client::terminal;
+use crate::common::os::SpaceSource;
 use crate::common::os::fs::File;
 use crate::common::util::stop::Stop;
 use crate::common::util::target_url::url_in;
@@ -174,8 +175,13 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
         let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(&inspect::temp_file_dir())?;
         let context = (temp_dir.as_path(), &Stop::default());
         let applied = state.applied.unwrap_or(u64::MAX);
-        let unread =
-            cluster::offer_targets((&locations, applied), context, &mut wanted, &mut offer);
+        let unread = cluster::offer_targets(
+            (&locations, applied),
+            context,
+            &SpaceSource::default(),
+            &mut wanted,
+            &mut offer,
+        );
         has_unread_target = !unread.is_empty();
         for error in unread {
             terminal::warn(error.with_dir_advice(&temp_dir, crate::common::os::SET_TMPDIR));

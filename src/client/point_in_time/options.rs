@@ -17,7 +17,7 @@ use crate::client::input::inspect;
 use crate::client::session::Session;
 use crate::client::signals::interrupt::TempPath;
 use crate::client::terminal::show_logged_warnings;
-use crate::common::os;
+use crate::common::os::{self, SpaceSource};
 use crate::common::util::advice::Advice;
 use crate::common::util::stop::Stop;
 use crate::engine::files::lineage::Lineage;
@@ -96,7 +96,10 @@ impl PointInTimeOptions {
         show_logged_warnings();
         let stop = Stop::default();
         let (kind, fetched) = if let Some(pin) = pin {
-            ("pinned", restore::fetch_pin(&locations, pin, &file, purpose, &stop))
+            (
+                "pinned",
+                restore::fetch_pin(&locations, pin, &file, purpose, &SpaceSource::default(), &stop),
+            )
         } else {
             let mut candidates = BackupCandidates::from_locations(&locations, options, &stop)?;
             candidates.purpose = purpose;

@@ -1,120 +1,104 @@
-//! Lets any code request free disk space from the node that manages the space on that disk.
+//! Measures free disk space, and requests more from whoever manages that disk.
 //!
-//! A node can free space by shrinking its WAL and its Raft log and, for some kinds of work, by
-//! trimming its undo log (the old pages kept for time travel). Lower layers cannot call the node
-//! directly, so it registers a `SpaceManager` for the device of its data directory, and the
-//! functions here look that up by path. On other disks, and in the client, no manager exists and
-//! these functions only measure the free space.
+//! The owner of a disk may hold data that it can give up for more important work. It hands a
+//! [`SpaceSource`] to all code that writes large files on its behalf. A source only measures until
+//! a [`SpaceManager`] is attached to it, and always for paths on other disks.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::{fs, io};
 
 use super::files::free_bytes;
-use super::threads::lock;
 
-/// Whether work that needs disk space may trim the undo log to get it.
+/// The kind of work that needs disk space, from which the manager decides what to give up for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UndoTrimming {
-    /// The undo log is kept, and the work fails instead.
-    Keep,
-    /// The undo log may be trimmed, because the work is a client's write or writes depend on it.
-    MayShorten,
-    /// The work is a scheduled backup, which may also trim the undo log but must not abort other
-    /// work.
-    ForBackup,
+pub(crate) enum SpaceNeed {
+    /// Work that should rather fail than cost any data.
+    Optional,
+    /// A write, or work that writes depend on.
+    Write,
+    /// A scheduled backup.
+    Backup,
 }
 
-/// Manages the free space on one disk. The node implements this for its data directory.
+/// Manages the free space on one disk.
 pub(crate) trait SpaceManager: Send + Sync {
     /// Tries to make `needed` bytes free, and waits until that attempt has finished.
-    fn reclaim_space(&self, needed: u64, trimming: UndoTrimming);
+    fn reclaim(&self, needed: u64, need: SpaceNeed);
 
-    /// The disk space that the undo log uses.
-    fn undo_log_bytes(&self) -> u64;
+    /// The size of the data that is given up when writes need its space.
+    fn expendable_bytes(&self) -> u64;
 
-    /// Advice on freeing space by shrinking the undo log, or `None` if that is not worthwhile.
-    fn undo_log_advice(&self) -> Option<String>;
-
-    /// The free bytes that the calling thread must leave for writes.
-    fn claimed_bytes(&self) -> u64;
+    /// Advice on freeing space by keeping less of that data, or `None` if that is not worthwhile.
+    fn advice(&self) -> Option<String>;
 }
 
-/// The registered managers, each with the number of its device.
-static MANAGERS: Mutex<Vec<(u64, Weak<dyn SpaceManager>)>> = Mutex::new(Vec::new());
+/// A handle for requesting free disk space. By default it only measures. Clones share the manager.
+#[derive(Clone, Debug, Default)]
+pub struct SpaceSource(Arc<OnceLock<ManagedDisk>>);
 
-/// Registers `manager` for the disk that holds `dir`.
-pub(crate) fn register_space_manager(dir: &Path, manager: Weak<dyn SpaceManager>) {
-    let mut managers = lock(&MANAGERS);
-    managers.retain(|(_, manager)| manager.strong_count() > 0);
-    managers.extend(device_of(dir).map(|device| (device, manager)));
+#[derive(Debug)]
+struct ManagedDisk {
+    device: u64,
+    /// Weak, because the manager's own parts hold clones of the source.
+    manager: Weak<dyn SpaceManager>,
 }
 
-fn device_of(path: &Path) -> Option<u64> {
+impl SpaceSource {
+    /// Makes `manager` responsible for the disk that holds `dir`. Only the first call has an effect.
+    pub(crate) fn attach(&self, dir: &Path, manager: Weak<dyn SpaceManager>) {
+        if let Some(device) = device_of(dir) {
+            self.0.get_or_init(|| ManagedDisk { device, manager });
+        }
+    }
+
+    fn manager_for(&self, path: &Path) -> Option<Arc<dyn SpaceManager>> {
+        self.0.get().filter(|disk| device_of(path) == Some(disk.device))?.manager.upgrade()
+    }
+
+    /// Like [`free_bytes`], but if fewer than `needed` bytes are free, first asks the manager for
+    /// more. The result can still be less than `needed`.
+    pub(crate) fn reclaim(&self, path: &Path, needed: u64, need: SpaceNeed) -> io::Result<u64> {
+        let free = free_bytes(path)?;
+        if free < needed
+            && let Some(manager) = self.manager_for(path)
+        {
+            manager.reclaim(needed, need);
+            return free_bytes(path);
+        }
+        Ok(free)
+    }
+
+    /// The bytes on the disk of `path` that are in use, but count as available for the data that
+    /// writes store permanently.
+    pub(crate) fn expendable_bytes(&self, path: &Path) -> u64 {
+        self.manager_for(path).map_or(0, |manager| manager.expendable_bytes())
+    }
+
+    /// Returns the advice for an error about too little space in `dir`. `alternative` explains how
+    /// to choose another directory.
+    pub(crate) fn advice(&self, dir: &Path, alternative: &str) -> String {
+        // Skip temporary directories, because they no longer exist when the user reads the message.
+        let is_temporary = |path: &Path| {
+            path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".quorlite-"))
+        };
+        let dir = dir.ancestors().find(|path| !is_temporary(path)).unwrap_or(dir);
+        let more = self.manager_advice(dir);
+        format!("Free some space in {}, or {alternative}{more}", dir.display())
+    }
+
+    /// Returns a sentence to append to an error if the manager of the disk of `path` has advice, and
+    /// otherwise an empty string.
+    pub(crate) fn manager_advice(&self, path: &Path) -> String {
+        let advice = self.manager_for(path).and_then(|manager| manager.advice());
+        advice.map_or_else(String::new, |advice| format!(". {advice}"))
+    }
+}
+
+/// The number of the device that holds `path`.
+pub(crate) fn device_of(path: &Path) -> Option<u64> {
     super::fs::metadata(path).ok().map(|metadata| metadata.dev())
-}
-
-fn manager_for(path: &Path) -> Option<Arc<dyn SpaceManager>> {
-    let device = device_of(path)?;
-    lock(&MANAGERS).iter().rfind(|(other, _)| *other == device)?.1.upgrade()
-}
-
-/// Like [`free_bytes`], but if fewer than `needed` bytes are free, first shrinks the WAL and the
-/// Raft log. The result can still be less than `needed`.
-pub(crate) fn reclaim_space(path: &Path, needed: u64) -> io::Result<u64> {
-    reclaim_space_with(path, needed, UndoTrimming::Keep)
-}
-
-/// Like `reclaim_space`, but `trimming` specifies whether the undo log may be trimmed too.
-pub(crate) fn reclaim_space_with(
-    path: &Path,
-    needed: u64,
-    trimming: UndoTrimming,
-) -> io::Result<u64> {
-    let free = free_bytes(path)?;
-    if free < needed
-        && let Some(manager) = manager_for(path)
-    {
-        manager.reclaim_space(needed, trimming);
-        return free_bytes(path);
-    }
-    Ok(free)
-}
-
-/// The size of the undo log on the disk of `path`. This space counts as available for the data that
-/// writes store permanently.
-pub(crate) fn undo_log_bytes(path: &Path) -> u64 {
-    manager_for(path).map_or(0, |manager| manager.undo_log_bytes())
-}
-
-/// Returns the advice for an error about too little space in `dir`. `alternative` explains how to
-/// choose another directory.
-pub(crate) fn space_advice(dir: &Path, alternative: &str) -> String {
-    // Skip temporary directories, because they no longer exist when the user reads the message.
-    let is_temporary = |path: &Path| {
-        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".quorlite-"))
-    };
-    let dir = dir.ancestors().find(|path| !is_temporary(path)).unwrap_or(dir);
-    format!("Free some space in {}, or {alternative}{}", dir.display(), undo_log_advice(dir))
-}
-
-/// Returns a sentence to append to an error if the undo log uses space on the disk of `path`, and
-/// otherwise an empty string.
-pub(crate) fn undo_log_advice(path: &Path) -> String {
-    let advice = manager_for(path).and_then(|manager| manager.undo_log_advice());
-    advice.map_or_else(String::new, |advice| format!(". {advice}"))
-}
-
-/// Fails with `ENOSPC` if temporary files in `dir` are using space that writes need now.
-pub(crate) fn check_unclaimed(dir: &Path) -> io::Result<()> {
-    let is_claimed = |manager: Arc<dyn SpaceManager>| {
-        free_bytes(dir).is_ok_and(|free| free < manager.claimed_bytes())
-    };
-    if manager_for(dir).is_some_and(is_claimed) {
-        return Err(rustix::io::Errno::NOSPC.into());
-    }
-    Ok(())
 }
 
 /// The disk space used by files that this process has open on the file system of `dir`, but that

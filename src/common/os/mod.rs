@@ -33,10 +33,8 @@ pub(crate) use clock::{
     SET_SINCE, backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds,
 };
 pub use clock::{now, patience, since, wall_clock};
-pub(crate) use disk_space::{
-    SpaceManager, UndoTrimming, check_unclaimed, reclaim_space, reclaim_space_with,
-    register_space_manager, space_advice, undo_log_advice, undo_log_bytes, unnamed_bytes,
-};
+pub use disk_space::SpaceSource;
+pub(crate) use disk_space::{SpaceManager, SpaceNeed, device_of, unnamed_bytes};
 pub(crate) use files::{
     FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, file_clock_nanoseconds, is_locked,
     is_write_locked, lock_first, lock_shared, lock_whole, margin, parent_dir, unlock, write_out,

@@ -9,7 +9,7 @@ use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use super::hooks::TransactionEvent;
-use crate::common::os;
+use crate::common::os::{self, SpaceSource};
 use crate::engine::write::draft::SpooledFile;
 
 /// Events are buffered up to this size, so that a large statement needs few system calls.
@@ -30,6 +30,7 @@ const TOO_MANY: &str = concat!(
 /// A stream of events. All positions are byte offsets in it.
 pub(super) struct EventBuffer {
     dir: PathBuf,
+    space: SpaceSource,
     bytes_max: u64,
     /// The size limit of this entry, once it is large enough to need one.
     limit: Option<u64>,
@@ -55,9 +56,10 @@ pub(super) struct EventBuffer {
 }
 
 impl EventBuffer {
-    pub(super) fn new(dir: &Path, bytes_max: u64) -> Self {
+    pub(super) fn new(dir: &Path, bytes_max: u64, space: SpaceSource) -> Self {
         Self {
             dir: dir.to_owned(),
+            space,
             bytes_max,
             limit: None,
             notice: None,
@@ -94,7 +96,8 @@ impl EventBuffer {
 
     fn limit(&mut self) -> u64 {
         let free = || os::free_bytes(&self.dir).unwrap_or(u64::MAX);
-        let share = || free().saturating_add(os::undo_log_bytes(&self.dir)) / SHARE_OF_DISK;
+        let share =
+            || free().saturating_add(self.space.expendable_bytes(&self.dir)) / SHARE_OF_DISK;
         *self.limit.get_or_insert_with(|| share().min(self.bytes_max))
     }
 

@@ -21,6 +21,7 @@ use super::buffer::EventBuffer;
 use super::ddl::{TableSummaries, may_change};
 use super::event::{self, Capture, CapturedTable};
 use super::hooks::{self, ChangeObserver, RowChange, TransactionEvent};
+use crate::common::os::SpaceSource;
 use crate::common::os::lock;
 use crate::engine::export::dump::{RowStorage, VirtualModule};
 use crate::engine::keys;
@@ -37,6 +38,15 @@ pub struct Wanted {
     pub row_ids_only: bool,
     /// The size limit of all undelivered events, and therefore also of the events of one entry.
     pub bytes_max: u64,
+    /// Tells how much of the disk the events of one entry can get.
+    pub space: SpaceSource,
+}
+
+impl Wanted {
+    /// Makes the events of a large entry count on the disk space of `space`.
+    pub(crate) fn spilling_to(self, space: &SpaceSource) -> Self {
+        Self { space: space.clone(), ..self }
+    }
 }
 
 /// Records the events of one draft.
@@ -54,7 +64,7 @@ pub(in crate::engine) struct ChangeRecorder {
 impl ChangeRecorder {
     /// The events of a large transaction spill to a temporary file in `dir`.
     pub(in crate::engine) fn new(wanted: Wanted, dir: &Path) -> Arc<Self> {
-        let buffer = Mutex::new(EventBuffer::new(dir, wanted.bytes_max));
+        let buffer = Mutex::new(EventBuffer::new(dir, wanted.bytes_max, wanted.space.clone()));
         Arc::new(Self { wanted, is_on: AtomicBool::new(false), tables: Mutex::default(), buffer })
     }
 

@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use super::Wanted;
 use crate::chance::Random;
+use crate::common::os::SpaceSource;
 use crate::engine::export::snapshot::Limits;
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::state_machine::{Options, StateMachine};
@@ -33,6 +34,7 @@ impl Leader {
             table: Arc::new(|name| name != "secret"),
             row_ids_only,
             bytes_max: 8 << 20,
+            space: SpaceSource::default(),
         });
         let mut leader = Self { machine, dir };
         assert_eq!(leader.run(schema), json!([]));

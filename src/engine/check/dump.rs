@@ -37,7 +37,7 @@ pub(crate) enum NotABackup {
 
 /// Returns the kind of a file, which may be compressed, from its first [`START_BYTES`].
 pub(crate) fn classify(start: &[u8]) -> Result<Kind, NotABackup> {
-    let upload = Upload::new(start, Room { folder: PathBuf::from("/"), reserve: 0 })?;
+    let upload = Upload::new(start, Room::new(PathBuf::from("/"), 0))?;
     match upload.kind() {
         Kind::Empty => return Err(NotABackup::Empty),
         Kind::Database => return Ok(Kind::Database),

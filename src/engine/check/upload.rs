@@ -14,7 +14,7 @@ use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 
 use super::archive::{self, Archive};
 use super::load::{LoadError, Pack};
-use crate::common::os;
+use crate::common::os::{self, SpaceSource};
 use crate::common::text::{self, Malformed, Utf8};
 use crate::common::util::streams;
 use crate::engine::files::header::{DatabaseHeader, HEADER_BYTES, MAGIC_PREFIX};
@@ -60,6 +60,15 @@ pub struct Room {
     pub folder: PathBuf,
     /// Bytes that must stay free.
     pub reserve: u64,
+    /// Where more space can be requested.
+    pub source: SpaceSource,
+}
+
+impl Room {
+    /// The space of a disk on which nothing can be freed.
+    pub fn new(folder: PathBuf, reserve: u64) -> Self {
+        Self { folder, reserve, source: SpaceSource::default() }
+    }
 }
 
 /// A reader that yields an upload's decompressed bytes.
@@ -177,7 +186,8 @@ impl<'a> Upload<'a> {
     fn check_disk_space(&mut self) -> Result<(), LoadError> {
         let needed = self.header.and_then(|header| header.bytes()).unwrap_or(0);
         let needed = needed.saturating_sub(self.bytes_read).saturating_add(self.space.reserve);
-        let free = os::reclaim_space(&self.space.folder, needed).map_err(LoadError::Read)?;
+        let free = self.space.source.reclaim(&self.space.folder, needed, os::SpaceNeed::Optional);
+        let free = free.map_err(LoadError::Read)?;
         if free < needed {
             return Err(LoadError::NoSpace { free, needed });
         }
@@ -332,7 +342,7 @@ fn is_window_too_large(error: &io::Error) -> bool {
 
 /// Fails if `start`, the first bytes of a file, declares a zstd window that a node would refuse.
 pub(crate) fn check_zstd_window(start: &[u8]) -> Result<(), LoadError> {
-    match Upload::new(start, Room { folder: PathBuf::new(), reserve: 0 }) {
+    match Upload::new(start, Room::new(PathBuf::new(), 0)) {
         Err(LoadError::ZstdWindow) => Err(LoadError::ZstdWindow),
         Ok(_) | Err(_) => Ok(()),
     }

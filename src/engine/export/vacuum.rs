@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::copy;
 use super::snapshot::Snapshot;
 use crate::common::disk::durable::{self, TemporaryPath};
-use crate::common::os;
+use crate::common::os::{SpaceNeed, SpaceSource};
 use crate::common::stats::{self, Stat};
 use crate::engine::state_pages::StatePages;
 use crate::engine::temporary_vfs;
@@ -35,12 +35,15 @@ pub fn vacuum(
     dir: &Path,
     name: &str,
     reserve: u64,
+    space: &SpaceSource,
     should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> io::Result<Vacuumed> {
     let needed = snapshot.bytes().saturating_add(reserve);
-    let free = os::reclaim_space(dir, needed).map_err(|error| durable::at(dir, &error))?;
+    let free = space
+        .reclaim(dir, needed, SpaceNeed::Optional)
+        .map_err(|error| durable::at(dir, &error))?;
     if free < needed {
-        let advice = os::space_advice(dir, "take the backup without vacuum");
+        let advice = space.advice(dir, "take the backup without vacuum");
         let message = format!(
             "not enough free space to vacuum: {needed} bytes must be free, but only {free} \
                 are. {advice}"

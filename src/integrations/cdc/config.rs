@@ -19,6 +19,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::endpoint::{CdcEndpoint, origin};
 use crate::common::fields::{ConfigError, Fields, expand, forbid, use_older_units};
+use crate::common::os::SpaceSource;
 use crate::common::{os, outbound, text, tls};
 use crate::engine::capture::Wanted;
 use crate::node::Capture;
@@ -220,6 +221,7 @@ fn capture(fields: &mut Fields) -> Result<Capture, ConfigError> {
         table: Arc::new(move |name| filter.is_match(name)),
         row_ids_only: fields.flag("row_ids_only")?.unwrap_or(false),
         bytes_max: fields.bytes("max_queue_size")?.unwrap_or(QUEUE_BYTES),
+        space: SpaceSource::default(),
     };
     // Every restore is announced, but stored configurations may still have this field.
     fields.flag("announce_restores")?;

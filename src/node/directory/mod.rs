@@ -38,8 +38,8 @@ use super::identity::files::{DISPUTED, SUPERSEDED};
 use super::settings::{Capture, HostSettings, Settings};
 use crate::common::disk::durable;
 use crate::common::disk::lock::DirectoryLock;
-use crate::common::os;
 use crate::common::os::fs;
+use crate::common::os::{self, SpaceSource};
 use crate::common::stats::{self, Stat};
 use crate::engine::state_machine::StateMachine;
 use crate::engine::undo_log;
@@ -82,6 +82,8 @@ pub(super) struct DataDirectory {
     pub(super) lock: DirectoryLock,
     /// Disk space that is set aside, and released when the disk is full.
     pub(super) reserve: Reserve,
+    /// The source of free space, which only measures until the node's threads start.
+    pub(super) space: SpaceSource,
     pub(super) identity: IdentityFile,
     pub(super) log: Log,
     /// The database, to which committed entries are applied.
@@ -159,6 +161,7 @@ impl DataDirectory {
         let mut opened = Self {
             lock: plan.lock,
             reserve: plan.reserve,
+            space: SpaceSource::default(),
             identity: plan.identity,
             log,
             machine,
@@ -262,8 +265,9 @@ impl DataDirectory {
             bytes_max: capture.wanted.bytes_max,
             free_bytes_min: settings.outbox_free_bytes_min(),
         };
-        self.outbox = Some(Arc::new(Outbox::open(&outbox_dir, opening).map_err(start_error)?));
-        self.machine.capture(capture.wanted.clone());
+        let outbox = Outbox::open(&outbox_dir, opening, self.space.clone()).map_err(start_error)?;
+        self.outbox = Some(Arc::new(outbox));
+        self.machine.capture(capture.wanted.clone().spilling_to(&self.space));
         Ok(())
     }
 

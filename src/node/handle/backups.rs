@@ -282,6 +282,7 @@ fn stream(
                 node.folder(),
                 &name,
                 margin,
+                node.space(),
                 running::not_killed_check(),
             )?;
             return Ok((Some(copy.length()), Box::new(copy)));

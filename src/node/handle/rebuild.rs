@@ -14,6 +14,7 @@ use crate::engine::files::lineage::Lineage;
 use crate::node::loads::Replaces;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Accept, Allowance, LoadError};
+use crate::node::undo_trimming::UndoTrimming;
 use crate::replication::raft::EntryId;
 
 /// The longest time for which a request waits for a rebuild. A small database is rebuilt in this
@@ -65,11 +66,7 @@ impl Handle {
         last: EntryId,
         mut file: impl Read,
     ) -> Result<(), LoadError> {
-        let staged = self.inner.loads.stage(
-            &mut file,
-            Accept::File,
-            crate::common::os::UndoTrimming::MayShorten,
-        )?;
+        let staged = self.inner.loads.stage(&mut file, Accept::File, UndoTrimming::MayShorten)?;
         let mut staged = staged.ok_or_else(|| LoadError::BadFile("it is empty".to_owned()))?;
         staged.follows = Some(last);
         replicate_body(self, &staged).map_err(LoadError::Propose)?;

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, HandleInner, killing, writes};
-use crate::common::os::UndoTrimming;
 use crate::common::settings::overrides_foreign_keys;
 use crate::common::stats;
 use crate::engine::query::session_reader::RowStream;
@@ -28,6 +27,7 @@ use crate::node::sessions::session::{
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::write_lease::SessionLimits;
 use crate::node::shared::LeaseHolder;
+use crate::node::undo_trimming::UndoTrimming;
 use crate::replication::command::Statement;
 use crate::replication::command::sender::recorded_baton;
 use crate::replication::raft::{Index, Term};

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use super::{Handle, HandleInner};
-use crate::common::os;
 use crate::common::os::fs;
+use crate::common::os::{self, SpaceSource};
 use crate::engine::files::wal;
 use crate::engine::run::connection;
 use crate::node::clocks;
@@ -21,6 +21,11 @@ impl Handle {
     /// The data directory.
     pub fn folder(&self) -> &Path {
         &self.inner.monitor.settings.directory
+    }
+
+    /// The source of free space for files in the data directory.
+    pub(crate) fn space(&self) -> &SpaceSource {
+        &self.inner.shared.space
     }
 
     /// Whether this node has learned since startup that it was removed from the cluster.

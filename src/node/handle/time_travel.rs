@@ -1,26 +1,13 @@
-//! Gives access to this node's undo log, and lets other threads request disk space from the writer
-//! thread.
-//!
-//! The undo log stores the previous contents of changed pages, from which historical states are
-//! reconstructed for time travel. It competes with other files for disk space, so the
-//! `SpaceManager` implementation, through which other work requests free space, is here too.
+//! Gives access to this node's undo log, which stores the previous contents of changed pages, and
+//! from which historical states are reconstructed for time travel.
 
 use std::io::Read;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::{Handle, HandleInner};
-use crate::common::os::{self, SpaceManager, UndoTrimming};
+use super::Handle;
+use crate::common::os;
 use crate::engine::undo_log::{UndoError, UndoLog, UndoPoint, UndoReader};
-use crate::node::messages::WriterMessage;
 use crate::replication::raft::Index;
-
-/// How long other work waits for the writer thread to free disk space. The wait is limited because
-/// the writer may be running a long statement.
-const FREE_SPACE_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// Temporary files must leave `-disk-free-min` divided by this number free for small writes.
-const CLAIMED_SHARE: u64 = 8;
 
 impl Handle {
     pub(crate) fn undo_log(&self) -> Arc<UndoLog> {
@@ -36,7 +23,7 @@ impl Handle {
         }
         let snapshot = self.take_snapshot().map_err(UndoError::Unavailable)?.snapshot;
         if !log.has_written(snapshot.at().index) {
-            let advice = os::space_advice(self.folder(), os::MOVE_DATA);
+            let advice = self.space().advice(self.folder(), os::MOVE_DATA);
             let reason =
                 format!("the disk has no free space for the newest part of the undo log. {advice}");
             return Err(UndoError::Unavailable(reason));
@@ -68,43 +55,5 @@ impl Handle {
     /// Adds older records that were copied from another node. See [`UndoLog::adopt`].
     pub(crate) fn import_undo_log(&self, from: &mut dyn Read) -> Result<UndoPoint, UndoError> {
         self.undo_log().adopt(from)
-    }
-}
-
-impl HandleInner {
-    fn is_on_writer(&self) -> bool {
-        os::thread_id() == self.shared.writer.thread.get()
-    }
-}
-
-impl SpaceManager for HandleInner {
-    fn reclaim_space(&self, needed: u64, undo_policy: UndoTrimming) {
-        let (reply, done) = oneshot::channel();
-        if self
-            .writer
-            .send(WriterMessage::FreeDiskSpace { needed, undo_use: undo_policy, reply })
-            .is_ok()
-        {
-            done.recv_timeout(FREE_SPACE_WAIT_MAX).ok();
-        }
-    }
-
-    fn undo_log_bytes(&self) -> u64 {
-        self.shared.writer.undo_log.get().bytes()
-    }
-
-    fn undo_log_advice(&self) -> Option<String> {
-        self.shared.writer.undo_log.get().shortening_advice()
-    }
-
-    fn claimed_bytes(&self) -> u64 {
-        if self.is_on_writer() {
-            return 0;
-        }
-        let writer = &self.shared.writer;
-        writer
-            .claimed_bytes
-            .get()
-            .saturating_add(writer.disk_space().free_bytes_min / CLAIMED_SHARE)
     }
 }

@@ -21,7 +21,6 @@ use super::killing;
 use super::locks::StoredLocks;
 use super::{Handle, HandleInner, InternalQueryError};
 use crate::common::memory;
-use crate::common::os::UndoTrimming;
 use crate::common::util::error_code::ErrorCode;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::keys::IS_EMPTY;
@@ -35,6 +34,7 @@ use crate::node::proposals::{
     Proposal, WriteOptions, WriterRequest, foreign_keys_pragma, internal_statement,
 };
 use crate::node::requests::{Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError};
+use crate::node::undo_trimming::UndoTrimming;
 use crate::replication::command::{Batch, Command, Statement, Value, Work, parse_statements};
 
 /// How often a waiting caller checks whether its proposal has stalled or is killed.

@@ -20,7 +20,7 @@ use super::decide::{NoSource, Offer, OwnFacts};
 use super::source::{DeltaHead, DeltaQuestion, DeltaWindow, SILENCE_MAX, WINDOW_BYTES};
 use crate::common::disk::durable;
 use crate::common::disk::lock::DirectoryLock;
-use crate::common::os::{self, fs, lock};
+use crate::common::os::{self, SpaceSource, fs, lock};
 use crate::common::util::advice::advice;
 use crate::engine::export::delta::{self, Patched};
 use crate::engine::files::lineage::TermRange;
@@ -244,9 +244,10 @@ impl Refill {
         let (Some(state), length @ 1..) = (state, head.bytes) else {
             return Err(io::Error::other(format!("node {} runs a later release", source.id)));
         };
-        if self.check_free_space(length).is_err() {
+        let space = SpaceSource::default();
+        if self.check_free_space(length, &space).is_err() {
             durable::remove_dir_tree(&directory.join(undo_log::DIR_NAME))?;
-            self.check_free_space(length)?;
+            self.check_free_space(length, &space)?;
         }
         log::warn!("this node overwrites its database with that of node {}", source.id);
         let (mut partial, mut received) = (self.old_database().begin_overwrite()?, 0);
@@ -280,12 +281,11 @@ impl Refill {
         durable::remove(&directory.join(REQUEST_FILE))
     }
 
-    /// Fails unless a database of `bytes` fits on the disk when it overwrites the old database. May
-    /// shorten the undo log to free space.
-    pub(super) fn check_free_space(&self, bytes: u64) -> io::Result<()> {
+    /// Fails unless a database of `bytes` fits on the disk when it overwrites the old database. The
+    /// `space` of a running node may shorten the undo log for it.
+    pub(super) fn check_free_space(&self, bytes: u64, space: &SpaceSource) -> io::Result<()> {
         let needed = bytes.saturating_sub(self.old_database().bytes());
-        let free =
-            os::reclaim_space_with(&self.settings.directory, needed, os::UndoTrimming::MayShorten)?;
+        let free = space.reclaim(&self.settings.directory, needed, os::SpaceNeed::Write)?;
         if free < needed {
             return Err(io::Error::other(format!("it needs {needed} free bytes, and has {free}")));
         }

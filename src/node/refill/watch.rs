@@ -61,7 +61,7 @@ fn request_refill(handle: &Handle) -> io::Result<()> {
     if shared.damage().is_none() && (offer.applied <= raft.last.index || other_voters < 2) {
         return Ok(());
     }
-    refill.check_free_space(offer.bytes + monitor.settings.disk.free_bytes_min)?;
+    refill.check_free_space(offer.bytes + monitor.settings.disk.free_bytes_min, &shared.space)?;
     if let Some(reason) = (process.restart_error)() {
         return Err(io::Error::other(reason));
     }

@@ -134,7 +134,7 @@ fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
     }
     let needed = FREE_SPACE_FACTOR * u64::from(state.pages()) * u64::from(state.page_bytes());
     drop(state);
-    if os::reclaim_space_with(node.folder(), needed, os::UndoTrimming::MayShorten)? < needed {
+    if node.space().reclaim(node.folder(), needed, os::SpaceNeed::Write)? < needed {
         return Err(RebuildError::NoSpace(needed));
     }
     inner.shared.rebuild.edit().is_running = true;

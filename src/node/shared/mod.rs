@@ -29,7 +29,7 @@ use super::requests::ReadError;
 use super::snapshot_transfers::SnapshotTransfers;
 use super::status::ReadFaults;
 use super::unarchived::Unarchived;
-use crate::common::os::{self, lock};
+use crate::common::os::{self, SpaceSource, lock};
 use crate::engine::query::readers::ReadError as QueryError;
 use crate::engine::run::fault::FaultKind;
 use crate::engine::running::{self, WorkId, WorkList};
@@ -96,6 +96,8 @@ pub(super) struct SharedState {
     pub(super) writer: SharedWriter,
     pub(super) request_gate: RequestGate,
     pub(super) rank_queue: RankQueue,
+    /// The source of free space for files in the data directory.
+    pub(super) space: SpaceSource,
     /// The list of running work, which users can inspect and kill.
     pub(super) running: WorkList,
     /// The work that was blocking other writes when an operator requested that this leader step
@@ -160,6 +162,10 @@ pub(super) struct RebuildState {
 }
 
 impl SharedState {
+    pub(super) fn new(space: SpaceSource) -> Self {
+        Self { space, ..Self::default() }
+    }
+
     /// Records and logs a takeover by another node.
     pub(super) fn supersede(&self, successor: Successor) {
         // Keep this call out of the `log` macro, which skips its arguments if the level is

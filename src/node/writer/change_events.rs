@@ -29,7 +29,7 @@ impl Writer {
             return self.end_capture();
         };
         let bytes_max = capture.wanted.bytes_max;
-        self.machine.capture(capture.wanted);
+        self.machine.capture(capture.wanted.spilling_to(&self.shared.space));
         if let Some(outbox) = &self.outbox {
             return outbox.set_bytes_max(bytes_max);
         }
@@ -42,7 +42,7 @@ impl Writer {
     fn open_outbox(&mut self) -> Result<(), Fault> {
         if self.outbox_opener.is_due() {
             let (applied, last) = (self.machine.applied().index, self.saver().log.last().index);
-            self.outbox = self.outbox_opener.open(applied, last)?.map(Arc::new);
+            self.outbox = self.outbox_opener.open(applied, last, &self.shared.space)?.map(Arc::new);
             self.shared.writer.outbox.set(self.outbox.clone());
         }
         Ok(())

@@ -24,10 +24,11 @@ use std::time::{Duration, Instant};
 
 use super::Writer;
 use super::saving::DiskShortage;
-use crate::common::os::{self, UndoTrimming};
+use crate::common::os;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::node::settings::DiskLimits;
 use crate::node::status::{DISK_BYTES_PER_BYTE, DiskStatus};
+use crate::node::undo_trimming::UndoTrimming;
 use crate::replication::raft::Index;
 use crate::replication::storage::LogError;
 use crate::replication::storage::reserve::Reserve;

@@ -25,13 +25,14 @@ use super::deposed::DraftError;
 use super::disk_space::{DiskSpace, MARGIN_BYTES, SMALL_BYTES};
 use super::space_policy::{SpaceCheck, SpaceUsage};
 use crate::common::disk::durable;
-use crate::common::os::{self, UndoTrimming, fs};
+use crate::common::os::{self, fs};
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::meanwhile;
 use crate::engine::undo_log::{DiskCost, StepSizes};
 use crate::engine::write::drafting::{Drafted, counting_spills};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::Allowance;
+use crate::node::undo_trimming::UndoTrimming;
 
 /// The free space that must remain when a change is applied. It is less than the margin at
 /// admission, so that an admitted change still fits.
@@ -207,7 +208,7 @@ impl Writer {
             }
         };
         self.space.failed_space_check = true;
-        let advice = os::space_advice(&self.space.dir, advice);
+        let advice = self.shared.space.advice(&self.space.dir, advice);
         Err(Fault::disk_full(&format!("{shortfall} more bytes must be free for this. {advice}")))
     }
 

@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 
 use crate::common::disk::durable;
+use crate::common::os::SpaceSource;
 use crate::engine::run::fault::Fault;
 use crate::node::settings::Settings;
 use crate::replication::raft::Index;
@@ -39,9 +40,14 @@ impl OutboxOpener {
 
     /// Opens the requested outbox, or returns `None` if none was requested. `last` is the last
     /// index of the log.
-    pub(super) fn open(&mut self, applied: Index, last: Index) -> Result<Option<Outbox>, Fault> {
+    pub(super) fn open(
+        &mut self,
+        applied: Index,
+        last: Index,
+        space: &SpaceSource,
+    ) -> Result<Option<Outbox>, Fault> {
         let Some(due) = self.due else { return Ok(None) };
-        let opened = Outbox::open(&self.dir, Opening { last, ..due });
+        let opened = Outbox::open(&self.dir, Opening { last, ..due }, space.clone());
         let outbox = opened.map_err(|error| Fault::unwritable(&error))?;
         // A snapshot may have been installed since the first attempt.
         outbox.jump_to(applied);

@@ -18,7 +18,6 @@ use super::detaching::DetachedUpload;
 use super::disk_space::MARGIN_BYTES;
 use super::entry::{ChangesLocation, build_entry};
 use super::{Writer, snapshots};
-use crate::common::os::UndoTrimming;
 use crate::common::settings::overrides_foreign_keys;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::common::{memory, os};
@@ -34,6 +33,7 @@ use crate::node::proposals::{
 };
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::sessions::request::SessionRequest;
+use crate::node::undo_trimming::UndoTrimming;
 use crate::replication::command::RecordedRequest;
 use crate::replication::raft::EntryId;
 
@@ -478,7 +478,7 @@ impl Writer {
         if is_full && self.gain_space(&mut request) && !request.continues() {
             return self.put_back(vec![request]);
         }
-        let advice = lacks_advice.then(|| os::undo_log_advice(&self.space.dir));
+        let advice = lacks_advice.then(|| self.shared.space.manager_advice(&self.space.dir));
         let text = format!("nothing was written: {fault}{}", advice.unwrap_or_default());
         let error = match fault.kind {
             FaultKind::Stopped => ProposeError::Stopped,

@@ -364,11 +364,13 @@ impl Archiver {
         let address = self.parts.settings.address.waiting_out_outages();
         let store = ArchiveStore::new(&address, self.parts.settings.keys.clone(), &self.stop)
             .map_err(io::Error::other)?;
-        let archive = Archive::new(&store, writer.index.clone(), &self.stop).leaving(reserve);
+        let space = self.node.space_source();
+        let archive =
+            Archive::new(&store, writer.index.clone(), &self.stop).leaving(reserve, &space);
         let data = self.data_dir.clone();
         let work = move || {
             verify_archive(&archive, &backups, &temp_dir, needed)
-                .map_err(|error| error.with_dir_advice(&data, os::MOVE_DATA))
+                .map_err(|error| error.with_space_advice(&space, &data, os::MOVE_DATA))
         };
         self.verification = Some((os::spawn("proof", work)?, pair));
         Ok(())
@@ -479,7 +481,7 @@ fn verify_archive(
     os::yield_priority();
     let data_dir = temp_dir.parent().unwrap_or(temp_dir);
     let local = |error: io::Error| ArchiveError::Local(format!("{}: {error}", data_dir.display()));
-    let free = os::reclaim_space(data_dir, needed).map_err(local)?;
+    let free = archive.space.reclaim(data_dir, needed, os::SpaceNeed::Optional).map_err(local)?;
     if free < needed {
         return Err(local(io::Error::other(format!("{needed} bytes must be free, {free} are"))));
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use md5::{Digest as _, Md5};
 
+use crate::common::os::SpaceSource;
 use crate::common::util::compact_bytes::CompactBytes;
 
 /// Appended to the configured name of backups to form the name of their catalogue.
@@ -50,9 +51,8 @@ pub trait StorageBackend: Send + Sync {
         true
     }
 
-    /// Tries to free `needed` bytes by trimming the undo log, if the target is on the node's own
-    /// disk.
-    fn reclaim_space(&self, _needed: u64) {}
+    /// Tries to free `needed` bytes through the node's `space`, if the target is on its disk.
+    fn reclaim_space(&self, _space: &SpaceSource, _needed: u64) {}
 
     /// Free space, if known.
     fn free_bytes(&self) -> Option<u64> {

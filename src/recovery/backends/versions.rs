@@ -26,7 +26,7 @@ use super::backend::{
     LOG, ListedFile, PutRequest, StorageBackend, VERSIONS,
 };
 use super::series;
-use crate::common::os;
+use crate::common::os::{self, SpaceSource};
 use crate::common::util::compact_bytes::CompactBytes;
 
 /// The versions of one list, by their numbers.
@@ -249,8 +249,8 @@ impl StorageBackend for VersionedBackend {
         !self.is_append_only && self.backend.can_remove()
     }
 
-    fn reclaim_space(&self, needed: u64) {
-        self.backend.reclaim_space(needed);
+    fn reclaim_space(&self, space: &SpaceSource, needed: u64) {
+        self.backend.reclaim_space(space, needed);
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -27,12 +27,11 @@ pub(super) enum BackupError {
     Corrupt(LoadError),
     #[error(
         "not enough free space for the backup in {}: {needed} bytes must be free (including \
-         min_free), but only {free} are. Free some space there, or {}{}",
+         min_free), but only {free} are. Free some space there, or {}{advice}",
         folder.display(),
-        crate::common::os::MOVE_DATA,
-        crate::common::os::undo_log_advice(folder)
+        crate::common::os::MOVE_DATA
     )]
-    NoLocalSpace { folder: PathBuf, needed: u64, free: u64 },
+    NoLocalSpace { folder: PathBuf, needed: u64, free: u64, advice: String },
     #[error(
         "not enough free space at the target: {needed} bytes must be free (including min_free), \
          but only {free} are. Free some space at {target}, lower \"keep\", or give the target \

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::common::disk::durable;
-use crate::common::os;
 use crate::common::os::fs::{self, File};
+use crate::common::os::{self, SpaceSource};
 use crate::common::util::stop::Stop;
 use crate::node::Handle;
 use crate::recovery::backup::BackupHandle;
@@ -74,6 +74,7 @@ pub(crate) fn offer_file(
 pub(crate) fn offer_targets(
     (locations, entry): (&[TargetLocation], u64),
     (temp_dir, stop): (&Path, &Stop),
+    space: &SpaceSource,
     wanted: &mut Vec<u32>,
     offer: OfferPage<'_>,
 ) -> Vec<ArchiveError> {
@@ -89,13 +90,16 @@ pub(crate) fn offer_targets(
         );
         if from_log {
             // `&mut drop` discards warnings and progress reports.
-            let archive = ArchiveSet::open(locations, options, stop, &mut drop)?
+            let mut archive = ArchiveSet::open(locations, options, stop, &mut drop)?
                 .pick(Moment::Latest, &mut drop)?;
+            archive.space = space.clone();
             let (end, _) = archive.locate_confirmed(Moment::Latest, |_, _| false)?;
             return archive.build(entry.min(end.entry), &dir, &mut drop);
         }
         let file = dir.join("copy");
-        BackupCandidates::from_locations(locations, options, stop)?.fetch(&file)?;
+        let mut candidates = BackupCandidates::from_locations(locations, options, stop)?;
+        candidates.space = space.clone();
+        candidates.fetch(&file)?;
         Ok(file)
     };
     let archives = locations.iter().filter(|location| !location.has_no_log);
@@ -160,7 +164,8 @@ fn repair_pages(
     mut wanted: Vec<u32>,
 ) -> Vec<u32> {
     let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
-    let free = os::reclaim_space_with(node.folder(), needed, os::UndoTrimming::MayShorten);
+    let space = node.space();
+    let free = space.reclaim(node.folder(), needed, os::SpaceNeed::Write);
     let failures = if free.is_ok_and(|free| free < needed) {
         vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
     } else {
@@ -168,11 +173,12 @@ fn repair_pages(
             backups.targets().iter().map(|target| target.plan.location()).collect();
         TargetLocation::cache_all(&mut locations, &Downloads::new(node.folder()));
         let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
-        offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)
+        offer_targets((&locations, node.progress().1), workspace, space, &mut wanted, &mut offer)
     };
     if !wanted.is_empty() {
-        let failures =
-            failures.into_iter().map(|error| error.with_dir_advice(node.folder(), os::MOVE_DATA));
+        let failures = failures
+            .into_iter()
+            .map(|error| error.with_space_advice(space, node.folder(), os::MOVE_DATA));
         let reasons: String =
             failures.flat_map(|reasons| ["; ".to_owned(), reasons.to_string()]).collect();
         log::error!(

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::common::os::SpaceSource;
 use crate::engine::files::fork::Fork;
 use crate::engine::files::lineage::Lineage;
 use crate::engine::running::{ListedWork, WorkClient, WorkKind};
@@ -138,6 +139,10 @@ impl ClusterMember for Handle {
 
     fn data_dir(&self) -> Option<&Path> {
         Some(self.folder())
+    }
+
+    fn space_source(&self) -> SpaceSource {
+        self.space().clone()
     }
 
     fn begin_work(&self) -> Option<ListedWork> {

@@ -8,6 +8,7 @@ use super::building::download::{UnusableBackup, UnusableCause};
 use super::format::catalogue::CatalogueError;
 use super::reading::store::{ArchiveError, DIRECTORY_HINT};
 use crate::common::encrypt::KeyError;
+use crate::common::os::SpaceSource;
 use crate::recovery::backends::BackendError;
 
 #[derive(Debug, thiserror::Error)]
@@ -79,8 +80,13 @@ impl ArchiveError {
     /// Adds advice to a local error: that the work happens in `dir`, and the `remedy` for choosing
     /// another directory.
     pub(crate) fn with_dir_advice(self, dir: &Path, remedy: &str) -> Self {
+        self.with_space_advice(&SpaceSource::default(), dir, remedy)
+    }
+
+    /// Like [`Self::with_dir_advice`], on a running node, which may add advice of its own.
+    pub(crate) fn with_space_advice(self, space: &SpaceSource, dir: &Path, remedy: &str) -> Self {
         let Self::Local(reason) = self else { return self };
-        Self::Local(format!("{reason}. {}", crate::common::os::space_advice(dir, remedy)))
+        Self::Local(format!("{reason}. {}", space.advice(dir, remedy)))
     }
 }
 

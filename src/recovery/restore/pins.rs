@@ -32,7 +32,7 @@ use super::reading::open_target::OpenTarget;
 use super::reading::store::ArchiveError;
 use super::reading::stored_pins::{PinFiles, PinRecord, StoredPin};
 use crate::common::disk::durable;
-use crate::common::os::fs;
+use crate::common::os::{SpaceSource, fs};
 use crate::common::util::stop::Stop;
 use crate::recovery::backends::optional;
 
@@ -76,6 +76,7 @@ pub(crate) fn fetch_pin(
     pin: &PinName,
     path: &Path,
     purpose: RestorePurpose,
+    space: &SpaceSource,
     stop: &Stop,
 ) -> Result<FetchedBackup, ArchiveError> {
     let (mut candidates, mut failures) = (Vec::new(), Vec::new());
@@ -102,7 +103,7 @@ pub(crate) fn fetch_pin(
     }
     let mut fetched = None;
     for (source, record) in candidates {
-        match fetch_from(&source, pin, record, path, purpose, stop) {
+        match fetch_from(&source, pin, record, path, purpose, space, stop) {
             Ok(backup) => {
                 fetched = Some(backup);
                 break;
@@ -128,9 +129,9 @@ pub(crate) fn verify_pins(
     let (stop, path) = (Stop::default(), temp_dir.join("pinned.db"));
     let source = OpenTarget::for_location(location, &stop)?;
     let pins = StoredPin::in_listing(&*source.backend, &source.list())?;
-    let count = pins.len();
+    let (count, space) = (pins.len(), SpaceSource::default());
     for pin in pins {
-        fetch_from(&source, &pin.name, pin.record, &path, RestorePurpose::File, &stop)?;
+        fetch_from(&source, &pin.name, pin.record, &path, RestorePurpose::File, &space, &stop)?;
         fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     }
     Ok(count)
@@ -142,6 +143,7 @@ fn fetch_from(
     record: Option<PinRecord>,
     path: &Path,
     purpose: RestorePurpose,
+    space: &SpaceSource,
     stop: &Stop,
 ) -> Result<FetchedBackup, ArchiveError> {
     let backend = &*source.backend;
@@ -159,8 +161,9 @@ fn fetch_from(
     let stream = optional(backend.get(&file))?;
     let stream = stream.ok_or_else(|| ArchiveError::Damaged(format!("{location} is missing")))?;
     let staged = durable::temporary_path(path);
-    let bytes = download_checked(stream, &staged, checksum, &identities, (purpose, None), stop)
-        .map_err(|unusable| unusable.at(&location))?;
+    let bytes =
+        download_checked(stream, &staged, checksum, &identities, (purpose, None), space, stop)
+            .map_err(|unusable| unusable.at(&location))?;
     let taken_at = backup.as_ref().map(|backup| backup.taken_at);
     durable::rename(&staged, path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     let start = backup.as_ref().and_then(|backup| Some(&backup.log.as_ref()?.start));

@@ -4,7 +4,7 @@
 //! compared with what the target holds, and therefore cannot select any other file.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::building::fetch::BackupCandidates;
 use super::building::purpose::RestorePurpose;
@@ -86,8 +86,8 @@ impl ClusterTargets {
                 ArchiveError::Usage(format!("the leader has no target with the label {label}"))
             })?;
         match selection {
-            Selection::Backup(name) => self.backup(location, name, space.folder.join(BACKUP_FILE)),
-            Selection::Pin(pin) => self.pin(location, pin, &space.folder),
+            Selection::Backup(name) => self.backup(location, name, space),
+            Selection::Pin(pin) => self.pin(location, pin, space),
             Selection::State { timeline, moment } => {
                 self.state(location, timeline, *moment, was_idle, space)
             }
@@ -104,8 +104,9 @@ impl ClusterTargets {
         &self,
         location: &TargetLocation,
         name: &str,
-        path: PathBuf,
+        space: &Room,
     ) -> Result<FetchedSelection, ArchiveError> {
+        let path = space.folder.join(BACKUP_FILE);
         // The chosen target comes first. The others only add to the ancestry.
         let others = self.locations.iter().filter(|other| other.label != location.label);
         let mut sources = vec![OpenTarget::for_location(location, &self.stop)?];
@@ -123,7 +124,8 @@ impl ClusterTargets {
             .and_then(|states| states.logs().next())
             .is_some_and(|end| has_write_after(end, entry));
         let settings =
-            BackupCandidates::fetch_exactly(state, contents, &path, &self.stop)?.settings;
+            BackupCandidates::fetch_exactly(state, contents, &path, &space.source, &self.stop)?
+                .settings;
         let name = name.to_owned();
         Ok(FetchedSelection { path, name, point, ancestry, is_foreign, is_outdated, settings })
     }
@@ -132,14 +134,15 @@ impl ClusterTargets {
         &self,
         location: &TargetLocation,
         pin: &PinName,
-        dir: &Path,
+        space: &Room,
     ) -> Result<FetchedSelection, ArchiveError> {
-        let path = dir.join(BACKUP_FILE);
+        let path = space.folder.join(BACKUP_FILE);
         let fetched = fetch_pin(
             std::slice::from_ref(location),
             pin,
             &path,
             RestorePurpose::Cluster,
+            &space.source,
             &self.stop,
         )?;
         Ok(FetchedSelection {
@@ -168,7 +171,7 @@ impl ClusterTargets {
         };
         let warn = &mut |text: String| log::warn!("{text}");
         let archives = ArchiveSet::open(std::slice::from_ref(location), options, &self.stop, warn)?;
-        let archive = archives.pick(moment, warn)?.leaving(space.reserve);
+        let archive = archives.pick(moment, warn)?.leaving(space.reserve, &space.source);
         let (point, _) = archive
             .locate_confirmed(moment, |entry, time| was_idle(archive.timeline(), entry, time))?;
         let is_foreign = self.is_foreign(archive.cluster());

@@ -13,6 +13,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, Weak};
 
+use super::space_claim;
 use crate::common::disk::durable;
 use crate::common::disk::pacing::WriteBehind;
 use crate::common::os;
@@ -294,7 +295,7 @@ impl CheckedBlocks {
     fn write_at(&mut self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
         if (at + bytes.len() as u64) / CHECK_SPACE_EVERY > self.length / CHECK_SPACE_EVERY {
             // Fails if the file would use disk space that writes to the database need.
-            os::check_unclaimed(&self.dir)?;
+            space_claim::check_unclaimed(&self.dir)?;
         }
         while !bytes.is_empty() {
             let chunk;

@@ -102,6 +102,7 @@ pub mod inspect;
 pub mod outbox;
 pub mod reserve;
 pub(crate) mod salvage;
+pub(crate) mod space_claim;
 pub(crate) mod watermark;
 
 mod batch;

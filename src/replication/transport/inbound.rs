@@ -31,6 +31,7 @@ use super::receiving::{
 };
 use super::sending::{BODY_PATH, SNAPSHOT_PATH};
 use crate::common::http::{Content, Handler, Header, Method, Reply, Request};
+use crate::common::os::SpaceSource;
 use crate::common::stats::{self, Stat};
 use crate::common::util::hex;
 use crate::replication::command::Command;
@@ -71,8 +72,9 @@ impl Inbound {
         log: Reader,
         inbox: Arc<dyn Inbox>,
         incoming: Bodies,
+        space: SpaceSource,
     ) -> Self {
-        let receiving = IncomingTransfers::new(incoming);
+        let receiving = IncomingTransfers::new(incoming, space);
         Self { local, log, inbox, receiving, has_large: AtomicBool::new(false) }
     }
 

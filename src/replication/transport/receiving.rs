@@ -18,7 +18,7 @@ use super::interfaces::ReceivedSnapshot;
 use super::limits::{
     BODIES_INCOMING_MAX, INCOMING_IDLE_MAX, INCOMING_IDLE_MIN, SPACE_RESERVE, SYNC_BYTES,
 };
-use crate::common::os;
+use crate::common::os::{self, SpaceSource};
 use crate::common::util::hex;
 use crate::replication::raft::{EntryId, NodeId, Term};
 use crate::replication::storage::bodies::{Bodies, Body, Staging};
@@ -73,6 +73,7 @@ pub(super) struct FilePiece<'a> {
 /// All incoming transfers.
 pub(super) struct IncomingTransfers {
     store: Bodies,
+    space: SpaceSource,
     /// Whether any transfer may exist. The flag lets most requests skip the lock.
     is_busy: AtomicBool,
     partials: Mutex<PartialFiles>,
@@ -97,8 +98,8 @@ struct PartialTransfer {
 }
 
 impl IncomingTransfers {
-    pub(super) fn new(store: Bodies) -> Self {
-        Self { store, is_busy: AtomicBool::new(false), partials: Mutex::default() }
+    pub(super) fn new(store: Bodies, space: SpaceSource) -> Self {
+        Self { store, space, is_busy: AtomicBool::new(false), partials: Mutex::default() }
     }
 
     /// Deletes idle transfers. This is cheap when there are no transfers.
@@ -239,8 +240,7 @@ impl IncomingTransfers {
             partials.bodies.values().chain(partials.snapshot.iter().map(|(_, partial)| partial));
         let pending: u64 = pending.map(remaining_bytes).sum();
         let needed = bytes.saturating_add(pending).saturating_add(SPACE_RESERVE);
-        let free =
-            os::reclaim_space_with(self.store.folder(), needed, os::UndoTrimming::MayShorten);
+        let free = self.space.reclaim(self.store.folder(), needed, os::SpaceNeed::Write);
         let free = free.map_err(|error| {
             InboundError::new(500, format!("cannot check the disk space: {error}"))
         })?;

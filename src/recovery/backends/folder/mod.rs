@@ -33,9 +33,9 @@ use super::backend::{
 use super::{ListedFile, hashing};
 use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::fields::{ConfigError, Fields, forbid};
-use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File, OpenOptions};
 use crate::common::os::in_use::{self, Claim};
+use crate::common::os::{self, SpaceSource};
 use crate::common::stats::{self, Stat};
 use crate::common::util::compact_bytes::CompactBytes;
 use crate::common::util::stop::Stop;
@@ -279,8 +279,8 @@ impl StorageBackend for DirectoryBackend {
         format!("dir:{}, file:{}", self.dir.display(), self.name)
     }
 
-    fn reclaim_space(&self, needed: u64) {
-        drop(os::reclaim_space_with(&self.dir, needed, os::UndoTrimming::ForBackup));
+    fn reclaim_space(&self, space: &SpaceSource, needed: u64) {
+        drop(space.reclaim(&self.dir, needed, os::SpaceNeed::Backup));
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use super::job::Job;
 use crate::common::disk::durable::{self, TemporaryPath};
 use crate::common::encrypt::{CHUNK_BYTES, EncryptionKeys};
-use crate::common::os;
+use crate::common::os::{self, SpaceSource};
 use crate::common::stats::{self, Stat};
 use crate::common::util::stop::Stop;
 use crate::engine::check::{inventory, load};
@@ -93,7 +93,7 @@ fn temporary(data_dir: &Path, name: &str, plan: &BackupPlan) -> io::Result<Tempo
 /// behind.
 pub(in crate::recovery::backup) fn stage(
     source: BackupSource,
-    Job { plan, target, stop, .. }: Job<'_>,
+    Job { plan, target, host, stop, .. }: Job<'_>,
     data_dir: &Path,
 ) -> Result<StagedBackup, BackupError> {
     let Content { snapshot, tag } = match source {
@@ -122,7 +122,7 @@ pub(in crate::recovery::backup) fn stage(
         return Ok(StagedBackup { database, backup, start });
     }
     let turn = os::lock(&COPYING);
-    check_local_space(&snapshot, plan, data_dir)?;
+    check_local_space(&snapshot, plan, data_dir, &host.space_source())?;
     let (temp_path, file) = write(snapshot, plan, data_dir, stop)?;
     drop(turn);
     let verified = if plan.verify { verify(&temp_path, stop)? } else { None };
@@ -200,12 +200,15 @@ fn check_local_space(
     snapshot: &Snapshot,
     plan: &BackupPlan,
     data_dir: &Path,
+    space: &SpaceSource,
 ) -> Result<(), BackupError> {
     let needed = snapshot.bytes().saturating_add(plan.min_free.bytes());
-    let free = os::reclaim_space_with(data_dir, needed, os::UndoTrimming::ForBackup)
+    let free = space
+        .reclaim(data_dir, needed, os::SpaceNeed::Backup)
         .map_err(|error| durable::at(data_dir, &error))?;
     if free < needed {
-        return Err(BackupError::NoLocalSpace { folder: data_dir.to_owned(), needed, free });
+        let (folder, advice) = (data_dir.to_owned(), space.manager_advice(data_dir));
+        return Err(BackupError::NoLocalSpace { folder, needed, free, advice });
     }
     Ok(())
 }

@@ -285,7 +285,7 @@ pub(in crate::recovery::backup) fn check_target_space(
     let alike = catalogue.newest().filter(|newest| newest.packed == job.plan.compression.name());
     let guess = alike.map_or(0, |newest| newest.file.stored_bytes.min(bytes));
     let needed = stored_bytes.unwrap_or(guess).saturating_add(job.plan.min_free.bytes());
-    job.target.backend.reclaim_space(needed);
+    job.target.backend.reclaim_space(&job.host.space_source(), needed);
     let Some(free) = job.target.backend.free_bytes() else { return Ok(()) };
     if free < needed {
         let target = job.target.backend.describe();

@@ -27,7 +27,6 @@
 //! | `judge`, `verdict` | keep a corrupt, earlier or emptied file out of the backups |
 //! | `past_states` | the fingerprints by which an earlier file is recognised |
 //! | `entries`, `journal` | builds the log entries; stores them until they are uploaded |
-//! | `reserve` | the disk space that is left to the application |
 //! | `error` | why a file is not protected, and how that is logged |
 
 mod census;
@@ -48,7 +47,6 @@ mod overview;
 mod past_states;
 mod pulse;
 mod recorder;
-mod reserve;
 mod root;
 mod running;
 mod schedule;

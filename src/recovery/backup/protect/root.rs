@@ -10,13 +10,13 @@ use super::destination::{self, Destination, RETRY_MAX};
 use super::error::ProtectError;
 use super::known_file::KnownFile;
 use super::options::{FileOptions, ProcessFacts, RootOptions};
-use super::reserve::SpaceReserve;
 use super::state_dir::{self, StateDir};
 use crate::common::os::{self, fs};
 use crate::recovery::backends::check_disk;
 use crate::recovery::backup::settings::config::{self, BackupPlan};
 use crate::recovery::backup::settings::file_guard::FileGuard;
 use crate::recovery::backup::target::BackupTarget;
+use crate::replication::storage::space_claim::SpaceClaim;
 
 /// The names of the files in a directory may be private.
 const TARGET_DIR_MODE: u32 = 0o700;
@@ -33,7 +33,8 @@ pub(super) struct Root {
     /// The disk space that temporary files must leave to the application.
     pub(super) min_free: os::FreeMargin,
     pub(super) census: Mutex<Census>,
-    _reserve: Arc<SpaceReserve>,
+    /// Enforces `min_free` for all temporary files together.
+    _claim: SpaceClaim,
 }
 
 /// The place of one file at one target, which has been probed.
@@ -61,6 +62,7 @@ impl Root {
         guard.remember(&plans);
         let min_free = plans.iter().map(|plan| plan.min_free.bytes()).max().unwrap_or(0);
         let min_free = os::FreeMargin::new(min_free, Some(&state.dir));
+        let claimed = min_free.clone();
         let all = given.into_iter().zip(ids).zip(plans);
         let destinations = all.map(|((given, id), plan)| Destination::new(given, id, plan));
         let destinations = destinations.collect::<Result<Vec<_>, _>>()?;
@@ -71,7 +73,7 @@ impl Root {
             every: destinations.iter().map(|target| target.every).min().unwrap_or(RETRY_MAX),
             destinations,
             census: Mutex::default(),
-            _reserve: SpaceReserve::hold(&state.dir, min_free.clone()),
+            _claim: SpaceClaim::new(&state.dir, move || claimed.bytes()),
             min_free,
             state,
         })

@@ -13,6 +13,7 @@ use super::protected_file::RestoredFile;
 use super::purpose::RestorePurpose;
 use crate::common::disk::durable;
 use crate::common::encrypt::{DecryptionError, Identities};
+use crate::common::os::SpaceSource;
 use crate::common::os::fs::File;
 use crate::common::stats::Stat;
 use crate::common::util::stop::Stop;
@@ -72,12 +73,13 @@ pub(crate) fn download(
     path: &Path,
     recorded: Option<RecordedChecksum>,
     identities: &Identities,
+    space: &SpaceSource,
     stop: &Stop,
 ) -> Result<CheckedFile, UnusableBackup> {
     let mut counted = MeteredReader::new(stream, stop.clone());
     counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
-        Ok(plaintext) => Ok(unpack(plaintext, path)?),
+        Ok(plaintext) => Ok(unpack(plaintext, path, space)?),
         // A flipped bit in the header looks like a different key. Only the checksum distinguishes
         // the two.
         Err(error @ DecryptionError::WrongIdentity) if recorded.is_some() => Err(error),
@@ -104,9 +106,10 @@ pub(in crate::recovery::restore) fn download_checked(
     recorded: Option<RecordedChecksum>,
     identities: &Identities,
     (purpose, protected): (RestorePurpose, Option<&RestoredFile>),
+    space: &SpaceSource,
     stop: &Stop,
 ) -> Result<u64, UnusableBackup> {
-    let file = download(stream, path, recorded, identities, stop)?;
+    let file = download(stream, path, recorded, identities, space, stop)?;
     let check = purpose.prepare_check(&file, protected);
     let check = check.and_then(|check| file.verify().map(|()| check)).map_err(|error| {
         UnusableBackup { reason: error.to_string(), cause: UnusableCause::LocalDisk }
@@ -118,12 +121,16 @@ pub(in crate::recovery::restore) fn download_checked(
 }
 
 /// Decompresses a backup into `path` and syncs it. Fails unless it is a SQLite database.
-fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup> {
+fn unpack(
+    packed: impl Read,
+    path: &Path,
+    space: &SpaceSource,
+) -> Result<CheckedFile, UnusableBackup> {
     let local = |reason: String| UnusableBackup { reason, cause: UnusableCause::LocalDisk };
     let failed = |error: io::Error| local(durable::at(path, &error).to_string());
     let dir = path.parent().map_or_default(PathBuf::from);
     let reserve = crate::common::os::margin(&dir, FREE_BYTES_MIN);
-    let mut upload = Upload::new(packed, Room { folder: dir, reserve })?;
+    let mut upload = Upload::new(packed, Room { folder: dir, reserve, source: space.clone() })?;
     if upload.kind() != Kind::Database {
         let detail =
             if upload.kind() == Kind::Empty { ", but empty: nothing was loaded" } else { "" };

@@ -17,7 +17,7 @@ use super::protected_file::RestoredFile;
 use super::purpose::RestorePurpose;
 use crate::common::disk::durable;
 use crate::common::encrypt::Identities;
-use crate::common::os;
+use crate::common::os::{self, SpaceSource};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::engine::export::start::Start;
@@ -53,6 +53,8 @@ pub struct BackupCandidates {
     ancestry: Lineage,
     /// Decides how a backup is checked.
     pub(crate) purpose: RestorePurpose,
+    /// Where a download requests disk space.
+    pub(in crate::recovery) space: SpaceSource,
 }
 
 /// A backup that has passed its checks.
@@ -94,6 +96,7 @@ impl BackupCandidates {
             chosen: None,
             ancestry,
             purpose: RestorePurpose::default(),
+            space: SpaceSource::default(),
         }
     }
 
@@ -304,12 +307,13 @@ impl BackupCandidates {
         state: StoredState,
         contents: TargetContents,
         path: &Path,
+        space: &SpaceSource,
         stop: &Stop,
     ) -> Result<FetchedBackup, FetchError> {
         let opened = contents.targets()[state.target].open_backup(&state.backup.name)?;
         let sources = contents.targets().iter().map(|target| target.source.clone()).collect();
         let mut only = Self::new(sources, TimelineOptions::default(), stop);
-        (only.chosen, only.contents) = (Some(state), Some(contents));
+        (only.chosen, only.contents, only.space) = (Some(state), Some(contents), space.clone());
         let missing = || ArchiveError::Damaged(format!("{} is missing", only.describe()));
         only.check(opened.ok_or_else(missing)?, path)
     }
@@ -324,8 +328,9 @@ impl BackupCandidates {
         let in_sidecar = checksum.as_ref().and_then(|recorded| recorded.settings);
         let (stream, head) = keep_head(stream);
         let check = (self.purpose, protected.as_ref());
-        let bytes = download_checked(stream, path, checksum, &identities, check, &self.stop)
-            .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })?;
+        let bytes =
+            download_checked(stream, path, checksum, &identities, check, &self.space, &self.stop)
+                .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })?;
         let settings = in_sidecar.or_else(|| self.own_settings(&os::lock(&head), &identities));
         let settings = settings.unwrap_or_default().with_source(protected.as_ref());
         let taken_at =

@@ -19,8 +19,8 @@ use super::purpose::RestorePurpose;
 use super::replaying::ReplayedBackup;
 use crate::common::disk::durable;
 use crate::common::encrypt::DecryptionError;
-use crate::common::os;
 use crate::common::os::fs::{self, File};
+use crate::common::os::{self, SpaceSource};
 use crate::engine::check::load::{self, IntegrityReport, LoadError};
 use crate::engine::entries::body_of;
 use crate::engine::replay::Unapplied;
@@ -55,10 +55,11 @@ pub(crate) struct BuiltState {
 }
 
 impl Archive {
-    /// Makes a rebuild fail before its entries leave fewer than `bytes` free on the disk.
+    /// Makes a rebuild fail before its entries leave fewer than `bytes` free on the disk,
+    /// unless `space` can supply more.
     #[must_use]
-    pub fn leaving(self, bytes: u64) -> Self {
-        Self { reserve: Some(bytes), ..self }
+    pub fn leaving(self, bytes: u64, space: &SpaceSource) -> Self {
+        Self { reserve: Some(bytes), space: space.clone(), ..self }
     }
 
     /// Sets what the rebuilt states are for. By default they must suit a cluster.
@@ -215,8 +216,8 @@ fn open_backup(
     };
     let copy = temp_dir.join("copy");
     let (sha256, keys) = (base.sha256.clone(), &archive.store.keys.identities);
-    match download(stream, &copy, sha256.map(RecordedChecksum::from_catalogue), keys, &archive.stop)
-    {
+    let recorded = sha256.map(RecordedChecksum::from_catalogue);
+    match download(stream, &copy, recorded, keys, &archive.space, &archive.stop) {
         Ok(file) => {
             let protected =
                 archive.is_protected_file().then(|| RestoredFile::in_backup(&base.start, keys));
@@ -279,7 +280,7 @@ fn check_disk_space(
     let body = body.and_then(|path| fs::metadata(path).ok()).map_or(0, |metadata| metadata.len());
     // A body may be written twice: into the WAL, and from there into the database.
     let needed = reserve.saturating_add(2 * body + replay.pending_bytes().map_err(local_error)?);
-    let free = os::reclaim_space(temp_dir, needed)?;
+    let free = archive.space.reclaim(temp_dir, needed, os::SpaceNeed::Optional)?;
     if free < needed { Err(local_error(LoadError::NoSpace { free, needed })) } else { Ok(()) }
 }
 

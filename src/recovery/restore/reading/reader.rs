@@ -12,6 +12,7 @@ use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, DIRECTORY_HINT, Or
 use super::takeover::SuccessorTimeline;
 use super::time_search;
 use super::timelines::KnownTimelines;
+use crate::common::os::SpaceSource;
 use crate::common::util::clock_record::{ClockRecord, DatedEntry};
 use crate::common::util::stop::Stop;
 use crate::recovery::restore::building::purpose::RestorePurpose;
@@ -33,6 +34,8 @@ pub struct Archive {
     pub(in crate::recovery::restore) stop: Stop,
     /// Bytes that a rebuild leaves free. `None` lets it use the whole disk.
     pub(in crate::recovery::restore) reserve: Option<u64>,
+    /// Where a rebuild requests disk space.
+    pub(in crate::recovery) space: SpaceSource,
     /// Whether a rebuild recreates broken SQLite indexes, instead of failing.
     pub(crate) reindexes: bool,
     /// Decides how a rebuilt state is checked.
@@ -62,6 +65,7 @@ impl Archive {
             index,
             stop,
             reserve,
+            space: SpaceSource::default(),
             reindexes: false,
             purpose: RestorePurpose::default(),
             has_other_targets: false,

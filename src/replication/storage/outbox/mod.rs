@@ -30,7 +30,7 @@ use self::files::{EventGroup, OutboxFiles, OutboxSegment};
 use crate::common::disk::durable;
 use crate::common::memory;
 use crate::common::os::fs;
-use crate::common::os::{self, lock};
+use crate::common::os::{self, SpaceSource, lock};
 use crate::replication::raft::Index;
 
 pub use files::{Gap, Position};
@@ -88,6 +88,7 @@ pub struct Backlog {
 #[derive(Debug)]
 pub struct Outbox {
     files: OutboxFiles,
+    space: SpaceSource,
     free_bytes_min: u64,
     bytes_max: AtomicU64,
     state: Mutex<Undelivered>,
@@ -113,7 +114,7 @@ struct Undelivered {
 
 impl Outbox {
     /// Opens or creates the outbox.
-    pub fn open(dir: &Path, opening: Opening) -> io::Result<Self> {
+    pub fn open(dir: &Path, opening: Opening, space: SpaceSource) -> io::Result<Self> {
         let Opening { applied, last, had_events, bytes_max, free_bytes_min } = opening;
         durable::create_folder(dir)?;
         durable::sweep(dir)?;
@@ -143,6 +144,7 @@ impl Outbox {
         let state = Mutex::new(Undelivered { covered, gaps, segments, ..Undelivered::default() });
         let outbox = Self {
             files,
+            space,
             free_bytes_min,
             bytes_max: bytes_max.into(),
             state,
@@ -305,7 +307,7 @@ impl Outbox {
     fn evict_oldest(&self, state: &mut Undelivered) -> io::Result<()> {
         let mut bytes = state.disk_bytes();
         let free = os::free_bytes(&self.files.0).unwrap_or(u64::MAX);
-        let space = free.saturating_add(bytes + os::undo_log_bytes(&self.files.0));
+        let space = free.saturating_add(bytes + self.space.expendable_bytes(&self.files.0));
         let share = space.saturating_sub(self.free_bytes_min) / 2;
         let bytes_max = self.bytes_max.load(Ordering::Relaxed).min(share.max(DISK_BYTES_MIN));
         for segment in &mut state.segments {

@@ -4,7 +4,12 @@ use super::*;
 use crate::chance::Random;
 
 fn open_at(dir: &Path, applied: Index, last: Index, bytes_max: u64) -> Outbox {
-    Outbox::open(dir, Opening { applied, last, bytes_max, ..Opening::default() }).unwrap()
+    Outbox::open(
+        dir,
+        Opening { applied, last, bytes_max, ..Opening::default() },
+        SpaceSource::default(),
+    )
+    .unwrap()
 }
 
 fn apply(outbox: &Outbox, index: Index) {
@@ -118,7 +123,7 @@ fn entries_that_replace_lost_ones_are_delivered() {
 fn the_outbox_leaves_free_space_for_the_database() {
     let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
     let opening = Opening { bytes_max: u64::MAX, free_bytes_min: u64::MAX, ..Opening::default() };
-    let outbox = Outbox::open(dir.path(), opening).unwrap();
+    let outbox = Outbox::open(dir.path(), opening, SpaceSource::default()).unwrap();
     for index in 1..=8 {
         let noise = (0..50_000).map(|_| random.next().to_string()).collect();
         outbox.push(Position { index, part: 0 }, noise).unwrap();
