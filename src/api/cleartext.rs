@@ -4,13 +4,12 @@
 //! it is forwarded. If the link to the leader has no TLS, a follower redirects the client to the
 //! leader instead of forwarding. `-allow-cleartext` turns this off.
 
-use super::Api;
-use super::call::RouteCall;
+use super::cluster::peers::Peers;
 use super::encode::reply;
 use super::forward::Leader;
-use super::remote::location;
 use crate::common::http::{Reply, Request};
 use crate::common::settings::{ClusterState, TlsOnly};
+use crate::node::Handle;
 
 const OVER_TLS_HEADER: &str = "X-QUORLITE-OVER-TLS";
 
@@ -18,49 +17,45 @@ const OVER_TLS_HEADER: &str = "X-QUORLITE-OVER-TLS";
 pub(super) const REMEDY: &str =
     "restart all nodes with -node-cert and -node-key, or with -allow-cleartext";
 
-impl Api {
-    /// Records whether a client's request has arrived over TLS.
-    pub(super) fn mark_transport(&self, request: &mut Request<'_>) {
-        request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(OVER_TLS_HEADER));
-        // The client of a Unix socket, which has no TLS, has the unspecified address.
-        if self.settings.tls.is_some() && !request.peer.ip().is_unspecified() {
-            request.headers.push((OVER_TLS_HEADER.to_owned(), "1".to_owned()));
-        }
+/// Records whether a client's request has arrived over TLS.
+pub(super) fn mark_transport(request: &mut Request<'_>, has_tls: bool) {
+    request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(OVER_TLS_HEADER));
+    // The client of a Unix socket, which has no TLS, has the unspecified address.
+    if has_tls && !request.peer.ip().is_unspecified() {
+        request.headers.push((OVER_TLS_HEADER.to_owned(), "1".to_owned()));
     }
 }
 
-impl RouteCall<'_, '_> {
-    pub(super) fn is_over_tls(&self) -> bool {
-        self.request.header(OVER_TLS_HEADER).is_some()
-    }
+pub(super) fn is_over_tls(request: &Request<'_>) -> bool {
+    request.header(OVER_TLS_HEADER).is_some()
+}
 
-    /// Whether no part of this request may be sent to the node at this Raft address.
-    pub(super) fn must_not_send_to(&self, raft_address: &str) -> bool {
-        self.is_over_tls() && self.node.cluster_settings().would_expose(raft_address)
-    }
+/// Whether no part of the request may be sent to the node at this Raft address.
+pub(super) fn must_not_send_to(request: &Request<'_>, node: &Handle, raft_address: &str) -> bool {
+    is_over_tls(request) && node.cluster_settings().would_expose(raft_address)
+}
 
-    /// Must be called in each change that stores a secret from this request, unless the request
-    /// allows cleartext.
-    pub(super) fn protect_secret(&self, state: &mut ClusterState) {
-        if self.is_over_tls() {
-            TlsOnly::put(state);
-        }
+/// Must be called in each change that stores a secret from the request, unless the request
+/// allows cleartext.
+pub(super) fn protect_secret(request: &Request<'_>, state: &mut ClusterState) {
+    if is_over_tls(request) {
+        TlsOnly::put(state);
     }
+}
 
-    /// The response to a request that must not be forwarded to `leader`. Unlike 301, status 307
-    /// makes HTTP libraries keep the method and the body.
-    pub(super) fn refer_to(&self, leader: &Leader) -> Reply {
-        let text = |step: &str| {
-            format!(
-                "nothing was done: this node does not forward an HTTPS request to the leader \
-                 unencrypted. {step}, or {REMEDY}"
-            )
-        };
-        if self.api.leader_scheme() != "https" || leader.http_address.is_empty() {
-            return reply::text(503, &text("Enable HTTPS on the leader"));
-        }
-        let Request { path, query, .. } = &*self.request;
-        reply::text(307, &text(&format!("Send it to {}", leader.http_address)))
-            .with("Location", location("https", &leader.http_address, path, query))
+/// The response to a request that must not be forwarded to `leader`. Unlike 301, status 307
+/// makes HTTP libraries keep the method and the body.
+pub(super) fn refer_to(request: &Request<'_>, peers: &Peers, leader: &Leader) -> Reply {
+    let text = |step: &str| {
+        format!(
+            "nothing was done: this node does not forward an HTTPS request to the leader \
+             unencrypted. {step}, or {REMEDY}"
+        )
+    };
+    if peers.leader_scheme() != "https" || leader.http_address.is_empty() {
+        return reply::text(503, &text("Enable HTTPS on the leader"));
     }
+    let Request { path, query, .. } = request;
+    reply::text(307, &text(&format!("Send it to {}", leader.http_address)))
+        .with("Location", reply::location("https", &leader.http_address, path, query))
 }

@@ -19,7 +19,7 @@ use super::guards::{browsers, sign_in};
 use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, Audit, Route, RouteMatch, RouteMemory, RouteWork};
 use super::sql::keys;
-use super::{Api, RQLITE_VERSION, VERSION, hrana, remote};
+use super::{Api, RQLITE_VERSION, VERSION, cleartext, hrana, remote};
 use crate::common::auth::{Credentials, Denial, Needed, Permission, Users, Verdict};
 use crate::common::http::{Handler, Method, Reply, Request};
 use crate::common::memory;
@@ -65,7 +65,7 @@ impl Api {
     /// this node vouches for a user. Requests from the network have any voucher removed first,
     /// because only a node may create one.
     pub(crate) fn answer_local(&self, request: &mut Request<'_>) -> Reply {
-        self.mark_transport(request);
+        cleartext::mark_transport(request, self.settings.tls.is_some());
         self.answer_from(request, RequestOrigin::Client)
     }
 
@@ -101,7 +101,7 @@ impl Api {
             return reply::empty(200);
         }
         let allowed_origin = self.settings.allow_origin.as_deref();
-        if browsers::is_cross_site_write(request, self.scheme(), allowed_origin) {
+        if browsers::is_cross_site_write(request, self.settings.scheme(), allowed_origin) {
             return reply::text(403, browsers::CROSS_SITE_REFUSAL);
         }
         keys::move_to_once_path(request);

@@ -9,6 +9,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `dispatch`, `routes` | checks and headers common to all routes; the routing table |
+//! | `node_calls` | dispatches the JSON calls of other nodes |
 //! | `call` | the context that a handler receives: memory, body and error responses |
 //! | `audit` | the log line of each administrative request |
 //! | `params`, `body` | request parsing |
@@ -26,6 +27,7 @@
 //! | `remote`, `forward`, `cleartext` | forwarding to the leader, unless that would drop TLS |
 //! | `temp_db` | the temporary database for `/db/inspect` and for historical states |
 //! | `offline` | `/db/query` on a local file, for the client |
+//! | `version` | the versions that a node reports |
 //!
 //! The API has three permanent threads. `queue` owns the batch of queued writes, `activity` samples
 //! the statistics of the last hour, and `differences` compares the members' settings.
@@ -46,6 +48,7 @@ pub(crate) mod fuzz;
 mod guards;
 mod hrana;
 mod monitoring;
+mod node_calls;
 mod offline;
 mod params;
 mod queue;
@@ -55,53 +58,51 @@ pub(crate) mod running;
 mod settings;
 mod sql;
 mod temp_db;
+mod version;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use serde_json::Value;
 
-use self::cluster::peers::SchemeCache;
+use self::cluster::peers::Peers;
+use self::cluster::tickets::MemberTickets;
 use self::forward::{Forwarder, LeaderClient, SecretHeader};
 use self::guards::connections::DatabaseRequests;
 pub(crate) use self::guards::connections::RequestLimits;
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
-use self::monitoring::differences::cache::SettingsCache;
-use self::monitoring::{activity, health, readings};
+use self::monitoring::differences::SettingsComparison;
+use self::monitoring::process::ProcessStatus;
 use self::queue::WriteQueue;
+use self::settings::members::SettingsQueries;
+use self::settings::rollout::TargetRollout;
 use crate::common::auth::Users;
-use crate::common::findings::Finding;
 use crate::common::http::Tally;
 use crate::common::memory::MemoryPool;
-use crate::common::os;
+use crate::common::settings::Setting;
 use crate::common::tls::Caller;
 use crate::node::Handle;
-use crate::recovery::backup::BackupHandle;
+use crate::recovery::backup::{BackupHandle, TargetSummary};
 use crate::replication::command::sender::CallerId;
 
 pub use guards::browsers::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use guards::limits::Limits;
 pub(crate) use hrana::parse::HranaResult;
 pub(crate) use monitoring::activity::record_activity;
-pub(crate) use monitoring::differences::watch_differences;
 pub(crate) use monitoring::health::LEADER_LINE;
 pub(crate) use monitoring::metrics::samples;
-pub(crate) use monitoring::own_report::answer_overview;
+pub(crate) use monitoring::process::FindingSource;
 pub(crate) use monitoring::prometheus;
 pub(crate) use monitoring::recent::sample_metrics;
 pub(crate) use offline::query_file;
 pub(crate) use queue::UnwrittenBatch;
 pub use queue::{QueueSettings, QueueThread};
+pub(crate) use running::stopping::kill_blockers_during;
 pub(crate) use sql::request_state::{BEFORE_COMMAND, describe as describe_lost_state};
-
-/// Value of `X-RQLITE-VERSION`: the major rqlite version whose API is implemented.
-pub const RQLITE_VERSION: &str = "10";
-/// This program's own version.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub use version::{RQLITE_VERSION, VERSION};
 
 /// The listener's TLS settings as shown by `/status`.
 #[derive(Clone, Debug)]
@@ -150,63 +151,57 @@ pub struct Settings {
     pub backups: Option<BackupHandle>,
 }
 
-/// Produces one section of `/status`. It must not block.
-type StatusSection = Box<dyn Fn() -> Value + Send>;
+impl Settings {
+    fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+}
 
-/// Lists the current problems with those files and flags that only the `server` module knows about.
-pub(crate) type FindingSource = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
-
-/// The handler for client requests.
+/// The handler for client requests, and the owner of the parts that the routes use.
 pub struct Api {
     node: Handle,
-    /// The HTTP listener's counters.
-    listener: Arc<Tally>,
-    /// The Raft listener's counters.
-    nodes_listener: OnceLock<Arc<Tally>>,
     settings: Settings,
     /// The users from `settings`, if any, combined with those stored in the cluster.
     pub(crate) all_users: Arc<Users>,
-    /// Facts that only this node knows, and that other members may ask it about.
-    local_facts: settings::members::LocalFacts,
-    /// Forwards requests to the leader, and sends the calls to other nodes.
-    remote: Arc<LeaderClient>,
-    /// Whether each of the other nodes serves HTTP or HTTPS.
-    schemes: SchemeCache,
-    queue: WriteQueue,
+
+    // SQL requests.
     /// The memory pool for request bodies and parsed statements.
     requests: Arc<MemoryPool>,
     /// Requests for the database that are running or waiting.
     database_requests: DatabaseRequests,
     /// Requests that wait for a change.
     waiters: ConcurrencyLimit,
-    /// Requests that other nodes have forwarded. [`forward::Gate`] sets the limit.
-    forwarded: ConcurrencyLimit,
     /// Detects requests that a browser has sent twice.
     repeat_guard: once::RepeatGuard,
-    /// The Hrana session tokens (batons) that were recently used, and so are refused.
-    used_batons: hrana::UsedBatons,
-    /// Issues the tokens with which a Hrana client asks what a batch has committed.
-    tickets: hrana::Tickets,
-    forwarded_sessions: hrana::ForwardedSessions,
+    pub(crate) queue: WriteQueue,
+    session_tokens: hrana::SessionTokens,
+    pub(crate) forwarded_sessions: hrana::ForwardedSessions,
+
+    // The other members.
+    /// Forwards requests to the leader.
+    remote: Arc<LeaderClient>,
+    pub(crate) peers: Arc<Peers>,
+    tickets: Arc<MemberTickets>,
+
+    // Users, backup targets and named settings.
+    pub(crate) settings_queries: Arc<SettingsQueries>,
+    rollout: TargetRollout,
+    pub(crate) founder: settings::founder::FounderCopies,
+    pub(crate) differences: Arc<SettingsComparison>,
+
+    // Restores and reverts.
     temp_db: Arc<temp_db::TempWorkspace>,
+    pending_restore: settings::restore::PendingRestore,
     /// The current step of the running revert, or an empty string if there is none.
     revert_step: Mutex<String>,
     hold_lease: archive::write_hold::LeaseSlot,
     /// The last command of each recent caller with a name, newest first. They are kept here because
     /// a write that failed on its own leaves no entry in the log.
     recent_senders: Mutex<VecDeque<CallerId>>,
-    started: Instant,
-    /// The start time, since the Unix epoch.
-    started_wall: Duration,
-    /// The time of the last backup in milliseconds since the Unix epoch, or 0 before the first.
-    last_backup: AtomicU64,
-    backup_age_cache: health::BackupAgeCache,
-    activity: activity::ActivityLog,
-    recent_metrics: readings::RecentMetrics,
-    settings_cache: SettingsCache,
-    /// The sections of `/status` that optional components have added, by key.
-    sections: Mutex<Vec<(&'static str, StatusSection)>>,
-    server_findings: OnceLock<FindingSource>,
+
+    // Monitoring.
+    pub(crate) process: ProcessStatus,
+    measurements: monitoring::Measurements,
 }
 
 /// Creates the API and starts the queue thread. Stop that thread after the listener and before the
@@ -226,68 +221,86 @@ pub fn start(
     let users = Arc::clone(&all_users);
     node.monitor().set_login_check(Box::new(move || users.requires_login()));
     let (users, has_tls) = (Arc::clone(&all_users), settings.tls.is_some());
-    let (queue, thread) =
-        queue::start(Arc::clone(&remote), users, queue, limits, apply_timeout, has_tls)?;
+    let requests = guards::memory::pool(&limits);
+    let (client, pool) = (Arc::clone(&remote), Arc::clone(&requests));
+    let (queue, thread) = queue::start(client, users, pool, queue, limits, apply_timeout, has_tls)?;
+    let Settings { http_address, backups, secret, .. } = &settings;
+    let peers = Peers::new(node.clone(), remote.clone(), http_address.clone(), settings.scheme());
+    let peers = Arc::new(peers);
+    let tickets = Arc::new(MemberTickets::new(node.clone(), peers.clone()));
+    let (users, has_secret) = (Arc::clone(&all_users), secret.is_some());
+    let queries =
+        SettingsQueries::new(node.clone(), peers.clone(), tickets.clone(), users, has_secret);
+    let queries = Arc::new(queries);
+    let differences =
+        SettingsComparison::new(node.clone(), peers.clone(), queries.clone(), backups.clone());
     let api = Api {
         all_users,
-        local_facts: settings::members::LocalFacts::default(),
-        requests: guards::memory::pool(&limits),
+        requests,
         database_requests: DatabaseRequests::default(),
-        forwarded: ConcurrencyLimit::new(0),
         waiters: ConcurrencyLimit::new(sql::watch::WAITERS_DEFAULT),
         repeat_guard: once::RepeatGuard::default(),
-        used_batons: hrana::UsedBatons::default(),
-        tickets: hrana::Tickets::new(),
-        forwarded_sessions: hrana::ForwardedSessions::new(),
-        revert_step: Mutex::default(),
-        hold_lease: Arc::default(),
-        recent_senders: Mutex::default(),
+        queue,
+        session_tokens: hrana::SessionTokens::new(),
+        forwarded_sessions: hrana::ForwardedSessions::new(node.clone(), peers.clone()),
+        settings_queries: queries,
+        rollout: TargetRollout::new(node.clone(), peers.clone(), tickets.clone(), backups.clone()),
+        founder: settings::founder::FounderCopies::new(
+            node.clone(),
+            peers.clone(),
+            tickets.clone(),
+            backups.clone(),
+        ),
+        differences: Arc::new(differences),
         temp_db: temp_db::TempWorkspace::new(node.folder(), node.space().clone(), move || {
             handle.disk().free_bytes_min
         }),
+        pending_restore: settings::restore::PendingRestore::default(),
+        revert_step: Mutex::default(),
+        hold_lease: Arc::default(),
+        recent_senders: Mutex::default(),
+        process: ProcessStatus::new(listener),
+        measurements: monitoring::Measurements::default(),
         node,
-        listener,
-        nodes_listener: OnceLock::new(),
         settings,
         remote,
-        schemes: SchemeCache::default(),
-        queue,
-        started: Instant::now(),
-        started_wall: os::wall_clock(),
-        last_backup: AtomicU64::new(0),
-        backup_age_cache: health::BackupAgeCache::default(),
-        activity: activity::ActivityLog::default(),
-        recent_metrics: readings::RecentMetrics::default(),
-        settings_cache: SettingsCache::default(),
-        sections: Mutex::default(),
-        server_findings: OnceLock::new(),
+        peers,
+        tickets,
     };
     Ok((api, thread))
 }
 
 impl Api {
-    /// Adds a top-level section to `/status`. The function must not block.
-    pub fn show(&self, key: &'static str, section: impl Fn() -> Value + Send + 'static) {
-        os::lock(&self.sections).push((key, Box::new(section)));
-    }
-
     /// Limits the database requests, and the queries among them that wait for a change.
     pub(crate) fn limit_requests(&self, limits: RequestLimits) {
         self.waiters.set_max(sql::watch::waiters_max(limits.connections));
         self.database_requests.set_limits(limits);
     }
 
-    /// Registers a source of findings (diagnosed problems) for `doctor`.
-    pub(crate) fn set_finding_source(&self, source: FindingSource) {
-        self.server_findings.get_or_init(|| source);
+    /// Returns this node's request limits, overridden by any values in the cluster state.
+    fn limits(&self) -> Limits {
+        let (values, local) = (self.node.setting_values(), self.settings.limits);
+        let bytes = values.cluster_value(Setting::RESULT_BYTES).and_then(Value::as_u64);
+        Limits {
+            query_time_max: values.time_or(Setting::QUERY_TIMEOUT, local.query_time_max),
+            write_time_max: values.time_or(Setting::WRITE_TIMEOUT, local.write_time_max),
+            result_bytes_max: bytes.unwrap_or(local.result_bytes_max),
+            ..local
+        }
     }
 
-    /// Registers the counters of the listener on the Raft address.
-    pub(crate) fn count_nodes(&self, listener: Arc<Tally>) {
-        self.nodes_listener.get_or_init(|| listener);
+    /// Returns the users, or `None` if this node has none and so checks no login.
+    fn users(&self) -> Option<&Users> {
+        self.all_users.are_enforced().then_some(&*self.all_users)
     }
 
-    fn scheme(&self) -> &'static str {
-        if self.settings.tls.is_some() { "https" } else { "http" }
+    /// Returns the state of the scheduled backups, if this node has at least one target.
+    fn backups(&self) -> Option<&BackupHandle> {
+        self.settings.backups.as_ref().filter(|backups| backups.has_targets())
+    }
+
+    /// Returns the backup targets that are in effect on this node.
+    fn target_summaries(&self) -> Vec<TargetSummary> {
+        self.settings.backups.as_ref().map_or_default(BackupHandle::tested_summaries)
     }
 }

@@ -9,6 +9,7 @@ use std::cell::OnceCell;
 use std::time::Duration;
 
 use super::call::RouteCall;
+use super::cleartext;
 use super::encode::errors::ApiError;
 use super::encode::reply;
 use super::encode::results::{ResultOptions, SqlEndpoint};
@@ -18,6 +19,7 @@ use super::forward::{
 use super::guards::memory::FORWARD_BYTES;
 use super::guards::once;
 use super::params::{Params, QueryFlag, RequestOrigin, RequestedLevel};
+use super::running::routes::with_blocker;
 use crate::common::http::{Method, Reply, Request};
 use crate::common::stats::{self, Stat};
 use crate::engine::running::{self, RunningWork};
@@ -111,7 +113,7 @@ impl RouteCall<'_, '_> {
     /// Returns `Ok` if this node has become the leader before the request could be sent.
     fn forward_to_leader(&mut self, body: ForwardBody<'_>, kind: ForwardKind) -> Result<(), Reply> {
         let Self { api, params, .. } = *self;
-        let is_over_tls = self.is_over_tls();
+        let is_over_tls = cleartext::is_over_tls(self.request);
         let Request { method, path, query, headers, body: stream, client, .. } = &mut *self.request;
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER_HEADER));
         headers.push((CLUSTER_HEADER.to_owned(), self.node.cluster_name()));
@@ -161,7 +163,7 @@ impl RouteCall<'_, '_> {
                 Err(reply)
             }
             Passed::NoLeader if let Some(leader) = unsafe_leader.get() => {
-                Err(self.refer_to(leader))
+                Err(cleartext::refer_to(self.request, &api.peers, leader))
             }
             Passed::NoLeader if matches!(kind, ForwardKind::Settings) => {
                 Err(reply::text(503, NO_LEADER_FOR_SETTINGS))
@@ -170,11 +172,9 @@ impl RouteCall<'_, '_> {
             Passed::Failed { fate, why: reason } => {
                 stats::add(Stat::ForwardedFailed, 1);
                 let is_late = fate == Fate::Unknown && began.elapsed() >= options.timeout;
-                Err(self.unanswered(
-                    fate,
-                    &if is_late { self.with_blocker(reason) } else { reason },
-                    kind,
-                ))
+                let reason =
+                    if is_late { with_blocker(reason, self.request, &api.remote) } else { reason };
+                Err(self.unanswered(fate, &reason, kind))
             }
         }
     }
@@ -244,8 +244,9 @@ impl RouteCall<'_, '_> {
             && let Lookup::There(leader) = api.remote.find()
             && !leader.http_address.is_empty()
         {
-            let scheme = api.leader_scheme();
-            let location = location(scheme, &leader.http_address, &request.path, &request.query);
+            let scheme = api.peers.leader_scheme();
+            let location =
+                reply::location(scheme, &leader.http_address, &request.path, &request.query);
             return reply::redirect(301, location);
         }
         stats::add(Stat::LeaderNotFound, 1);
@@ -293,26 +294,4 @@ fn changes_nothing(method: &Method, kind: ForwardKind) -> bool {
     let is_query =
         matches!(kind, ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }));
     is_query || matches!(kind, ForwardKind::Backup) || matches!(method, Method::Get | Method::Head)
-}
-
-/// Builds the redirect URL, keeping the path and query unchanged.
-pub(super) fn location(scheme: &str, http_address: &str, path: &str, query: &str) -> String {
-    let separator = if query.is_empty() { "" } else { "?" };
-    format!("{scheme}://{http_address}{path}{separator}{query}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn redirect_location_keeps_path_and_query_unchanged() {
-        let odd = "q=SELECT%20'a'&&level=%6eone&redirect&x=<\"{}|^`>#?/:@&=;";
-        let wanted = format!("http://[::1]:4001/db/query%20/x?{odd}");
-        assert_eq!(location("http", "[::1]:4001", "/db/query%20/x", odd), wanted);
-        assert_eq!(
-            location("https", "localhost:4001", "/db/load", ""),
-            "https://localhost:4001/db/load"
-        );
-    }
 }

@@ -22,7 +22,7 @@ use super::monitoring::{health, metrics, overview, recent, status};
 use super::running::routes as running;
 use super::settings::users::{self, UserRoute};
 use super::settings::{accepted, forget, import, restore, targets, values};
-use super::sql::{analyze, optimize, statements, watch};
+use super::sql::{analyze, execute, optimize, watch};
 use crate::common::auth::Needed::{self, All};
 use crate::common::auth::Permission::{
     Backup, Execute, LeaderOps, Load, Optimize, Query, Ready, Remove, Snapshot, Status, Ui,
@@ -191,12 +191,12 @@ const fn route(
 /// All routes, busiest first. As in rqlite, `/db/load` returns JSON labelled as plain text.
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
-    route(Post, Prefix("/db/execute"), All(&[Execute]), Sql(Class::Execute), Quiet, statements::execute, None, Some(JSON)).forwarded(),
+    route(Post, Prefix("/db/execute"), All(&[Execute]), Sql(Class::Execute), Quiet, execute::execute, None, Some(JSON)).forwarded(),
     route(Get, Prefix("/db/query"), All(&[Query]), Sql(Class::Query), Quiet, watch::query, Some(Stat::Queries), Some(JSON)).forwarded().with_moment(),
     route(Post, Prefix("/db/query"), All(&[Query]), Sql(Class::Query), Quiet, watch::query, Some(Stat::Queries), Some(JSON)).forwarded().with_moment(),
-    route(Post, Prefix("/db/request"), All(&[Query, Execute]), Sql(Class::Request), Quiet, statements::request, Some(Stat::Requests), Some(JSON)).forwarded(),
-    route(Post, Exact("/db/once/execute"), All(&[Execute]), Sql(Class::Execute), Quiet, statements::execute, None, Some(JSON)).forwarded(),
-    route(Post, Exact("/db/once/request"), All(&[Query, Execute]), Sql(Class::Request), Quiet, statements::request, Some(Stat::Requests), Some(JSON)).forwarded(),
+    route(Post, Prefix("/db/request"), All(&[Query, Execute]), Sql(Class::Request), Quiet, execute::request, Some(Stat::Requests), Some(JSON)).forwarded(),
+    route(Post, Exact("/db/once/execute"), All(&[Execute]), Sql(Class::Execute), Quiet, execute::execute, None, Some(JSON)).forwarded(),
+    route(Post, Exact("/db/once/request"), All(&[Query, Execute]), Sql(Class::Request), Quiet, execute::request, Some(Stat::Requests), Some(JSON)).forwarded(),
     route(Post, Exact("/v2/pipeline"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None).forwarded().refusing_keys(),
     route(Post, Exact("/v3/pipeline"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Pipeline), None, None).forwarded().refusing_keys(),
     route(Post, Exact("/v3/cursor"), BY_STATEMENT, Sql(Class::Hrana), Quiet, |call| hrana::serve(call, HranaEndpoint::Cursor), None, None).forwarded().refusing_keys(),
@@ -324,7 +324,7 @@ fn to_console(call: &mut RouteCall<'_, '_>) -> RouteResult {
     // libSQL's clients send their WebSocket handshake to this path.
     if call.request.header("Upgrade").is_some_and(|value| value.eq_ignore_ascii_case("websocket")) {
         let (scheme, host) =
-            (call.api.scheme(), call.request.header("Host").unwrap_or("HOST:PORT"));
+            (call.api.settings.scheme(), call.request.header("Host").unwrap_or("HOST:PORT"));
         let message =
             format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
         // Log the reason too, because these clients show only the status.

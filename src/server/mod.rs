@@ -178,7 +178,7 @@ pub(crate) fn serve(
     let locator = Locator::new(given, &settings, node.handle());
     let setup_api =
         SetupHandler::new(config, node.handle(), &api, &pending, locator.clone()).map(Arc::new);
-    let nodes_server =
+    let (nodes_server, gate) =
         peers::serve(nodes_listener, config, &components, &node, &api, setup_api.clone())?;
     let services = BackgroundServices::start(config, &mut components, &node.handle(), &api)
         .map_err(to_error)?;
@@ -207,7 +207,8 @@ pub(crate) fn serve(
     services::end_polling(poller);
     let restored = restore::end(restore);
     let backups = components.running_backups.take().and_then(ReloadingBackups::end);
-    let started = StartedServer { node, socket, server, queue, backups, services, nodes_server };
+    let started =
+        StartedServer { node, socket, server, queue, backups, services, nodes_server, gate };
     *queued = started.shut_down(&api, &mut signals, &mut end);
     restored.map(|()| confirm_restart(end, &mut signals))
 }
@@ -221,6 +222,7 @@ struct StartedServer {
     backups: Option<BackupTasks>,
     services: BackgroundServices,
     nodes_server: http::Server,
+    gate: Arc<api::forward::Gate>,
 }
 
 impl StartedServer {
@@ -239,12 +241,13 @@ impl StartedServer {
             self.node.hand_over();
         }
         self.node.handle().changes().end();
-        api.end_transactions_during(|| {
+        api.forwarded_sessions.end_transactions_during(|| {
             drop(self.socket);
             self.server.shutdown(GRACE);
         });
-        api.await_forwarded(FORWARDED_GRACE);
-        let queued = api.kill_blockers_during(|| self.queue.end(*end == AfterStop::Restart));
+        self.gate.await_forwarded(FORWARDED_GRACE);
+        let flush = || self.queue.end(*end == AfterStop::Restart);
+        let queued = api::kill_blockers_during(self.node.handle(), flush);
         drain_archives(self.backups.as_mut(), signals, end);
         drop((self.backups, self.services));
         self.node.stop();

@@ -31,6 +31,7 @@ use crate::replication::transport::{self, Inbound, SHARED_KEY_HEADER};
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
 
 /// Starts serving the Raft address: other nodes' own requests, and those they forward for clients.
+/// Also returns the gate that counts the forwarded requests.
 pub(super) fn serve(
     listener: Listener,
     config: &Config,
@@ -38,15 +39,16 @@ pub(super) fn serve(
     node: &Node,
     api: &Arc<api::Api>,
     setup_api: Option<Arc<SetupHandler>>,
-) -> Result<Server, ServerError> {
-    api.count_nodes(listener.tally());
-    config.users.join_as.iter().for_each(|name| api.set_join_user(name));
+) -> Result<(Server, Arc<Gate>), ServerError> {
+    api.process.count_nodes(listener.tally());
+    config.users.join_as.iter().for_each(|name| api.settings_queries.set_join_user(name));
     let access = Arc::new(PeerAccess::new(config, components, node, api));
-    api.set_verifies_nodes(access.verifies_certificates);
-    api.set_finding_source(super::risks::source(config, components, Arc::clone(&access)));
+    api.settings_queries.set_verifies_nodes(access.verifies_certificates);
+    api.process.set_finding_source(super::risks::source(config, components, Arc::clone(&access)));
+    let gate = Arc::new(Gate::new(Arc::clone(api), node.inbound()));
     let inner = PeerHandler {
         access,
-        gate: Gate::new(Arc::clone(api), node.inbound()),
+        gate: Arc::clone(&gate),
         inbound: node.inbound(),
         neighbours: node.neighbours(),
         api: Arc::clone(api),
@@ -56,14 +58,14 @@ pub(super) fn serve(
         setup_api,
     };
     let guard = RaftPortGuard { inner, hosts: settings::hosts_of_nodes(config) };
-    listener.start_paced("node", Arc::new(guard)).map_err(to_error)
+    Ok((listener.start_paced("node", Arc::new(guard)).map_err(to_error)?, gate))
 }
 
 /// The handler for all requests on the Raft address.
 struct PeerHandler {
     access: Arc<PeerAccess>,
     /// Receives forwarded requests, and passes Raft messages on to `inbound`.
-    gate: Gate,
+    gate: Arc<Gate>,
     inbound: Arc<Inbound>,
     /// Handles the questions that `answer_to` has no other handler for.
     neighbours: Arc<node::Neighbours>,
@@ -89,7 +91,7 @@ impl backup::Peers for BackupPeers {
     }
 
     fn ask(&self, address: &str, question: &Value) -> Result<Value, String> {
-        self.api.ask(address, "backups", question).map_err(|error| error.to_string())
+        self.api.peers.ask(address, "backups", question).map_err(|error| error.to_string())
     }
 }
 
@@ -171,25 +173,17 @@ impl PeerHandler {
 
     fn answer_to(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         let mut answer = match name {
-            "trial" => self.api.answer_trial(question).unwrap_or_default(),
-            "founder" => self.api.answer_founder(question).unwrap_or_default(),
             "backups" => backup::answer(Some(&self.backups), &self.local_catalogue, question),
             "cdc" => cdc::answer(self.node.outbox().as_deref(), question)?,
             "secret" if let Some(setup) = &self.setup_api => setup.secret.answer(question)?,
-            "in-effect" => self.api.answer_in_effect(question),
-            "settings" => {
-                let answer = self.api.answer_settings(question);
-                self.setup_api.iter().for_each(|setup_api| setup_api.keep_client_working());
-                answer
-            }
-            "flush" => self.api.answer_flush(question),
-            "rollback" => self.api.roll_back_forwarded(question),
-            "past" => self.api.answer_undo_log_call(question),
-            "overview" => api::answer_overview(&self.api, question),
+            _ if let Some(answer) = self.api.answer_call(name, question) => answer,
             _ => self.neighbours.dispatch(name, question)?,
         };
+        if name == "settings" {
+            self.setup_api.iter().for_each(|setup_api| setup_api.keep_client_working());
+        }
         if let (Some(all), "info") = (answer.as_object_mut(), name)
-            && let Value::Object(more) = self.api.node_info()
+            && let Value::Object(more) = self.api.peers.node_info()
         {
             all.extend(more);
             if let Some(locator) = self.setup_api.as_ref().and_then(|setup| setup.locator.as_ref())

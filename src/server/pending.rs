@@ -64,7 +64,7 @@ impl PendingSettings {
     pub(super) fn poll_task(self: Arc<Self>, api: &Api) -> PollTask {
         let known = Arc::new(Mutex::new(PendingReasons::new()));
         let shown = Arc::clone(&known);
-        api.show("restart_needed", move || json!(*os::lock(&shown)));
+        api.process.show("restart_needed", move || json!(*os::lock(&shown)));
         Box::new(move || {
             let now = self.changed_files();
             let before = std::mem::replace(&mut *os::lock(&known), now.clone());

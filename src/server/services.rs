@@ -46,18 +46,18 @@ impl BackgroundServices {
     ) -> io::Result<Self> {
         if let Some(service) = &components.discovery {
             let status = Arc::clone(&service.status);
-            api.show("disco", move || os::lock(&status).clone());
+            api.process.show("disco", move || os::lock(&status).clone());
         }
         let pushed =
             components.collector.take().zip(config.otlp.as_ref().map(|otlp| otlp.interval));
         if !config.extensions.is_empty() {
             let dir = config.folder.join(extensions::EXTENSIONS_DIR).display().to_string();
             let names = engine::run::extensions::names();
-            api.show("extensions", move || json!({ "dir": dir, "names": names }));
+            api.process.show("extensions", move || json!({ "dir": dir, "names": names }));
         }
         Ok(Self {
             _activity: api::record_activity(api, api::sample_metrics)?,
-            _differences: api::watch_differences(api)?,
+            _differences: api.differences.start_watching()?,
             cdc: deliver_changes(components, node, api),
             _metrics: pushed.map(|(to, every)| push_metrics(to, every, node, api)).transpose()?,
         })
@@ -70,7 +70,7 @@ impl BackgroundServices {
 }
 
 fn deliver_changes(components: &mut Components, node: &Handle, api: &Arc<Api>) -> Arc<CdcService> {
-    let (caller, user, warning) = (Arc::clone(api), components.cdc_as.clone(), Once::new());
+    let (caller, user, warning) = (Arc::clone(&api.peers), components.cdc_as.clone(), Once::new());
     let ask = move |address: &str, question: &Value, timeout| {
         let credentials = user.as_ref().and_then(|user| (user.0)().ok());
         let answer = caller.ask_cdc(address, question, timeout, credentials.as_deref());
@@ -86,7 +86,7 @@ fn deliver_changes(components: &mut Components, node: &Handle, api: &Arc<Api>) -
     };
     let service = CdcService::start(components.cdc.take(), node.clone(), Arc::new(ask));
     let shown = Arc::downgrade(&service);
-    api.show("cdc", move || shown.upgrade().map_or_default(|cdc| cdc.status()));
+    api.process.show("cdc", move || shown.upgrade().map_or_default(|cdc| cdc.status()));
     service
 }
 
@@ -98,7 +98,7 @@ fn push_metrics(
 ) -> io::Result<MetricsPusher> {
     let (id, source) = (node.cluster().id, Arc::clone(api));
     let pusher = MetricsPusher::start(to, every, id, move || api::samples(&source))?;
-    api.show("otlp_metrics", pusher.status());
+    api.process.show("otlp_metrics", pusher.status());
     Ok(pusher)
 }
 

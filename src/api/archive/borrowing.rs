@@ -16,6 +16,7 @@
 //! issued the `ticket` (a random one-time token).
 
 use std::io::{self, BufRead as _, Cursor, Read};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -24,11 +25,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::api::Api;
-use crate::api::settings::members::{POLL_EVERY, SETTINGS_ANSWER_MAX};
+use crate::api::cluster::peers::SETTINGS_ANSWER_MAX;
+use crate::api::cluster::tickets::MemberTickets;
+use crate::api::settings::members::POLL_EVERY;
+use crate::api::temp_db::TempWorkspace;
 use crate::common::settings::UndoLogCutoff;
 use crate::common::util::streams;
 use crate::common::{memory, os};
-use crate::node::{Member, Obstacle};
+use crate::node::{Handle, Member, Obstacle};
 use crate::recovery::restore::{Moment, Point};
 
 /// The name of the node-to-node call that this module implements.
@@ -97,11 +101,12 @@ pub(super) fn extend_undo_log(
 ) -> PeerUndoLogs {
     let mut peers = PeerUndoLogs::default();
     let forgotten = UndoLogCutoff::entry_in(&api.node.cluster_state().get());
-    let Some(local_oldest) = oldest_state(api).filter(|point| point.entry > forgotten) else {
+    let Some(local_oldest) = oldest_state(&api.node).filter(|point| point.entry > forgotten) else {
         return peers;
     };
     let mut older = Vec::new();
-    for (member, response) in api.ask_all(UNDO_LOG_CALL, &json!({}), OLDEST_WAIT_MAX, &|| json!({}))
+    for (member, response) in
+        api.peers.ask_all(UNDO_LOG_CALL, &json!({}), OLDEST_WAIT_MAX, &|| json!({}))
     {
         match OldestResponse::deserialize(&response).unwrap_or_default().oldest {
             Some(point) if (forgotten..local_oldest.entry).contains(&point.entry) => {
@@ -114,33 +119,34 @@ pub(super) fn extend_undo_log(
     older.sort_by_key(|(point, _)| point.entry);
     peers.oldest = older.first().map(|(point, _)| *point).filter(|point| !point.reaches(moment));
     let ticket = os::random_name();
-    os::lock(&api.local_facts.tickets).insert(ticket.clone());
-    for (_, lender) in older.into_iter().filter(|(point, _)| point.reaches(moment)) {
-        while let Some(local_oldest) = oldest_state(api).filter(|point| !point.reaches(moment))
-            && !is_gone()
-        {
-            let adopted = api.node.import_undo_log(&mut segment_reader(
-                api,
-                &lender,
-                local_oldest.entry,
-                &ticket,
-            ));
-            // Another request may have fetched the same records meanwhile.
-            if oldest_state(api).is_none_or(|now| now.entry >= local_oldest.entry) {
-                let reason =
-                    adopted.map_or_else(|error| error.to_string(), |_| "no room".to_owned());
-                log::info!("cannot copy the older undo log of node {}: {reason}", lender.id);
-                peers.holder = Some(lender.id);
-                break;
+    api.tickets.hold(&ticket, || {
+        for (_, lender) in older.into_iter().filter(|(point, _)| point.reaches(moment)) {
+            while let Some(local_oldest) =
+                oldest_state(&api.node).filter(|point| !point.reaches(moment))
+                && !is_gone()
+            {
+                let adopted = api.node.import_undo_log(&mut segment_reader(
+                    api,
+                    &lender,
+                    local_oldest.entry,
+                    &ticket,
+                ));
+                // Another request may have fetched the same records meanwhile.
+                if oldest_state(&api.node).is_none_or(|now| now.entry >= local_oldest.entry) {
+                    let reason =
+                        adopted.map_or_else(|error| error.to_string(), |_| "no room".to_owned());
+                    log::info!("cannot copy the older undo log of node {}: {reason}", lender.id);
+                    peers.holder = Some(lender.id);
+                    break;
+                }
             }
         }
-    }
-    os::lock(&api.local_facts.tickets).remove(&ticket);
+    });
     peers
 }
 
-fn oldest_state(api: &Api) -> Option<Point> {
-    api.node.oldest_undo_point().map(Point::from)
+fn oldest_state(node: &Handle) -> Option<Point> {
+    node.oldest_undo_point().map(Point::from)
 }
 
 /// Returns a reader that downloads the lender's undo segment ending at the entry `up_to`, one slice
@@ -161,7 +167,7 @@ fn segment_reader<'a>(
     let mut slice = Cursor::new(Vec::new());
     streams::from_fn(move |buffer| {
         if slice.fill_buf()?.is_empty() {
-            let response = api.ask_within(
+            let response = api.peers.ask_within(
                 &lender.raft_address,
                 UNDO_LOG_CALL,
                 &json!(request),
@@ -178,58 +184,60 @@ fn segment_reader<'a>(
     })
 }
 
-impl Api {
-    /// Handles the call `past` from another member. See the module comment for its three forms.
-    pub(crate) fn answer_undo_log_call(&self, request: &Value) -> Value {
-        if let Some(entry) = request["forgotten"].as_u64() {
-            let has_forgotten = self.await_forgetting(entry);
-            let obstacles = match request["archived"].as_u64() {
-                Some(archived) if has_forgotten && entry > 0 => {
-                    self.temp_db.clear();
-                    self.node.erase_files(archived)
-                }
-                _ => vec![Obstacle::Behind],
-            };
-            return json!({
-                "has_forgotten": has_forgotten,
-                "may_pass": obstacles.iter().any(Obstacle::may_pass),
-                "obstacles": obstacles.iter().map(Obstacle::to_string).collect::<Vec<_>>(),
-            });
-        }
-        match SliceRequest::deserialize(request).map(|request| self.lend(&request)) {
-            Ok(Ok(bytes)) => {
-                json!(SliceResponse { bytes: Some(STANDARD.encode(bytes)), refusal: None })
+/// Handles the call `past` from another member. See the module comment for its three forms.
+pub(in crate::api) fn answer_undo_log_call(
+    request: &Value,
+    node: &Handle,
+    tickets: &MemberTickets,
+    temp_db: &Arc<TempWorkspace>,
+) -> Value {
+    if let Some(entry) = request["forgotten"].as_u64() {
+        let has_forgotten = await_forgetting(node, entry);
+        let obstacles = match request["archived"].as_u64() {
+            Some(archived) if has_forgotten && entry > 0 => {
+                temp_db.clear();
+                node.erase_files(archived)
             }
-            Ok(Err(error)) => json!(SliceResponse { bytes: None, refusal: Some(error) }),
-            Err(_) => json!(OldestResponse { oldest: oldest_state(self) }),
-        }
-    }
-
-    /// Returns the requested slice of this node's undo log, once the member has confirmed the
-    /// ticket.
-    fn lend(&self, request: &SliceRequest) -> Result<Vec<u8>, String> {
-        if self.has_ticket(request.member.as_bytes(), &request.ticket) != Ok(true) {
-            return Err("no member confirms that it has asked".to_owned());
-        }
-        let bytes_max = request.bytes_max.unwrap_or(SLICE_BYTES).min(memory::scaled(SLICE_BYTES));
-        self.node
-            .export_undo_log(request.up_to, request.offset, bytes_max)
-            .map_err(|error| error.to_string())
-    }
-
-    /// Waits for a limited time until this node has deleted its historical states before `entry`.
-    /// Returns whether it has.
-    fn await_forgetting(&self, entry: u64) -> bool {
-        let has_forgotten = || {
-            UndoLogCutoff::entry_in(&self.node.cluster_state().get()) >= entry
-                && oldest_state(self).is_none_or(|point| point.entry >= entry)
+            _ => vec![Obstacle::Behind],
         };
-        let began = Instant::now();
-        while !has_forgotten() && began.elapsed() < SETTINGS_ANSWER_MAX {
-            std::thread::sleep(POLL_EVERY);
-        }
-        has_forgotten()
+        return json!({
+            "has_forgotten": has_forgotten,
+            "may_pass": obstacles.iter().any(Obstacle::may_pass),
+            "obstacles": obstacles.iter().map(Obstacle::to_string).collect::<Vec<_>>(),
+        });
     }
+    match SliceRequest::deserialize(request).map(|request| lend(&request, node, tickets)) {
+        Ok(Ok(bytes)) => {
+            json!(SliceResponse { bytes: Some(STANDARD.encode(bytes)), refusal: None })
+        }
+        Ok(Err(error)) => json!(SliceResponse { bytes: None, refusal: Some(error) }),
+        Err(_) => json!(OldestResponse { oldest: oldest_state(node) }),
+    }
+}
+
+/// Returns the requested slice of this node's undo log, once the member has confirmed the
+/// ticket.
+fn lend(request: &SliceRequest, node: &Handle, tickets: &MemberTickets) -> Result<Vec<u8>, String> {
+    if tickets.is_held_by(request.member.as_bytes(), &request.ticket) != Ok(true) {
+        return Err("no member confirms that it has asked".to_owned());
+    }
+    let bytes_max = request.bytes_max.unwrap_or(SLICE_BYTES).min(memory::scaled(SLICE_BYTES));
+    node.export_undo_log(request.up_to, request.offset, bytes_max)
+        .map_err(|error| error.to_string())
+}
+
+/// Waits for a limited time until this node has deleted its historical states before `entry`.
+/// Returns whether it has.
+fn await_forgetting(node: &Handle, entry: u64) -> bool {
+    let has_forgotten = || {
+        UndoLogCutoff::entry_in(&node.cluster_state().get()) >= entry
+            && oldest_state(node).is_none_or(|point| point.entry >= entry)
+    };
+    let began = Instant::now();
+    while !has_forgotten() && began.elapsed() < SETTINGS_ANSWER_MAX {
+        std::thread::sleep(POLL_EVERY);
+    }
+    has_forgotten()
 }
 
 #[cfg(test)]

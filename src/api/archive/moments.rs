@@ -65,7 +65,7 @@ pub(in crate::api) fn open_or_forward(
 ) -> Result<(OpenState, MemoryJob), Reply> {
     // A link on another website must not be able to make a node rebuild a database.
     let allowed = call.api.settings.allow_origin.as_deref();
-    if browsers::is_from_other_site(call.request, call.api.scheme(), allowed) {
+    if browsers::is_from_other_site(call.request, call.api.settings.scheme(), allowed) {
         return Err(reply::text(403, browsers::CROSS_SITE_REFUSAL));
     }
     let refused = |call: &RouteCall<'_, '_>, error| call.fail(error).with(MOMENT_HEADER, "none");

@@ -73,7 +73,7 @@ enum RevertGoal {
 /// `revert last` may mean.
 pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let entries = call.params.entries.as_deref();
-    if matches!(entries, Some("last" | "newest")) && !call.api.flush_queue() {
+    if matches!(entries, Some("last" | "newest")) && !call.api.queue.flush() {
         let message = "the last write may still be in the queue; nothing was done, so try again";
         return Err(ApiError::NotDone(message.to_owned()).into());
     }

@@ -20,18 +20,14 @@
 //! without `If-Range`, which this route refuses.
 
 use std::io::Read as _;
-use std::sync::atomic::Ordering;
 
 use super::conditions;
-use crate::api::Api;
 use crate::api::archive::moments::{self, AnsweredBy};
 use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::params::{self, Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::common::http::{Method, Reply};
-use crate::common::os;
-use crate::common::stats::{self, Stat};
 use crate::engine::export::pages::Journal;
 use crate::engine::files::lineage;
 use crate::node::{self, Backup, BackupHead, EarlierState, Format, ReadError};
@@ -125,7 +121,7 @@ fn serve_locally(
         let backup = call.node.backup_of(earlier, format, compress)?;
         // A backup of a historical state does not protect the current data, so it is not counted.
         if earlier.is_none() {
-            record_backup(call.api);
+            call.api.process.record_backup();
         }
         backup
     };
@@ -155,13 +151,6 @@ fn failed_precondition(call: &RouteCall<'_, '_>, head: &BackupHead) -> Option<Re
     }
     conditions::is_cached_by_client(call.request, &tag)
         .then(|| call.served(with_backup_headers(call, reply::empty(304), head)))
-}
-
-/// Records a backup for `/status` and `/metrics`.
-pub(in crate::api) fn record_backup(api: &Api) {
-    stats::add(Stat::NumBackups, 1);
-    let now = u64::try_from(os::wall_clock().as_millis()).unwrap_or(u64::MAX);
-    api.last_backup.store(now, Ordering::Relaxed);
 }
 
 /// Builds the response that streams `backup`. Evaluates the preconditions again, against the state

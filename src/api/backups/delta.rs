@@ -57,7 +57,7 @@ pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
             let remedy = "use \"quorlite backup --delta FILE\"";
             reply::text(400, &format!("the body is not a list of checksums: {error}; {remedy}"))
         })?;
-        backup::record_backup(call.api);
+        call.api.process.record_backup();
         let length = backup::known_length(&new);
         let source = Box::new(delta::difference(old, new.source, length));
         Ok(with_weak_etag(backup::backup_reply(
@@ -97,7 +97,7 @@ fn with_weak_etag(mut reply: Reply) -> Reply {
 pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
-    call.protect_load()?;
+    call.api.pending_restore.protect_load(call.params, &call.api.node, &call.api.all_users)?;
     let old = call.node.backup(&Format::Binary, false)?.source;
     let (origin, options) = (load::origin(call), upload_options(call));
     let wait_max = call.api.settings.apply_timeout;

@@ -78,7 +78,7 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if start.is_empty() {
         return Ok(refusal(call, NOTHING_LOADED));
     }
-    call.protect_load()?;
+    call.api.pending_restore.protect_load(call.params, &call.api.node, &call.api.all_users)?;
     let hold = call.params.hold.as_deref();
     let _held = hold.map(|ticket| write_hold::for_script(call, ticket)).transpose()?;
     let answer = if replaces && dump::classify(&start)? == Kind::Script {
@@ -187,7 +187,7 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !may_be_file(&start) && !is_encrypted(&start) {
         return Ok(reply::text(400, "invalid SQLite data"));
     }
-    call.protect_load()?;
+    call.api.pending_restore.protect_load(call.params, &call.api.node, &call.api.all_users)?;
     let answer = match load_upload(call, &start, Accept::File) {
         Err(LoadError::Propose(ProposeError::NotLeader)) => {
             return Ok(reply::text(503, "not leader"));

@@ -4,9 +4,9 @@
 //! `settings`, and keeps its protection as in `quorlite restore`: a new cluster gets the stored
 //! users before the data, and data that required a login is never served without one.
 
-use crate::api::Api;
 use crate::api::call::RouteCall;
 use crate::api::encode::errors::ApiError;
+use crate::api::{Api, cleartext};
 use crate::common::auth::{AnonymousAccess, SETTINGS};
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::{Advice, advice};
@@ -131,7 +131,7 @@ impl ForeignSettings {
     fn for_this_cluster(&self, call: &RouteCall<'_, '_>) -> StoredSettings {
         let mut settings = self.settings.clone();
         // Only a node from `init` can use these keys, and such a node always has TLS.
-        if !call.is_over_tls() {
+        if !cleartext::is_over_tls(call.request) {
             settings.authorities.clear();
         }
         settings

@@ -194,7 +194,8 @@ struct FlushedQueues {
 /// Sends the call `flush` to all members, including this node, and returns their responses.
 fn ask_queues(call: &RouteCall<'_, '_>, request: &Value) -> Vec<(Member, Value)> {
     let api = call.api;
-    api.ask_all("flush", request, FLUSH_MAX * 2, &|| api.answer_flush(request))
+    let local_response = || api.queue.answer_flush(request, &api.node.cluster().id);
+    api.peers.ask_all("flush", request, FLUSH_MAX * 2, &local_response)
 }
 
 /// Makes all members flush their write queues. A member acknowledges queued writes before they

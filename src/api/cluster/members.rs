@@ -51,7 +51,7 @@ pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         };
         return Ok(call.json(&nodes.into_iter().map(entry).collect::<Value>()));
     }
-    let settings_differ = differences(&call.api.ask_settings(&reachable(&shown, &nodes)));
+    let settings_differ = differences(&call.api.differences.fetch(&reachable(&shown, &nodes)));
     let (superseded, absent) = (call.node.superseded(), call.node.absent_nodes());
     Ok(call.json(&json!(MemberList { nodes, superseded, absent, settings_differ })))
 }
@@ -63,7 +63,7 @@ pub(in crate::api) fn probe(
     cluster: &Cluster,
     timeout: Duration,
 ) -> Vec<ListedMember> {
-    let health = api.ask_members(members, cluster, timeout);
+    let health = api.peers.ask_members(members, cluster, timeout);
     let behind = apply_lag(api, &health);
     let described = members.iter().map(|member| {
         let health = health.get(member.id.as_str());
@@ -109,7 +109,7 @@ pub(in crate::api) fn leader(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Err(call.not_leader().into());
     }
     let leader = cluster.leader().ok_or_else(|| call.not_leader())?;
-    let health = call.api.ask_members(&[leader], &cluster, call.params.timeout());
+    let health = call.api.peers.ask_members(&[leader], &cluster, call.params.timeout());
     Ok(call.json(&json!(describe(call.api, leader, &cluster, health.get(leader.id.as_str())))))
 }
 
@@ -236,7 +236,7 @@ fn describe(
     let not_probed = Err(ProbeError::NotAsked);
     let version = health.map_or(&not_probed, |health| &health.version);
     let time = health.map_or(Duration::ZERO, |health| health.time);
-    let url = || format!("{}://{}", api.member_scheme(member, cluster), member.http_address);
+    let url = || format!("{}://{}", api.peers.member_scheme(member, cluster), member.http_address);
     let priority = health.and_then(|health| health.priority);
     ListedMember {
         api_addr: (!member.http_address.is_empty()).then(url),
@@ -305,7 +305,8 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
     let replica =
         call.node.cluster().members.remove(&id).filter(|member| is_voter && !member.is_voter);
     // An unreachable replica is not refused here, because `node.assign` refuses it.
-    let info = replica.and_then(|member| call.api.ask_info(&member.raft_address, ASK_MAX).ok());
+    let info =
+        replica.and_then(|member| call.api.peers.ask_info(&member.raft_address, ASK_MAX).ok());
     if let Some(reason) =
         info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some()))
     {

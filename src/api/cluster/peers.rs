@@ -1,40 +1,40 @@
-//! Probes other nodes for their version, progress and URL scheme, and provides the helpers for
-//! other node-to-node calls.
+//! Calls the other members, and probes them for their version, progress and URL scheme.
 //!
 //! A probe is the call `info` on a member's Raft address. `/nodes`, the health checks and redirects
 //! to the leader use the results. Probes run in parallel, and a node that does not respond within
 //! [`ASK_MAX`] counts as unreachable.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::api::forward::{NodeCallError, NodeCallResult};
-use crate::api::{Api, RQLITE_VERSION, VERSION};
+use crate::api::forward::{LeaderClient, NodeCallError, NodeCallResult};
+use crate::api::version::{RQLITE_VERSION, VERSION};
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::engine;
-use crate::node::{Cluster, Member};
+use crate::node::{Cluster, Handle, Member};
 use crate::recovery::backup::BackupsReport;
 
 /// Timeout for a probe.
 pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// The call with which members ask each other about settings and tickets.
+pub(in crate::api) const SETTINGS_CALL: &str = "settings";
+
+/// The timeout for that call. Applying a change of the settings needs a checkpoint, which takes
+/// time on a slow SD card, but an unreachable host delays every change by this long.
+pub(in crate::api) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// How long a cached scheme is trusted. A restart can change it, which would break redirects.
 const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Capacity of the scheme cache, far above any cluster's size.
 const SCHEMES_MAX: usize = 1000;
-
-/// Each node's URL scheme and when it was learnt, by Raft address.
-///
-/// The scheme is not part of the membership. That way, mixing versions or restarting a node with a
-/// certificate needs no membership change.
-pub(in crate::api) type SchemeCache = Mutex<BTreeMap<String, (&'static str, Instant)>>;
 
 /// The probe's error for a node that has the member's id and address, but not its cluster.
 pub(in crate::api) const OTHER_CLUSTER: &str = "a node of another cluster answers there";
@@ -117,9 +117,31 @@ pub(in crate::api) struct MemberProbe {
     pub(in crate::api) distrusts_log: bool,
 }
 
-impl Api {
+/// Sends JSON calls to the other members, and remembers the URL scheme of each.
+pub(crate) struct Peers {
+    node: Handle,
+    remote: Arc<LeaderClient>,
+    /// The address that this node advertises to clients.
+    http_address: String,
+    own_scheme: &'static str,
+    /// Each node's URL scheme and when it was learnt, by Raft address. The scheme is not part of
+    /// the membership, so that mixing versions or restarting a node with a certificate needs no
+    /// membership change.
+    schemes: Mutex<BTreeMap<String, (&'static str, Instant)>>,
+}
+
+impl Peers {
+    pub(in crate::api) fn new(
+        node: Handle,
+        remote: Arc<LeaderClient>,
+        http_address: String,
+        own_scheme: &'static str,
+    ) -> Self {
+        Self { node, remote, http_address, own_scheme, schemes: Mutex::default() }
+    }
+
     /// Builds this node's response to a probe.
-    pub fn node_info(&self) -> Value {
+    pub(crate) fn node_info(&self) -> Value {
         let (commit, applied) = self.node.progress();
         let no_space = || self.node.disk().is_short.then(|| "its disk is full".to_owned());
         json!(ProbeResponse {
@@ -134,8 +156,8 @@ impl Api {
             extensions: engine::run::extensions::names(),
             version: RQLITE_VERSION.to_owned(),
             quorlite_version: Some(VERSION.to_owned()),
-            http: self.settings.http_address.clone(),
-            https: self.settings.tls.is_some(),
+            http: self.http_address.clone(),
+            https: self.own_scheme == "https",
             ..ProbeResponse::default()
         })
     }
@@ -165,6 +187,33 @@ impl Api {
     /// Like [`Self::ask_within`], with a short timeout for a call that a node answers immediately.
     pub(crate) fn ask(&self, address: &str, name: &str, request: &Value) -> NodeCallResult {
         self.ask_within(address, name, request, ASK_MAX)
+    }
+
+    /// Sends a call to all members in parallel, using `local_response` for this node. Returns each
+    /// member with its response, or with `null` if the call failed.
+    pub(in crate::api) fn ask_all(
+        &self,
+        call: &str,
+        request: &Value,
+        timeout: Duration,
+        local_response: &(dyn Fn() -> Value + Sync),
+    ) -> Vec<(Member, Value)> {
+        let cluster = self.node.cluster();
+        let ask = |member: &Member| {
+            if member.id == cluster.id {
+                return local_response();
+            }
+            self.ask_within(&member.raft_address, call, request, timeout).unwrap_or_default()
+        };
+        thread::scope(|scope| {
+            let all = cluster.members.values();
+            let threads: Vec<_> =
+                all.map(|member| (member.clone(), scope.spawn(move || ask(member)))).collect();
+            threads
+                .into_iter()
+                .map(|(member, handle)| (member, handle.join().unwrap_or_default()))
+                .collect()
+        })
     }
 
     /// Calls `backups` on another node.
@@ -259,16 +308,16 @@ impl Api {
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.
     pub(in crate::api) fn member_scheme(&self, member: &Member, cluster: &Cluster) -> &'static str {
         if member.id == cluster.id {
-            return self.scheme();
+            return self.own_scheme;
         }
         let cached = os::lock(&self.schemes).get(&member.raft_address).copied();
-        cached.map_or(self.scheme(), |(scheme, _)| scheme)
+        cached.map_or(self.own_scheme, |(scheme, _)| scheme)
     }
 
     /// Returns the leader's URL scheme, after a probe if the cached one is missing or expired.
     pub(in crate::api) fn leader_scheme(&self) -> &'static str {
         let cluster = self.node.cluster();
-        let Some(leader) = cluster.leader() else { return self.scheme() };
+        let Some(leader) = cluster.leader() else { return self.own_scheme };
         let cached = os::lock(&self.schemes).get(&leader.raft_address).copied();
         if leader.id != cluster.id && cached.is_none_or(|(_, at)| at.elapsed() >= SCHEME_AGE_MAX) {
             drop(self.ask_member(leader, &cluster, ASK_MAX));

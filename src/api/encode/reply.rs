@@ -117,3 +117,30 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
 pub(in crate::api) fn with_unapplied(reply: Reply, unapplied: u64) -> Reply {
     if unapplied > 0 { reply.with(UNAPPLIED_HEADER, unapplied.to_string()) } else { reply }
 }
+
+/// Builds the redirect URL, keeping the path and query unchanged.
+pub(in crate::api) fn location(
+    scheme: &str,
+    http_address: &str,
+    path: &str,
+    query: &str,
+) -> String {
+    let separator = if query.is_empty() { "" } else { "?" };
+    format!("{scheme}://{http_address}{path}{separator}{query}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirect_location_keeps_path_and_query_unchanged() {
+        let odd = "q=SELECT%20'a'&&level=%6eone&redirect&x=<\"{}|^`>#?/:@&=;";
+        let wanted = format!("http://[::1]:4001/db/query%20/x?{odd}");
+        assert_eq!(location("http", "[::1]:4001", "/db/query%20/x", odd), wanted);
+        assert_eq!(
+            location("https", "localhost:4001", "/db/load", ""),
+            "https://localhost:4001/db/load"
+        );
+    }
+}

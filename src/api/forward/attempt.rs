@@ -47,21 +47,21 @@ pub(super) struct ForwardAttempt<'r> {
     pub(super) options: &'r ForwardOptions,
 }
 
-/// Returns the headers that prove this node's membership at `address`, or the error message.
+/// Returns the headers that prove this node's membership at `address`.
 pub(super) fn key_headers(
     member: Option<&ClusterSettings>,
     address: &str,
     timeout: Duration,
-) -> Result<KeyHeaders, String> {
+) -> Result<KeyHeaders, CallError> {
     let Some(member) = member else { return Ok(KeyHeaders::default()) };
-    member.key_headers(address, timeout.min(HELLO_MAX)).map_err(CallError::reason)
+    member.key_headers(address, timeout.min(HELLO_MAX))
 }
 
 impl ForwardAttempt<'_> {
     /// Sends the request and waits for the response to start.
     pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, AttemptError> {
         let keys = key_headers(self.member, self.address, self.options.timeout)
-            .map_err(|message| AttemptError { fate: Fate::Unsent, message })?;
+            .map_err(|error| AttemptError { fate: Fate::Unsent, message: error.reason() })?;
         let link = if self.options.is_transfer {
             self.pool.new_agent(true)
         } else {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::{POLL_EVERY, PREFIX, counts};
 use crate::api::Api;
 use crate::api::encode::reply;
+use crate::api::guards::limits::ConcurrencyLimit;
 use crate::common::http::{Handler, Reply, Request};
 use crate::common::memory;
 
@@ -16,6 +17,7 @@ use crate::common::memory;
 pub struct Gate {
     api: Arc<Api>,
     next: Arc<dyn Handler>,
+    forwarded: ConcurrencyLimit,
 }
 
 impl Gate {
@@ -23,17 +25,18 @@ impl Gate {
     pub fn new(api: Arc<Api>, next: Arc<dyn Handler>) -> Self {
         // Reserve a quarter of the connections for Raft, in case a follower forwards a flood of
         // requests.
-        api.forwarded.set_max(memory::shares().node_connections() / 4 * 3);
-        Self { api, next }
+        let forwarded = ConcurrencyLimit::new(memory::shares().node_connections() / 4 * 3);
+        Self { api, next, forwarded }
     }
-}
 
-impl Api {
     /// Waits up to `wait_max` for the requests that were forwarded while this node was the leader.
     /// A node that is still the leader does not wait, because new requests keep arriving.
     pub(crate) fn await_forwarded(&self, wait_max: Duration) {
         let began = Instant::now();
-        while self.forwarded.usage().0 > 0 && !self.node.is_leader() && began.elapsed() < wait_max {
+        while self.forwarded.usage().0 > 0
+            && !self.api.node.is_leader()
+            && began.elapsed() < wait_max
+        {
             std::thread::sleep(POLL_EVERY);
         }
     }
@@ -43,7 +46,7 @@ impl Handler for Gate {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
         let inner = request.path.strip_prefix(PREFIX).filter(|path| path.starts_with('/'));
         let Some(inner) = inner.map(str::to_owned) else { return self.next.answer(request) };
-        let Some(slot) = self.api.forwarded.try_acquire() else {
+        let Some(slot) = self.forwarded.try_acquire() else {
             return reply::busy("the leader has too many requests, try again soon");
         };
         request.path = inner;

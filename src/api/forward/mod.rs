@@ -235,7 +235,8 @@ impl Forwarder {
         credentials: Option<&str>,
     ) -> NodeCallResult {
         let send = || {
-            let keys = attempt::key_headers(self.member.as_ref(), address, wait)?;
+            let keys = attempt::key_headers(self.member.as_ref(), address, wait)
+                .map_err(|error| NodeCallError::Connection(error.reason()))?;
             // `false`: small buffers, since this is not a database transfer.
             let mut builder =
                 self.pool.new_agent(false).agent.post(format!("http://{address}/node/{name}"));
@@ -251,15 +252,15 @@ impl Forwarder {
             let builder = builder.header("Content-Type", "application/json");
             let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
             let response = builder.build().send(request.to_string().as_bytes());
-            response.map_err(|error| attempt::describe(&error))
+            response.map_err(|error| NodeCallError::Connection(attempt::describe(&error)))
         };
-        let mut response = send().map_err(NodeCallError::Connection)?;
+        let mut response = send()?;
         // Another node may have taken the address since this node made its proof.
         if let Some(member) = &self.member
             && response.headers().contains_key(UNKNOWN_HEADER)
         {
             member.keys.forget_proof(address);
-            response = send().map_err(NodeCallError::Connection)?;
+            response = send()?;
         }
         if response.status() != 200 {
             return Err(NodeCallError::Status(response.status().as_u16()));

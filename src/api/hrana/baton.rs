@@ -96,7 +96,7 @@ fn checksum(json: &[u8], owner: &str) -> [u8; CHECKSUM_BYTES] {
 
 /// The nonces of the most recently used batons, for refusing their reuse.
 #[derive(Default)]
-pub(in crate::api) struct UsedBatons(Mutex<Nonces>);
+pub(super) struct UsedBatons(Mutex<Nonces>);
 
 #[derive(Default)]
 struct Nonces {

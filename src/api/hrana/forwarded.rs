@@ -6,17 +6,19 @@
 //! the forwarding process. The leader records the id of each session's last request, and on
 //! `/node/rollback` rolls back all sessions with that id.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::api::Api;
 use crate::api::call::RouteCall;
+use crate::api::cluster::peers::Peers;
 use crate::api::remote::ForwardKind;
 use crate::common::http::{Reply, Request};
 use crate::common::os;
+use crate::node::Handle;
 
 const FORWARDER_HEADER: &str = "X-QUORLITE-FORWARDER";
 
@@ -32,21 +34,18 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// that blocks others.
 const ASK_MAX: Duration = Duration::from_secs(5);
 
-pub(in crate::api) struct ForwardedSessions {
+/// Tracks whether this node may have forwarded a transaction that is still open.
+pub(crate) struct ForwardedSessions {
+    node: Handle,
+    peers: Arc<Peers>,
     forwarder_id: u64,
     /// Whether a forwarded request has finished since the leader was last told to roll back.
     may_be_open: AtomicBool,
 }
 
-impl ForwardedSessions {
-    pub(in crate::api) fn new() -> Self {
-        Self { forwarder_id: os::random_u64(), may_be_open: AtomicBool::new(false) }
-    }
-}
-
 /// Forwards a session's request, unless this node is the leader. `Err` holds the final response.
 pub(super) fn forward(call: &mut RouteCall<'_, '_>, body: &[u8]) -> Result<(), Reply> {
-    let ForwardedSessions { forwarder_id, may_be_open } = &call.api.forwarded_sessions;
+    let ForwardedSessions { forwarder_id, may_be_open, .. } = &call.api.forwarded_sessions;
     call.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(FORWARDER_HEADER));
     call.request.headers.push((FORWARDER_HEADER.to_owned(), forwarder_id.to_string()));
     call.forward_within_budget(body, ForwardKind::Session)
@@ -57,12 +56,16 @@ pub(super) fn read_forwarder_id(request: &Request<'_>) -> Option<u64> {
     request.header(FORWARDER_HEADER)?.parse().ok()
 }
 
-impl Api {
+impl ForwardedSessions {
+    pub(in crate::api) fn new(node: Handle, peers: Arc<Peers>) -> Self {
+        Self { node, peers, forwarder_id: os::random_u64(), may_be_open: AtomicBool::new(false) }
+    }
+
     /// Runs `close`, which waits for the clients' last requests, and meanwhile rolls back the
     /// forwarded transactions. The two run concurrently because a download can make `close` take a
     /// long time.
     pub(crate) fn end_transactions_during(&self, close: impl FnOnce() + Send) {
-        let ForwardedSessions { forwarder_id, may_be_open } = &self.forwarded_sessions;
+        let Self { node, peers, forwarder_id, may_be_open } = self;
         let request = json!({ "forwarder": *forwarder_id });
         thread::scope(|scope| {
             let closing = scope.spawn(close);
@@ -72,9 +75,9 @@ impl Api {
             loop {
                 let is_closed = closing.is_finished();
                 if may_be_open.swap(false, Ordering::AcqRel)
-                    && let Some(leader) = self.node.cluster().leader()
+                    && let Some(leader) = node.cluster().leader()
                     && let Err(error) =
-                        self.ask_within(&leader.raft_address, "rollback", &request, ASK_MAX)
+                        peers.ask_within(&leader.raft_address, "rollback", &request, ASK_MAX)
                 {
                     log::info!("open transactions are left to the leader's idle limits: {error}");
                 }
@@ -87,7 +90,7 @@ impl Api {
     }
 
     /// Handles `/node/rollback` on the leader.
-    pub(crate) fn roll_back_forwarded(&self, request: &Value) -> Value {
+    pub(in crate::api) fn answer_rollback(&self, request: &Value) -> Value {
         let ended = request["forwarder"]
             .as_u64()
             .map_or(0, |forwarder_id| self.node.end_forwarded(forwarder_id));

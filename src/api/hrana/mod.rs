@@ -45,6 +45,18 @@ mod tickets;
 
 #[cfg(any(test, fuzzing))]
 pub(super) use baton::Baton;
-pub(super) use baton::UsedBatons;
 pub(super) use forwarded::ForwardedSessions;
-pub(super) use tickets::Tickets;
+
+/// Remembers the tokens of Hrana's clients between their requests.
+pub(super) struct SessionTokens {
+    /// The batons that were recently used, and so are refused.
+    used_batons: baton::UsedBatons,
+    /// Issues the tokens with which a client asks what a batch has committed.
+    tickets: tickets::Tickets,
+}
+
+impl SessionTokens {
+    pub(super) fn new() -> Self {
+        Self { used_batons: baton::UsedBatons::default(), tickets: tickets::Tickets::new() }
+    }
+}

@@ -127,7 +127,7 @@ impl HranaCaller<'_> {
         let Pipeline { baton, requests, last_row_id, is_short_lived, wants_plain_rows, .. } =
             pipeline;
         self.wants_plain_rows = wants_plain_rows;
-        let (Api { settings, used_batons, .. }, node) = (self.api, self.node);
+        let (Api { settings, session_tokens, .. }, node) = (self.api, self.node);
         // Check this before the baton is used, so that the session survives and the client can send
         // smaller batches.
         let (wait_max, steps_max) = (settings.apply_timeout, settings.limits.statements_max);
@@ -152,7 +152,7 @@ impl HranaCaller<'_> {
             baton.kept.as_ref().is_some_and(|kept| kept.is_in_transaction).then_some(nonce);
         let session = self.resume(baton, &requests);
         let result = session.and_then(|session| self.run_requests(session, requests, run));
-        result.inspect_err(|_| used_batons.mark_unused(nonce))
+        result.inspect_err(|_| session_tokens.used_batons.mark_unused(nonce))
     }
 
     /// Builds a status 200 response for a request that no leader has served, with an error for each
@@ -211,7 +211,7 @@ impl HranaCaller<'_> {
         let baton = Baton::decode(text, &self.owner()).ok_or_else(|| {
             bad_baton("BATON_INVALID", "this cluster has not given this baton to this user")
         })?;
-        if self.api.used_batons.mark_used(baton.nonce) {
+        if self.api.session_tokens.used_batons.mark_used(baton.nonce) {
             return Ok(baton);
         }
         let message = "this baton is in use or was used already: send one request at a time, each \

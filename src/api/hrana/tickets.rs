@@ -53,7 +53,7 @@ struct Ticket {
 }
 
 /// Issues this process's tickets, and tracks which of them have been used.
-pub(in crate::api) struct Tickets {
+pub(super) struct Tickets {
     issuer: u64,
     table: Mutex<TicketTable>,
 }
@@ -76,7 +76,7 @@ enum TicketRefusal {
 }
 
 impl Tickets {
-    pub(in crate::api) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { issuer: os::random_u64(), table: Mutex::default() }
     }
 
@@ -115,15 +115,20 @@ impl Tickets {
 }
 
 impl HranaCaller<'_> {
+    fn tickets(&self) -> &Tickets {
+        &self.api.session_tokens.tickets
+    }
+
     pub(super) fn issue_ticket(&self) -> String {
-        baton::seal(&self.api.tickets.issue(self.api.node.log_position()), &self.owner())
+        let ticket = self.tickets().issue(self.api.node.log_position());
+        baton::seal(&ticket, &self.owner())
     }
 
     /// Consumes a ticket for the batch that is about to run.
     pub(super) fn redeem_ticket(&self, text: &str) -> Result<Arc<ActiveTicket>, PipelineError> {
         let redeemed = baton::unseal(text, &self.owner())
             .ok_or(TicketRefusal::Expired)
-            .and_then(|ticket| self.api.tickets.redeem(ticket, self.api.node.term()));
+            .and_then(|ticket| self.tickets().redeem(ticket, self.api.node.term()));
         redeemed.map_err(|refusal| {
             PipelineError::Refused(match refusal {
                 TicketRefusal::Expired => StepError::new(
@@ -159,7 +164,7 @@ impl HranaCaller<'_> {
     /// running.
     fn settle_ticket(&self, ticket: Ticket) -> Result<TicketOutcome, ReadError> {
         let node = &self.api.node;
-        if self.api.tickets.redeem(ticket, node.term()).err() == Some(TicketRefusal::Running) {
+        if self.tickets().redeem(ticket, node.term()).err() == Some(TicketRefusal::Running) {
             return Err(ReadError::Unavailable(STILL_RUNNING.to_owned()));
         }
         node.find_receipts(ticket.id, ticket.position, self.api.settings.apply_timeout)

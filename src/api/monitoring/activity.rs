@@ -40,7 +40,7 @@ pub(super) struct ActivitySample {
 
 /// This node's samples, oldest first.
 #[derive(Default)]
-pub(in crate::api) struct ActivityLog(Mutex<VecDeque<ActivitySample>>);
+pub(super) struct ActivityLog(Mutex<VecDeque<ActivitySample>>);
 
 impl ActivityLog {
     pub(super) fn steps(&self) -> Vec<ActivitySample> {
@@ -90,7 +90,7 @@ fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2], each_step: fn(&Api))
         }
         let (writes, micros) = (now[0] - before[0], now[1] - before[1]);
         let writes = (writes > 0 || api.node.is_leader()).then_some(writes);
-        api.activity.push(ActivitySample { writes, micros, bytes }, count);
+        api.measurements.activity.push(ActivitySample { writes, micros, bytes }, count);
         each_step(api);
         before = now;
     }

@@ -98,7 +98,7 @@ fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
     let cluster = api.node.cluster();
     let voters: Vec<_> = cluster.members.values().filter(|member| member.is_voter).collect();
     // Use half of the timeout, so that the report reaches the caller before the caller gives up.
-    let mut missing = api.ask_members(&voters, &cluster, timeout / 2);
+    let mut missing = api.peers.ask_members(&voters, &cluster, timeout / 2);
     let distrusting = missing.values().filter(|health| health.distrusts_log).count();
     missing.retain(|_, health| health.version.is_err());
     let missing: Vec<&str> = missing.into_keys().collect();
@@ -139,7 +139,7 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     if let Some(reason) = stopped.or_else(|| api.node.monitor().stalemate()) {
         return Some(format!("[+]store not ready: {reason}"));
     }
-    match api.reach_leader(params.timeout()) {
+    match api.peers.reach_leader(params.timeout()) {
         None => {
             report.push("[+]leader does not exist".to_owned());
             // A new node does not know the members until it has received the database.
@@ -193,7 +193,7 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     if let Err(error) = check_age(api, age_max, params.backup_target.as_deref()) {
         return Some(format!("[+]backup not ok: {error}"));
     }
-    let fewer = fewer_backups(&api.recent_settings(), params.backup_target.as_deref());
+    let fewer = fewer_backups(&api.differences.recent(), params.backup_target.as_deref());
     if let Some(first) = fewer.iter().find(|finding| finding.kind.fails(Probe::BackupAge)) {
         return Some(format!("[+]backup not ok: {}; {}", first.text, first.fix));
     }
@@ -234,7 +234,7 @@ pub(in crate::api) enum NoRecentBackup {
 /// The arrival time of the leader's last response, the target label that was requested, and the
 /// response itself.
 #[derive(Default)]
-pub(in crate::api) struct BackupAgeCache(Mutex<Option<(Instant, Option<String>, BackupAge)>>);
+pub(super) struct BackupAgeCache(Mutex<Option<(Instant, Option<String>, BackupAge)>>);
 
 /// Checks that the last verified backup is at most `age_max` old, at the target with `label` or,
 /// without a label, at every target.
@@ -256,7 +256,7 @@ fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
     if api.node.is_leader() {
         return age_from_report(backup::report(api.settings.backups.as_ref(), &request), label);
     }
-    let mut last = os::lock(&api.backup_age_cache.0);
+    let mut last = os::lock(&api.measurements.backup_age.0);
     if let Some((since, cached_label, (age, stalest))) = &*last
         && since.elapsed() < CACHE_AGE_MAX
         && cached_label.as_deref() == label
@@ -272,7 +272,7 @@ fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
 fn ask_leader(api: &Api, request: &Value) -> Result<BackupsReport, NoRecentBackup> {
     let cluster = api.node.cluster();
     let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
-    api.ask_for_backups(&leader.raft_address, request).map_err(NoRecentBackup::Unanswered)
+    api.peers.ask_for_backups(&leader.raft_address, request).map_err(NoRecentBackup::Unanswered)
 }
 
 /// Extracts the backup age from the leader's report.

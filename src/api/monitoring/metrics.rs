@@ -53,8 +53,8 @@ fn samples_with(api: &Api, findings: &[ListedFinding]) -> Vec<Sample> {
 
 /// Returns the samples that belong to a group, and so appear in a map of `/debug/vars`.
 pub(super) fn grouped_samples(api: &Api) -> Vec<Sample> {
-    let nodes = api.nodes_listener.get().cloned().unwrap_or_default();
-    let mut all = counters(&api.listener.snapshot(), &nodes.snapshot());
+    let (clients, nodes) = api.process.listeners();
+    let mut all = counters(&clients.snapshot(), &nodes.snapshot());
     all.push(Sample {
         group: Some("uploader"),
         key: "last_upload_bytes",
@@ -240,7 +240,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
     let Cluster { id, leader, members } = &status.cluster;
     let leads = leader.as_ref() == Some(id);
     vec![
-        ("up_seconds", "Seconds since the start.", api.started.elapsed().as_secs()),
+        ("up_seconds", "Seconds since the start.", api.process.uptime().as_secs()),
         ("resident_bytes", "Memory in use.", resident_bytes()),
         ("raft_is_leader", "1 when this node leads.", u64::from(leads)),
         ("raft_has_leader", "1 when a leader is known.", u64::from(leader.is_some())),

@@ -8,7 +8,16 @@ pub(super) mod health;
 pub(super) mod metrics;
 pub(super) mod overview;
 pub(super) mod own_report;
+pub(super) mod process;
 pub(crate) mod prometheus;
-pub(super) mod readings;
+mod readings;
 pub(super) mod recent;
 pub(super) mod status;
+
+/// Keeps the measurements that later requests to these routes report or reuse.
+#[derive(Default)]
+pub(super) struct Measurements {
+    activity: activity::ActivityLog,
+    recent_metrics: readings::RecentMetrics,
+    backup_age: health::BackupAgeCache,
+}

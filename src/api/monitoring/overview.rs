@@ -78,9 +78,9 @@ fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) 
     let queried = if request.is_scrape { &reachable } else { &ours };
     let mut overview = reports(api, &cluster, queried, request);
     let settings = if request.is_scrape {
-        api.ask_settings(&reachable)
+        api.differences.fetch(&reachable)
     } else {
-        retry_until_settled(|| api.ask_settings(&reachable), |all| lagging(all).is_empty())
+        retry_until_settled(|| api.differences.fetch(&reachable), |all| lagging(all).is_empty())
     };
     let accepted = api.node.cluster_state().get().all();
     let (judgement, findings) =
@@ -136,7 +136,7 @@ fn reports(api: &Api, cluster: &Cluster, queried: &[&Member], request: ReportReq
 }
 
 fn fetch_report(api: &Api, member: &Member, request: ReportRequest) -> Value {
-    match api.ask_within(&member.raft_address, "overview", &json!(request), ASK_MAX) {
+    match api.peers.ask_within(&member.raft_address, "overview", &json!(request), ASK_MAX) {
         Ok(report) if report["id"] == member.id => report,
         Ok(report) => json!({ "unknown": format!("node {} answers there", report["id"]) }),
         Err(error) => json!({ "unknown": error.to_string() }),

@@ -13,6 +13,8 @@ use super::doctor::reports::{DiskReport, MemberReport, UndoLogReport};
 use super::health;
 use crate::api::Api;
 use crate::api::encode::dates::format_time;
+use crate::api::running::local::blocked_writes;
+use crate::api::settings::members::check_secret_transit;
 use crate::common::auth::{Credentials, Needed, Permission, Verdict};
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os;
@@ -32,7 +34,7 @@ pub(super) struct ReportRequest {
 }
 
 /// Handles `/node/overview`.
-pub(crate) fn answer_overview(api: &Api, request: &Value) -> Value {
+pub(in crate::api) fn answer_overview(api: &Api, request: &Value) -> Value {
     own_report(api, ReportRequest::deserialize(request).unwrap_or_default())
 }
 
@@ -46,7 +48,7 @@ pub(super) fn own_report(api: &Api, request: ReportRequest) -> Value {
         backups.check_newest();
     }
     let mut report = report(api);
-    report["activity"] = json!(api.activity.steps());
+    report["activity"] = json!(api.measurements.activity.steps());
     report
 }
 
@@ -62,7 +64,7 @@ fn report(api: &Api) -> Value {
         id: Some(api.node.cluster().id),
         leads,
         time: Some(format_time(os::wall_clock())),
-        started: format_time(api.started_wall),
+        started: format_time(api.process.start_time()),
         not_ready,
         is_removed: api.node.is_removed(),
         locks_hidden: leads && api.node.are_locks_hidden(),
@@ -87,7 +89,7 @@ fn report(api: &Api) -> Value {
         has_users: api.users().is_some(),
         open_address: is_open(api).then(|| api.settings.http_bind_address.clone()),
         file_errors: file_errors(api),
-        is_join_user_refused: api.is_join_user_refused(),
+        is_join_user_refused: api.settings_queries.is_join_user_refused(),
         findings: local_findings(api),
         ..MemberReport::default()
     };
@@ -95,7 +97,7 @@ fn report(api: &Api) -> Value {
     // Only the leader reports on the backup targets, because a follower's information dates from
     // when it last led.
     report["backups"] = json!(if leads { backups.map(BackupHandle::overview) } else { None });
-    report["cdc"] = section(api, "cdc");
+    report["cdc"] = api.process.section("cdc");
     report
 }
 
@@ -105,11 +107,11 @@ fn local_findings(api: &Api) -> Vec<Finding> {
     let mut all = api.node.directory_findings();
     all.extend(api.node.monitor().removed_node_finding());
     all.extend(api.node.monitor().second_cluster_finding());
-    all.extend(api.server_findings.get().into_iter().flat_map(|find| find()));
+    all.extend(api.process.findings());
     all.extend(api.settings.backups.iter().flat_map(BackupHandle::local_findings));
     all.extend(api.all_users.file_findings());
     all.extend(cleartext_finding(api));
-    all.extend(api.blocked_writes());
+    all.extend(blocked_writes(&api.node));
     for (name, _) in api.node.setting_values().overridden() {
         let text = format!("the cluster's setting overrides its flag -{name}");
         let fix = format!("remove the flag, or: {}", advice!("quorlite settings unset {}", name));
@@ -120,7 +122,7 @@ fn local_findings(api: &Api) -> Vec<Finding> {
 
 /// Returns a finding if secrets are sent to other members unencrypted.
 fn cleartext_finding(api: &Api) -> Option<Finding> {
-    api.check_secret_transit().err()?;
+    check_secret_transit(&api.node).err()?;
     let targets = TargetSpec::all_in(&api.node.cluster_state().get());
     let has_secrets = api.users().is_some()
         || api.settings.tls.is_some()
@@ -131,14 +133,6 @@ fn cleartext_finding(api: &Api) -> Option<Finding> {
     let essence = "passwords and keys go to the other members in the clear";
     let fix = "restart all nodes with -node-cert, -node-key and -node-ca-cert: quorlite help users";
     has_secrets.then(|| Finding::new(FindingKind::Cleartext, text, fix).identified_by(essence))
-}
-
-/// Returns the section of `/status` that an optional component has added under `key`, or null.
-fn section(api: &Api, key: &str) -> Value {
-    os::lock(&api.sections)
-        .iter()
-        .find(|section| section.0 == key)
-        .map_or_default(|section| section.1())
 }
 
 /// Whether other machines can change the data without a password or a certificate.
@@ -154,13 +148,13 @@ fn is_open(api: &Api) -> bool {
 
 /// Describes the configuration files and backup targets that are not in effect on this node.
 fn file_errors(api: &Api) -> Vec<String> {
-    let (pending, backups) = (section(api, "restart_needed"), api.settings.backups.as_ref());
+    let (pending, backups) = (api.process.section("restart_needed"), api.settings.backups.as_ref());
     let backup_status = backups.map_or_default(BackupHandle::status);
     let texts = pending.as_object().into_iter().flat_map(Map::values);
     let texts = texts.chain([&backup_status["file_error"]]).filter_map(Value::as_str);
     let refused = api.settings.users.as_ref().and_then(|users| users.state().refused);
     let users_error = refused.map(|(_, error)| format!("its users file was rejected: {error}"));
     let unusable = backups.and_then(|backups| backups.not_run(None)).map(|finding| finding.text);
-    let outdated = os::lock(&api.local_facts.founder.warning).clone();
+    let outdated = api.founder.warning();
     texts.map(str::to_owned).chain(users_error).chain(unusable).chain(outdated).collect()
 }

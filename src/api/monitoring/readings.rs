@@ -19,7 +19,7 @@ pub(super) struct Reading {
 
 /// This node's samples, oldest first.
 #[derive(Default)]
-pub(in crate::api) struct RecentMetrics(Mutex<VecDeque<Reading>>);
+pub(super) struct RecentMetrics(Mutex<VecDeque<Reading>>);
 
 impl RecentMetrics {
     pub(super) fn push(&self, reading: Reading) {

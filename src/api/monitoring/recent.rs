@@ -26,7 +26,7 @@ use crate::common::{duration, os};
 pub(crate) fn sample_metrics(api: &Api) {
     let values = read_metrics(api).iter().map(|metric| metric.value).collect();
     let (time, role) = (timestamp(os::wall_clock()), api.node.role());
-    api.recent_metrics.push(Reading { time, role, values });
+    api.measurements.recent_metrics.push(Reading { time, role, values });
 }
 
 fn timestamp(since_epoch: Duration) -> Timestamp {
@@ -85,7 +85,7 @@ fn serialize_readings<S: Serializer>(
 /// Returns all samples, those after `since`, or the one that was current `at` a time.
 pub(in crate::api) fn samples(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let now = timestamp(os::wall_clock());
-    let mut readings = call.api.recent_metrics.up_to(now);
+    let mut readings = call.api.measurements.recent_metrics.up_to(now);
     match (&call.params.at, &call.params.since) {
         (None, None) => {}
         (Some(_), Some(_)) => return Ok(reply::text(400, "give either at or since, not both")),
@@ -103,7 +103,7 @@ pub(in crate::api) fn samples(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let response = SamplesResponse {
         id: call.node.cluster().id,
-        start_time: timestamp(call.api.started_wall).to_string(),
+        start_time: timestamp(call.api.process.start_time()).to_string(),
         time: now.to_string(),
         collection_interval: duration::print(STEP),
         cdc_enabled: call.node.outbox().is_some(),

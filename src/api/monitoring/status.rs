@@ -4,7 +4,6 @@
 //! `http.users` and most of `auto_backups`.
 
 use std::process;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
@@ -54,20 +53,16 @@ fn tree(api: &Api) -> Value {
     put("os", operating_system());
     put("runtime", runtime());
     put("sessions", sessions(api));
-    put("settings_differ", json!(api.known_differences()));
+    put("settings_differ", json!(api.differences.known()));
     put("store", store(api, &status));
     if let Some(backups) = api.backups() {
         put("auto_backups", backups.status());
     }
-    for (key, section) in os::lock(&api.sections).iter() {
-        let section = section();
-        if !section.is_null() {
-            put(key, section);
-        }
+    for (key, section) in api.process.sections() {
+        put(key, section);
     }
-    let last_backup = api.last_backup.load(Ordering::Relaxed);
-    if last_backup != 0 {
-        put("last_backup_time", json!(format_time(Duration::from_millis(last_backup))));
+    if let Some(time) = api.process.last_backup() {
+        put("last_backup_time", json!(format_time(time)));
     }
     Value::Object(tree)
 }
@@ -153,8 +148,8 @@ fn users(state: &auth::State) -> Value {
 fn node(api: &Api) -> Value {
     json!({
         "current_time": format_time(os::wall_clock()),
-        "start_time": format_time(api.started_wall),
-        "uptime": duration::print(api.started.elapsed()),
+        "start_time": format_time(api.process.start_time()),
+        "uptime": duration::print(api.process.uptime()),
     })
 }
 
@@ -189,7 +184,7 @@ fn runtime() -> Value {
 fn store(api: &Api, status: &Status) -> Value {
     // Report only a reachable leader, to agree with /readyz.
     let leader = match status.cluster.leader.as_deref() {
-        Some(leader) if api.reach_leader(LEADER_TIMEOUT) == Some(Ok(())) => leader,
+        Some(leader) if api.peers.reach_leader(LEADER_TIMEOUT) == Some(Ok(())) => leader,
         _ => "",
     };
     let has_cdc = api.node.outbox().is_some();

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use serde_json::{Value, json};
 
-use super::QueueMessage;
 use super::pending::{QueuedWriteError, WriteQueueItem, must_be_alone};
-use crate::api::Api;
+use super::{QueueMessage, WriteQueue};
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
+use crate::api::cleartext;
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use crate::api::forward::Lookup;
@@ -31,26 +31,26 @@ pub(in crate::api) const FLUSH_MAX: Duration = Duration::from_secs(5);
 /// other members to drain their queues meanwhile.
 const CLOSED_MAX: Duration = Duration::from_secs(30);
 
-impl Api {
+impl WriteQueue {
     /// Closes the queue before a restart, and writes everything in it. Returns false if that takes
     /// too long.
-    pub(crate) fn drain_queue(&self) -> bool {
+    pub(crate) fn drain(&self) -> bool {
         let began = Instant::now();
-        *os::lock(&self.queue.shared.closed_until) = Some(began + CLOSED_MAX);
+        *os::lock(&self.shared.closed_until) = Some(began + CLOSED_MAX);
         // Repeat, because a write that is already counted may enter the queue after a flush.
-        while self.queue.unwritten() > 0 && began.elapsed() < FLUSH_MAX && self.flush_queue() {}
-        self.queue.unwritten() == 0
+        while self.unwritten() > 0 && began.elapsed() < FLUSH_MAX && self.flush() {}
+        self.unwritten() == 0
     }
 
     /// Handles the node-to-node call `flush`, which flushes the queue and reports any possible loss
     /// of queued writes. If the request has `reported`, it instead acknowledges, by node id, the
     /// losses that `/backups/sync` has reported to a user.
-    pub(crate) fn answer_flush(&self, request: &Value) -> Value {
+    pub(in crate::api) fn answer_flush(&self, request: &Value, own_id: &str) -> Value {
         let reported = &request["reported"];
-        let is_flushed = reported.is_null() && self.flush_queue();
-        let mut losses = os::lock(&self.queue.shared.losses);
-        losses.record_reported(reported[&self.node.cluster().id].as_u64().unwrap_or(0));
-        if self.queue.unwritten() == 0 {
+        let is_flushed = reported.is_null() && self.flush();
+        let mut losses = os::lock(&self.shared.losses);
+        losses.record_reported(reported[own_id].as_u64().unwrap_or(0));
+        if self.unwritten() == 0 {
             losses.record_empty();
         }
         json!({ "flushed": is_flushed, "loss": losses.unreported() })
@@ -58,8 +58,8 @@ impl Api {
 
     /// Writes everything that is queued now, without waiting for a full batch. Returns false if
     /// that takes too long.
-    pub(in crate::api) fn flush_queue(&self) -> bool {
-        if self.queue.unwritten() == 0 {
+    pub(in crate::api) fn flush(&self) -> bool {
+        if self.unwritten() == 0 {
             return true;
         }
         let ((waiter, done), deadline) = (bounded(1), Instant::now() + FLUSH_MAX);
@@ -71,7 +71,7 @@ impl Api {
             is_alone: true,
             waiter: Some(waiter),
         };
-        self.queue.messages.send_deadline(QueueMessage::Write(item), deadline).is_ok()
+        self.messages.send_deadline(QueueMessage::Write(item), deadline).is_ok()
             && done.recv_deadline(deadline).is_ok()
     }
 }
@@ -110,12 +110,12 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
         stats::add(Stat::LeaderNotFound, 1);
         return Ok(reply::text(503, "leader not found"));
     }
-    if call.is_over_tls()
+    if cleartext::is_over_tls(call.request)
         && call.node.has_leader()
         && let Lookup::There(leader) = call.api.remote.find()
-        && call.must_not_send_to(&leader.raft_address)
+        && cleartext::must_not_send_to(call.request, call.node, &leader.raft_address)
     {
-        return Ok(call.refer_to(&leader));
+        return Ok(cleartext::refer_to(call.request, &call.api.peers, &leader));
     }
     untyped::choose_types_for_queue(call, &mut submission, result_options)?;
     if submission.payload.len() as u64 > call.api.settings.limits.forwarded_bytes_max {

@@ -35,6 +35,7 @@ use self::pending::{QueuedBatch, QueuedWriteError, WriteQueueItem};
 use super::Limits;
 use super::forward::LeaderClient;
 use crate::common::auth::Users;
+use crate::common::memory::MemoryPool;
 use crate::common::os;
 use crate::common::stats::{self, Stat};
 use crate::node::queue_losses::QueueLosses;
@@ -67,11 +68,13 @@ pub struct QueueSettings {
 }
 
 /// The sending side of the queue.
-pub(super) struct WriteQueue {
+pub(crate) struct WriteQueue {
     messages: Sender<QueueMessage>,
     settings: QueueSettings,
     /// The sequence number for the next accepted request.
     sequence: AtomicU64,
+    /// The memory pool of the requests, which the empty request of a flush needs too.
+    requests: Arc<MemoryPool>,
     shared: Arc<QueueState>,
 }
 
@@ -120,6 +123,7 @@ enum QueueMessage {
 pub(super) fn start(
     remote: Arc<LeaderClient>,
     users: Arc<Users>,
+    requests: Arc<MemoryPool>,
     settings: QueueSettings,
     limits: Limits,
     apply_timeout: Duration,
@@ -153,7 +157,13 @@ pub(super) fn start(
     // Start above all sequence numbers of earlier runs, unless the clock went backwards.
     let first = u64::try_from(os::wall_clock().as_nanos()).unwrap_or(0) + 1;
     let sequence = AtomicU64::new(first);
-    let queue = WriteQueue { messages: sender.clone(), settings, sequence, shared: shared.clone() };
+    let queue = WriteQueue {
+        messages: sender.clone(),
+        settings,
+        sequence,
+        requests,
+        shared: shared.clone(),
+    };
     Ok((queue, QueueThread { messages: sender, shared, thread }))
 }
 

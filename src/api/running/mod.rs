@@ -15,4 +15,4 @@ pub(super) mod listing;
 pub(super) mod local;
 pub(crate) mod messages;
 pub(super) mod routes;
-mod stopping;
+pub(super) mod stopping;

@@ -13,12 +13,13 @@ use crossbeam_channel::{Receiver, bounded};
 use serde_json::json;
 
 use super::listing::parse_tag;
-use super::local::{WorkRequest, WorkResponse};
+use super::local::{WorkAccess, WorkRequest, WorkResponse};
 use super::messages::{KilledWork, WorkList};
 use crate::api::call::{RouteCall, RouteResult};
-use crate::api::cleartext::REMEDY;
+use crate::api::cleartext::{REMEDY, must_not_send_to};
 use crate::api::encode::reply;
-use crate::api::forward::NodeCallError;
+use crate::api::forward::{LeaderClient, NodeCallError};
+use crate::common::http::Request;
 use crate::common::os;
 use crate::engine::running::{KillOutcome, WorkId};
 
@@ -38,10 +39,9 @@ const BLOCKER_WAIT_MAX: Duration = Duration::from_millis(500);
 type MemberWork = (String, Result<WorkResponse, NodeCallError>);
 
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let access = call.api.work_access(call.request);
-    let others = ask_others(call, &WorkRequest::List, LIST_WAIT_MAX);
-    let (mut all, mut unknown) =
-        (call.api.handle_work_request(&WorkRequest::List, &access), BTreeMap::new());
+    let access = WorkAccess::new(&call.api.all_users, call.request);
+    let others = ask_others(call.request, &call.api.remote, &WorkRequest::List, LIST_WAIT_MAX);
+    let (mut all, mut unknown) = (WorkRequest::List.run(&call.api.node, &access), BTreeMap::new());
     for (member, response) in others {
         match response {
             Ok(response) => {
@@ -62,10 +62,11 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
         (None, Some(text)) if let Some(tag) = parse_tag(text) => (text, WorkRequest::KillTag(tag)),
         _ => return Ok(reply::text(400, NO_ID)),
     };
-    let access = call.api.work_access(call.request);
-    let (mut result, mut unreachable) = (call.api.handle_work_request(&query, &access), Vec::new());
+    let access = WorkAccess::new(&call.api.all_users, call.request);
+    let (mut result, mut unreachable) = (query.run(&call.api.node, &access), Vec::new());
     if result.outcome.is_none() {
-        for (member, response) in ask_others(call, &query, KILL_WAIT_MAX) {
+        for (member, response) in ask_others(call.request, &call.api.remote, &query, KILL_WAIT_MAX)
+        {
             match response {
                 Ok(response) if response.outcome.is_some() => {
                     result = response;
@@ -101,30 +102,33 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(reply::text(status, &format!("nothing was killed, because {name} {reason}")))
 }
 
-impl RouteCall<'_, '_> {
-    /// Appends a description of the blocking work to the error of a request that the leader did not
-    /// answer in time.
-    pub(in crate::api) fn with_blocker(&self, mut error: String) -> String {
-        let responses = ask_others(self, &WorkRequest::List, BLOCKER_WAIT_MAX);
-        let blocker = responses.iter().find_map(|(_, response)| response.ok()?.in_the_way);
-        error.extend(blocker.map(|sentence| format!("; {sentence}")));
-        error
-    }
+/// Appends a description of the blocking work to the `error` of a request that the leader did not
+/// answer in time.
+pub(in crate::api) fn with_blocker(
+    mut error: String,
+    request: &Request<'_>,
+    remote: &Arc<LeaderClient>,
+) -> String {
+    let responses = ask_others(request, remote, &WorkRequest::List, BLOCKER_WAIT_MAX);
+    let blocker = responses.iter().find_map(|(_, response)| response.ok()?.in_the_way);
+    error.extend(blocker.map(|sentence| format!("; {sentence}")));
+    error
 }
 
 /// Sends `query` to all other members in parallel. The channel yields the responses as they arrive,
 /// so the caller need not wait for a dead member.
 fn ask_others(
-    call: &RouteCall<'_, '_>,
+    request: &Request<'_>,
+    remote: &Arc<LeaderClient>,
     query: &WorkRequest,
     wait_max: Duration,
 ) -> Receiver<MemberWork> {
-    let cluster = call.node.cluster();
+    let cluster = remote.node.cluster();
     let (sender, responses) = bounded(cluster.members.len());
     for (id, member) in cluster.members.into_iter().filter(|(id, _)| *id != cluster.id) {
-        let (remote, thread_sender) = (Arc::clone(&call.api.remote), sender.clone());
-        let (query, user) = (json!(query), call.request.header("Authorization").map(str::to_owned));
-        if user.is_some() && call.must_not_send_to(&member.raft_address) {
+        let (remote, thread_sender) = (Arc::clone(remote), sender.clone());
+        let (query, user) = (json!(query), request.header("Authorization").map(str::to_owned));
+        if user.is_some() && must_not_send_to(request, &remote.node, &member.raft_address) {
             let reason =
                 format!("the login is not sent there unencrypted; ask that node, or {REMEDY}");
             sender.send((id, Err(NodeCallError::Connection(reason)))).ok();

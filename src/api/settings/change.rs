@@ -14,6 +14,7 @@
 use serde::de::{DeserializeOwned, IgnoredAny};
 use sha2::{Digest as _, Sha256};
 
+use super::members::check_secret_transit;
 use crate::api::call::{EarlyReturn, RouteCall};
 use crate::api::encode::errors::ApiError;
 use crate::api::params::RequestOrigin;
@@ -73,7 +74,7 @@ impl RouteCall<'_, '_> {
         let request = parse_request(&body.bytes)?;
         let is_private = needs_privacy(&request);
         if is_private {
-            self.api.check_secret_transit()?;
+            check_secret_transit(self.node)?;
         }
         self.forward_settings(&body.bytes)?;
         Ok((request, is_private))
@@ -95,12 +96,13 @@ impl RouteCall<'_, '_> {
         } else if !self.is_administrator() {
             self.check_ticket(body)?;
         }
-        let (tickets, ticket) =
-            (&self.api.local_facts.tickets, is_local.then(|| self.ticket(body)));
-        os::lock(tickets).extend(ticket.clone());
-        let result = self.forward_unless_leader(ForwardBody::AsSent(body), ForwardKind::Settings);
-        os::lock(tickets).retain(|other| Some(other) != ticket.as_ref());
-        Ok(result?)
+        let (api, ticket) = (self.api, is_local.then(|| self.ticket(body)));
+        let mut forward =
+            || self.forward_unless_leader(ForwardBody::AsSent(body), ForwardKind::Settings);
+        match ticket {
+            Some(ticket) => Ok(api.tickets.hold(&ticket, forward)?),
+            None => Ok(forward()?),
+        }
     }
 
     fn is_administrator(&self) -> bool {
@@ -123,7 +125,7 @@ impl RouteCall<'_, '_> {
             .request
             .header(TICKET_HEADER)
             .and_then(|header| hex::decode(header.split_once(' ')?.1));
-        match self.api.has_ticket(&id.ok_or_else(refusal)?, &self.ticket(body)) {
+        match self.api.tickets.is_held_by(&id.ok_or_else(refusal)?, &self.ticket(body)) {
             Ok(true) => Ok(()),
             Ok(false) => Err(refusal()),
             Err(_) => Err(ApiError::NotDone(UNCONFIRMED.to_owned())),
@@ -155,7 +157,7 @@ impl RouteCall<'_, '_> {
     /// them.
     pub(super) fn await_members(&self) {
         let version = self.node.cluster_state().get().version();
-        self.api.ask_about_settings::<IgnoredAny>(&SettingsQuery::Version { version });
+        self.api.settings_queries.ask_all::<IgnoredAny>(&SettingsQuery::Version { version });
     }
 }
 

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::api::Api;
-use crate::api::archive::borrowing::UNDO_LOG_CALL;
+use crate::api::archive::borrowing::{UNDO_LOG_CALL, answer_undo_log_call};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::common::settings::UndoLogCutoff;
 use crate::node::Level;
@@ -87,8 +87,9 @@ fn erase_on_members(api: &Api, entry: u64) -> BTreeMap<String, Vec<String>> {
             backups.hurry_archives();
         }
         let request = json!({ "forgotten": entry, "archived": api.node.archived_entry() });
-        let local_response = || api.answer_undo_log_call(&request);
-        let responses = api.ask_all(UNDO_LOG_CALL, &request, ERASE_MAX, &local_response);
+        let local_response =
+            || answer_undo_log_call(&request, &api.node, &api.tickets, &api.temp_db);
+        let responses = api.peers.ask_all(UNDO_LOG_CALL, &request, ERASE_MAX, &local_response);
         let may_pass = responses.iter().any(|(_, response)| response["may_pass"] == true);
         if !may_pass || began.elapsed() >= ERASE_MAX {
             let described = responses.into_iter().map(|(member, response)| {

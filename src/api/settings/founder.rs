@@ -6,21 +6,22 @@
 //! call `founder`. A target or setting that an operator's command has changed since is no longer
 //! treated as a copy, and is left alone.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::import::HostConfig;
-use super::members::SETTINGS_ANSWER_MAX;
+use super::members::await_state;
 use super::values::validate;
-use crate::api::Api;
+use crate::api::cluster::peers::{Peers, SETTINGS_ANSWER_MAX};
+use crate::api::cluster::tickets::MemberTickets;
 use crate::api::encode::errors::ApiError;
 use crate::common::os;
 use crate::common::settings::{ClusterState, ClusterValue, Record};
 use crate::common::util::advice::advice;
-use crate::node::{StateError, WriteOptions};
-use crate::recovery::backup::{InheritedTargets, TargetSpec};
+use crate::node::{Handle, StateError, WriteOptions};
+use crate::recovery::backup::{BackupHandle, InheritedTargets, TargetSpec};
 
 /// A record in the cluster state which shows that `init` has copied the founder's configuration, so
 /// that a restart after a crash does not copy it again.
@@ -31,11 +32,15 @@ impl Record for InitDone {
     const KIND: &'static str = "init";
 }
 
-#[derive(Default)]
-pub(in crate::api) struct FounderStatus {
+/// Keeps the cluster's copies of the founder's targets and flags up to date.
+pub(crate) struct FounderCopies {
+    node: Handle,
+    peers: Arc<Peers>,
+    tickets: Arc<MemberTickets>,
+    backups: Option<BackupHandle>,
     progress: Mutex<FounderProgress>,
     /// A warning that lists the outdated copies and the commands that would fix them.
-    pub(in crate::api) warning: Mutex<Option<String>>,
+    warning: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
@@ -109,7 +114,22 @@ fn inherited_values(state: &ClusterState) -> Vec<String> {
     all.filter(|(_, value)| value.is_from_init).map(|(name, _)| name).collect()
 }
 
-impl Api {
+impl FounderCopies {
+    pub(in crate::api) fn new(
+        node: Handle,
+        peers: Arc<Peers>,
+        tickets: Arc<MemberTickets>,
+        backups: Option<BackupHandle>,
+    ) -> Self {
+        let (progress, warning) = (Mutex::default(), Mutex::default());
+        Self { node, peers, tickets, backups, progress, warning }
+    }
+
+    /// Returns the latest warning of [`Self::update`].
+    pub(in crate::api) fn warning(&self) -> Option<String> {
+        os::lock(&self.warning).clone()
+    }
+
     /// Initialises the cluster state with this host's targets and flags. Returns false if the
     /// caller must try again later. The users are not copied, so that editing their file continues
     /// to work.
@@ -117,7 +137,9 @@ impl Api {
         if !self.node.is_leader() || self.node.check_ready().is_err() {
             return false;
         }
-        let Ok(files) = HostConfig::without_users(self) else { return false };
+        let Ok(files) = HostConfig::without_users(&self.node, self.backups.as_ref()) else {
+            return false;
+        };
         let changed = self.edit_copies(&|state| files.make_copies(state));
         let begin = || self.node.begin_cluster_state(&WriteOptions::default());
         match changed.and_then(|()| begin().map_err(StateError::Propose)) {
@@ -139,12 +161,11 @@ impl Api {
     }
 
     /// On the founder, brings the copies up to date. Returns a warning for as long as that fails.
-    pub(crate) fn follow_founder(&self) -> Option<String> {
+    pub(crate) fn update(&self) -> Option<String> {
         if !self.node.setting_values().is_founder {
             return None;
         }
-        let status = &self.local_facts.founder;
-        let mut progress = os::lock(&status.progress);
+        let mut progress = os::lock(&self.progress);
         let fixes = self.fixes_after_update(&mut progress)?;
         let warning = (!fixes.is_empty() && self.node.cluster().members.len() > 1).then(|| {
             format!(
@@ -154,7 +175,7 @@ impl Api {
                 fixes.join("; ")
             )
         });
-        let before = std::mem::replace(&mut *os::lock(&status.warning), warning.clone());
+        let before = std::mem::replace(&mut *os::lock(&self.warning), warning.clone());
         if let Some(text) = warning.as_ref().filter(|text| before.as_ref() != Some(text)) {
             log::warn!("{text}");
         }
@@ -165,7 +186,7 @@ impl Api {
     /// that remain necessary. Returns `None` while the backup configuration file has an error; the
     /// backup subsystem reports that error and continues unchanged.
     fn fixes_after_update(&self, progress: &mut FounderProgress) -> Option<Vec<String>> {
-        let (backups, state) = (self.settings.backups.as_ref()?, self.node.cluster_state().get());
+        let (backups, state) = (self.backups.as_ref()?, self.node.cluster_state().get());
         let versions = Some((backups.version(), state.settings_version()));
         if progress.compared == versions {
             return Some(Vec::new());
@@ -173,7 +194,7 @@ impl Api {
         let mut fixes = Vec::new();
         if !InheritedTargets::from_state(&state).is_empty() || !inherited_values(&state).is_empty()
         {
-            let files = HostConfig::without_users(self).ok()?;
+            let files = HostConfig::without_users(&self.node, self.backups.as_ref()).ok()?;
             backups.reload().ok()?;
             fixes = files.fixes(&state);
             let copy = json!(files);
@@ -197,19 +218,19 @@ impl Api {
             self.apply_copy(files)?
         } else {
             let address = self.node.cluster().leader()?.raft_address.clone();
-            self.with_ticket(json!({ "files": files }), |request| {
-                self.ask_within(&address, "founder", request, SETTINGS_ANSWER_MAX).ok()
+            self.tickets.with_ticket(json!({ "files": files }), |request| {
+                self.peers.ask_within(&address, "founder", request, SETTINGS_ANSWER_MAX).ok()
             })?
         };
         // Wait until this node has applied the change, so that the next comparison sees it.
-        self.await_state(applied.as_u64()?);
+        await_state(&self.node, applied.as_u64()?);
         Some(())
     }
 
     /// Handles the call `founder`. Returns the new version of the cluster state, or `None` on
     /// failure.
-    pub(crate) fn answer_founder(&self, request: &Value) -> Option<Value> {
-        self.confirm_sender(request)?;
+    pub(in crate::api) fn answer(&self, request: &Value) -> Option<Value> {
+        self.tickets.confirm_sender(request)?;
         self.apply_copy(&request["files"])
     }
 

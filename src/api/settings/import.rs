@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::change::parse_request;
+use super::members::check_secret_transit;
 use super::values::{redacted, refusal, validate};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
@@ -27,6 +28,7 @@ use crate::common::settings::routes::{ImportReport, ImportRequest, ImportedRecor
 use crate::common::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
 use crate::common::util::advice::advice;
 use crate::integrations::cdc;
+use crate::node::Handle;
 use crate::recovery::backup::{
     BackupHandle, FileTargets, InheritedTargets, TargetChange, TargetError, TargetSpec,
 };
@@ -47,19 +49,22 @@ pub(super) struct HostConfig {
 impl HostConfig {
     /// Reads this host's backup targets and flags. Also makes the node reload its `-auto-backup`
     /// file.
-    pub(super) fn without_users(api: &Api) -> Result<Self, ApiError> {
-        let file = api.settings.backups.as_ref().and_then(BackupHandle::file);
+    pub(super) fn without_users(
+        node: &Handle,
+        backups: Option<&BackupHandle>,
+    ) -> Result<Self, ApiError> {
+        let file = backups.and_then(BackupHandle::file);
         let FileTargets { shared, mut unshared, notices, .. } =
             file.as_deref().map(FileTargets::read).transpose()?.unwrap_or_default();
-        if let Some(backups) = &api.settings.backups {
+        if let Some(backups) = backups {
             // The cluster must not get a change that this host has not put into effect. A reload
             // error can be ignored here, because `/status` shows it.
             backups.reload().ok();
             backups.held().map_or(Ok(()), |error| Err(TargetError::Held(error)))?;
         }
-        let mut files = Self { values: api.node.setting_values().flags.clone(), ..Self::default() };
+        let mut files = Self { values: node.setting_values().flags.clone(), ..Self::default() };
         for target in shared {
-            match target.check(api.node.folder()) {
+            match target.check(node.folder()) {
                 Ok(()) => files.targets.push(target),
                 Err(error) => {
                     unshared.push(format!("{} stays local to this node: {error}", target.place()));
@@ -193,7 +198,7 @@ fn known_target(state: &ClusterState, like: &TargetSpec) -> Option<TargetSpec> {
 /// difference.
 fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
     let members = api.node.cluster().members;
-    let settings = api.ask_settings(&Vec::from_iter(members.values()));
+    let settings = api.differences.fetch(&Vec::from_iter(members.values()));
     let mut messages: Vec<_> =
         differences(&settings).into_iter().map(|finding| finding.text).collect();
     let behind = lagging(&settings);
@@ -222,8 +227,10 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let message = format!("node {id} imports only its own files: call the chosen node itself");
         return Err(refusal(400, message).into());
     }
-    let mut files =
-        HostConfig { users: api.all_users.file_import()?, ..HostConfig::without_users(api)? };
+    let mut files = HostConfig {
+        users: api.all_users.file_import()?,
+        ..HostConfig::without_users(&api.node, api.settings.backups.as_ref())?
+    };
     if api.all_users.listing().users.iter().any(|user| user.source == "file") {
         files.warnings.push(MOVED_USERS.to_owned());
     }
@@ -231,7 +238,7 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     files.add_contested_values(api, &members);
     files.warn_about_kept_values(&call.node.cluster_state().get());
     if files.has_secret() && !request.allow_cleartext {
-        api.check_secret_transit()?;
+        check_secret_transit(&api.node)?;
     }
     if request.dry_run {
         let mut state = ClusterState::clone(&call.node.cluster_state().get());
@@ -256,10 +263,10 @@ fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest<HostConfig>
     let (mut new, mut warnings) = (files.targets.clone(), files.warnings.clone());
     new.retain(|target| known_target(&call.node.cluster_state().get(), target).is_none());
     if !new.is_empty() {
-        warnings.extend(call.api.admit_targets(&new, force)?);
+        warnings.extend(call.api.rollout.admit(&new, force)?);
     }
     let changes = call.change_state(|state| files.add_to(state))?;
-    call.api.reload_targets();
+    call.api.rollout.reload();
     let mut conflicts: Vec<_> =
         changes.iter().filter_map(|change| change.conflict.as_deref()).collect();
     if !conflicts.is_empty() {

@@ -7,9 +7,9 @@
 //! | module | purpose |
 //! |---|---|
 //! | `change` | authorises, forwards and commits a change, for all routes |
-//! | `members` | the node-to-node calls that these routes use |
+//! | `members` | asks all members about their own users and values |
 //! | `users`, `targets`, `values` | the routes for users, backup targets and named settings |
-//! | `trial` | tests a new backup target on all members |
+//! | `rollout` | tests a new backup target on all members, and makes them reload their targets |
 //! | `import` | copies one host's configuration into the cluster state |
 //! | `founder` | keeps the cluster state in step with the host that ran `init` |
 //! | `restore` | restores settings from a backup target |
@@ -19,11 +19,11 @@
 pub(super) mod accepted;
 mod change;
 pub(super) mod forget;
-mod founder;
+pub(super) mod founder;
 pub(super) mod import;
 pub(super) mod members;
 pub(super) mod restore;
+pub(super) mod rollout;
 pub(super) mod targets;
-mod trial;
 pub(super) mod users;
 pub(super) mod values;

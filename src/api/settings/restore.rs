@@ -6,15 +6,19 @@
 //! settings and returns a ticket. The load that presents this ticket applies them, after it has
 //! been authorised and before it reads its body.
 
+use std::sync::Mutex;
+
 use serde::Deserialize;
 use serde_json::json;
 
-use super::members::WaitingSettings;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
+use crate::api::params::Params;
+use crate::common::auth::Users;
 use crate::common::os;
 use crate::common::settings::ClusterState;
 use crate::common::settings::routes::{NEEDS_LOGIN, RestoredSettings};
+use crate::node::Handle;
 use crate::recovery::restore::StoredSettings;
 
 const UNKNOWN_TICKET: &str = "nothing was loaded: the leader has changed or restarted since it \
@@ -44,7 +48,7 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
         if with_load {
             let ticket = ticket.insert(os::random_name()).clone();
             let waiting = WaitingSettings { ticket, author, settings };
-            *os::lock(&call.api.local_facts.waiting_settings) = Some(waiting);
+            *os::lock(&call.api.pending_restore.0) = Some(waiting);
         } else {
             changes = settings.apply::<ApiError>(&author, node, users).map_err(ApiError::from)?;
             call.await_members();
@@ -54,18 +58,31 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.json(&json!(RestoredSettings { is_own, changes, anonymous, ticket })))
 }
 
-impl RouteCall<'_, '_> {
-    /// Applies the settings that belong to this load. Fails if the cluster would then allow more
-    /// without a login than the data's own cluster did.
-    pub(in crate::api) fn protect_load(&self) -> Result<(), ApiError> {
-        let (node, users) = (&self.api.node, &self.api.all_users);
-        if let Some(ticket) = &self.params.settings_ticket {
-            let waiting = os::lock(&self.api.local_facts.waiting_settings)
-                .take_if(|waiting| waiting.ticket == *ticket);
+/// On the leader, keeps the settings of a restore until its data arrives.
+#[derive(Default)]
+pub(in crate::api) struct PendingRestore(Mutex<Option<WaitingSettings>>);
+
+struct WaitingSettings {
+    ticket: String,
+    author: String,
+    settings: StoredSettings,
+}
+
+impl PendingRestore {
+    /// Applies the settings that belong to the load with `params`. Fails if the cluster would then
+    /// allow more without a login than the data's own cluster did.
+    pub(in crate::api) fn protect_load(
+        &self,
+        params: &Params,
+        node: &Handle,
+        users: &Users,
+    ) -> Result<(), ApiError> {
+        if let Some(ticket) = &params.settings_ticket {
+            let waiting = os::lock(&self.0).take_if(|waiting| waiting.ticket == *ticket);
             let waiting = waiting.ok_or_else(|| ApiError::Text(412, UNKNOWN_TICKET.to_owned()))?;
             waiting.settings.apply::<ApiError>(&waiting.author, node, users)?;
         }
-        match self.params.anonymous_max {
+        match params.anonymous_max {
             Some(max) if users.anonymous_access(&node.cluster_state().get()) > max => {
                 Err(ApiError::Text(412, NEEDS_LOGIN.to_owned()))
             }

@@ -2,26 +2,21 @@
 //! or removes those that are stored in the replicated cluster state.
 //!
 //! Any voter may become the leader and take the backups, so a new target is first tested on all
-//! members (see `trial`). A target that comes from a node's own `-auto-backup` file is listed, but
-//! cannot be changed here.
+//! members (see `rollout`). A target that comes from a node's own `-auto-backup` file is listed,
+//! but cannot be changed here.
 
 use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
-use super::members::SETTINGS_ANSWER_MAX;
-use super::trial::try_on_members;
-use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
+use crate::api::cleartext;
 use crate::api::encode::errors::ApiError;
-use crate::common::os;
 use crate::common::settings::ClusterState;
-use crate::common::util::hex;
 use crate::node::Member;
 use crate::recovery::backup::{
-    self, BackupHandle, BackupsReport, TargetError, TargetSource, TargetSpec, TargetSummary,
+    self, BackupsReport, TargetError, TargetSource, TargetSpec, TargetSummary,
 };
 
 /// The timeout for a member's response, which allows for the member rereading its file first.
@@ -46,68 +41,6 @@ struct AddTargets {
 #[serde(deny_unknown_fields)]
 struct RemoveTarget {
     label: String,
-}
-
-impl Api {
-    /// Returns the state of the scheduled backups, if this node has at least one target.
-    pub(in crate::api) fn backups(&self) -> Option<&BackupHandle> {
-        self.settings.backups.as_ref().filter(|backups| backups.has_targets())
-    }
-
-    /// The targets that are in effect on this node.
-    pub(crate) fn target_summaries(&self) -> Vec<TargetSummary> {
-        self.settings.backups.as_ref().map_or_default(BackupHandle::tested_summaries)
-    }
-
-    /// Validates targets that are about to be added to the cluster, and tests them on all members.
-    /// Returns warnings.
-    pub(super) fn admit_targets(
-        &self,
-        targets: &[TargetSpec],
-        is_forced: bool,
-    ) -> Result<Vec<String>, ApiError> {
-        let (in_effect, mut warnings) = (self.target_summaries(), Vec::new());
-        let state = self.node.cluster_state().get();
-        for target in targets {
-            warnings.extend(target.review(&in_effect, &state, self.node.folder(), is_forced)?);
-        }
-        Ok([try_on_members(self, targets, is_forced)?, warnings].concat())
-    }
-
-    /// Makes the members put the cluster's targets into effect now. A member that misses the call
-    /// does so at its next poll.
-    pub(in crate::api) fn reload_targets(&self) {
-        self.ask_about_backups(&json!({ "reload": true }), SETTINGS_ANSWER_MAX);
-    }
-
-    fn ask_about_backups(&self, request: &Value, timeout: Duration) -> Vec<(Member, Value)> {
-        let local_response = || json!(backup::report(self.settings.backups.as_ref(), request));
-        self.ask_all("backups", request, timeout, &local_response)
-    }
-
-    /// Adds this node's id and a random value to `request`, and passes it to `ask`. While `ask`
-    /// runs, a receiver can call back to confirm that the request came from this node (see
-    /// `confirm_sender`).
-    pub(super) fn with_ticket<T>(&self, mut request: Value, ask: impl FnOnce(&Value) -> T) -> T {
-        request["sender"] = json!(self.node.cluster().id);
-        request["name"] = json!(os::random_name());
-        let (tickets, ticket) = (&self.local_facts.tickets, ticket_for(&request));
-        os::lock(tickets).extend([ticket.clone()]);
-        let response = ask(&request);
-        os::lock(tickets).retain(|other| *other != ticket);
-        response
-    }
-
-    /// Calls back the member that `request` claims to come from. Returns `Some` if that member
-    /// confirms it.
-    pub(super) fn confirm_sender(&self, request: &Value) -> Option<()> {
-        let sender = self.node.cluster().members.remove(request["sender"].as_str()?)?;
-        self.ask_ticket(&sender, ticket_for(request), ANSWER_MAX).ok()?.then_some(())
-    }
-}
-
-fn ticket_for(request: &Value) -> String {
-    hex::encode(&Sha256::digest(request.to_string()))
 }
 
 impl From<TargetError> for ApiError {
@@ -141,7 +74,7 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let targets: Result<Vec<_>, _> = targets.into_iter().map(TargetSpec::try_from).collect();
     let mut targets = targets.map_err(|error| ApiError::from(TargetError::Invalid(error)))?;
     check(call, &targets)?;
-    let mut warnings = call.api.admit_targets(&targets, force)?;
+    let mut warnings = call.api.rollout.admit(&targets, force)?;
     let before = call.api.target_summaries();
     for target in &mut targets {
         if recover {
@@ -155,11 +88,11 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     }
     let added = call.change_state(|state| {
         if is_private {
-            call.protect_secret(state);
+            cleartext::protect_secret(call.request, state);
         }
         Ok(add_all(&targets, state)?)
     })?;
-    call.api.reload_targets();
+    call.api.rollout.reload();
     warnings.extend(backup::shortfalls(&call.api.target_summaries(), &before).iter().map(
         |shortfall| {
             format!(
@@ -196,9 +129,9 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let RemoveTarget { label } = call.settings_request()?;
     // Ask before the removal, because afterwards a member no longer knows which target in its own
     // file corresponded to this one.
-    let reports = call.api.ask_about_backups(&json!({ "reload": true }), ANSWER_MAX);
+    let reports = call.api.rollout.reload_within(ANSWER_MAX);
     let removed = call.change_state(|state| Ok(TargetSpec::remove_from(state, &label)?))?;
-    call.api.reload_targets();
+    call.api.rollout.reload();
     let is_in_file = |target: &TargetSummary| {
         target.source != TargetSource::Cluster && target.id == removed.id()
     };

@@ -11,6 +11,7 @@
 use serde_json::{Map, Value, json};
 
 use super::change::parse_request;
+use super::members::check_secret_transit;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::common::auth::{self, MemberUsers, UserChange, UserError};
@@ -126,14 +127,14 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
     let body = call.body()?;
     let request = UserRequest::parse(&body.bytes, route)?;
     if route.fields().contains(&"hash") && request.hash.is_none() && !request.allow_cleartext {
-        call.api.check_secret_transit()?;
+        check_secret_transit(call.node)?;
     }
     call.forward_settings(&body.bytes)?;
     let (api, name) = (call.api, request.username.as_str());
     let mut response = ChangedUser { username: name.to_owned(), ..ChangedUser::default() };
     let change = request.to_change(route, &mut response)?;
     let members: Vec<(Member, UserAnswer)> =
-        api.ask_about_settings(&SettingsQuery::User { user: name.to_owned() });
+        api.settings_queries.ask_all(&SettingsQuery::User { user: name.to_owned() });
     let with_entry = members.iter().find(|(_, answer)| answer.is_in_file);
     let reported = MemberUsers {
         defined_by: with_entry.map(|(member, _)| member.id.clone()),

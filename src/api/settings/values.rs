@@ -1,20 +1,17 @@
 //! `/settings`: lists the named settings, and sets or unsets their values in the replicated cluster
 //! state. A value there overrides a node's flag of the same name.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
+use crate::api::cleartext;
 use crate::api::encode::errors::ApiError;
-use crate::api::{Api, Limits};
 use crate::common::settings::calls::{SettingsQuery, ValueAnswer};
 use crate::common::settings::routes::{ListedSetting, SettingList, ValueRequest};
-use crate::common::settings::{
-    CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues, overrides_foreign_keys,
-};
+use crate::common::settings::{CDC_OFF, ClusterValue, Setting, overrides_foreign_keys};
 use crate::common::util::advice::advice;
 use crate::integrations::cdc::{self, CdcConfig};
 use crate::node::{Handle, Level};
@@ -26,33 +23,6 @@ const DELIVERY_MAX: Duration = Duration::from_secs(15);
 /// The polling interval for that wait, a fraction of the time for which a batch of events is
 /// collected.
 const POLL_EVERY: Duration = Duration::from_millis(50);
-
-impl Api {
-    /// Returns this node's request limits, overridden by any values in the cluster state.
-    pub(in crate::api) fn limits(&self) -> Limits {
-        let (values, local) = (self.node.setting_values(), self.settings.limits);
-        let bytes = values.cluster_value(Setting::RESULT_BYTES).and_then(Value::as_u64);
-        Limits {
-            query_time_max: values.time_or(Setting::QUERY_TIMEOUT, local.query_time_max),
-            write_time_max: values.time_or(Setting::WRITE_TIMEOUT, local.write_time_max),
-            result_bytes_max: bytes.unwrap_or(local.result_bytes_max),
-            ..local
-        }
-    }
-
-    /// Returns the values that are effective on this node under `state`, without secrets, so that
-    /// the members can compare them.
-    pub(in crate::api) fn value_summaries(&self, state: &ClusterState) -> BTreeMap<String, String> {
-        let local = self.node.setting_values();
-        let values = SettingValues::new(&local.flags, local.is_founder, state);
-        let summary =
-            |value: Value| if value.is_object() { cdc::summary(&value) } else { value.to_string() };
-        Setting::ALL
-            .iter()
-            .map(|setting| (setting.name.to_owned(), summary(values.get(*setting))))
-            .collect()
-    }
-}
 
 pub(super) fn refusal(status: u16, message: impl Display) -> ApiError {
     ApiError::Text(status, format!("nothing was changed: {message}"))
@@ -114,7 +84,7 @@ pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let record = ClusterValue { value, is_from_init: false };
     call.change_state(|state| {
         if is_private {
-            call.protect_secret(state);
+            cleartext::protect_secret(call.request, state);
         }
         state.put(setting.name, &record);
         Ok(())
@@ -142,7 +112,7 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (name, default) = (setting.name, setting.default_value().to_string());
     let mut warnings = Vec::new();
     let question = SettingsQuery::Value { value: name.to_owned() };
-    for (member, ValueAnswer { value }) in call.api.ask_about_settings(&question) {
+    for (member, ValueAnswer { value }) in call.api.settings_queries.ask_all(&question) {
         if value.is_some_and(|value| value != default) {
             warnings.push(format!(
                 "node {} uses its flag -{name}: remove that flag, or run {}",

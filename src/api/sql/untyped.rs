@@ -48,7 +48,7 @@ pub(in crate::api) fn choose_types_for_queue(
     result_options: ResultOptions,
 ) -> Result<(), Reply> {
     choose_types(call, statements, payload, result_options).or_else(|_| {
-        call.api.flush_queue();
+        call.api.queue.flush();
         call.forward_unless_leader(
             ForwardBody::AsJson(payload),
             ForwardKind::Data(result_options),

@@ -14,7 +14,8 @@
 use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
 
-use super::statements::{RequestMode, begin_read, level, read_historical, read_once};
+use super::query::{begin_read, level, read_historical, read_once};
+use super::statements::RequestMode;
 use crate::api::backups::conditions::is_cached_by_client;
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};

@@ -168,7 +168,7 @@ impl SetupHandler {
     /// Later calls change nothing.
     fn finish_founding(&self) {
         let marker = self.setup.0.join(FOUNDING);
-        if marker.exists() && self.api.import_at_init() {
+        if marker.exists() && self.api.founder.import_at_init() {
             // If this fails, the next poll removes the marker.
             durable::remove(&marker).ok();
         }
@@ -208,7 +208,7 @@ impl SetupHandler {
                 pending.insert("fk".to_owned(), reason.to_owned());
             }
             let old = self.secret.sync()?;
-            pending.extend(self.api.follow_founder().map(|reason| (FOUNDER.to_owned(), reason)));
+            pending.extend(self.api.founder.update().map(|reason| (FOUNDER.to_owned(), reason)));
             if path == NEW_TOKEN_PATH {
                 self.secret.store(Some(TokenSecret::superseding(Some(old))))?;
                 self.secret.sync()?;
@@ -249,7 +249,7 @@ impl SetupHandler {
                 });
             }
             self.finish_founding();
-            self.api.follow_founder();
+            self.api.founder.update();
             let line =
                 |member: Member| format!("{} {}\n", member.raft_address, member.http_address);
             let lines: String = self.others().into_iter().map(line).collect();

@@ -94,7 +94,7 @@ impl KeySteps {
         }
         let is_finished = match step {
             KeyStep::Report => false,
-            KeyStep::Drain => self.api.drain_queue(),
+            KeyStep::Drain => self.api.queue.drain(),
             KeyStep::Take(files) => self.setup.store_next_keys(files).map(|()| false)?,
             KeyStep::Finish { kept, hashes } => self.finish(kept, hashes)?,
         };

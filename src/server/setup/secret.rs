@@ -89,7 +89,8 @@ impl SecretRegister {
         if member.id == self.node.cluster().id {
             return Some(SecretAnswer::Stored(offer.secret.clone()));
         }
-        let answer = self.api.ask_within(&member.raft_address, "secret", &json!(offer), ASK_MAX);
+        let answer =
+            self.api.peers.ask_within(&member.raft_address, "secret", &json!(offer), ASK_MAX);
         let answer = SecretAnswer::deserialize(&answer.ok()?).ok()?;
         if let SecretAnswer::Stored(secret) = &answer {
             self.store(Some(TokenSecret::parse(secret)?)).ok()?;

@@ -9,28 +9,28 @@
 //! settings change. In those cases it sends `{"changed":true}`, which makes the other members fetch
 //! the settings too. Once all members have responded, an idle cluster sends nothing.
 //!
-//! `compare` and `disks` evaluate the responses, and `cache` stores them.
+//! `compare` and `disks` evaluate the responses.
 
-pub(in crate::api) mod cache;
 pub(in crate::api) mod compare;
 mod disks;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, thread};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::cache::ComparisonInputs;
 use self::compare::{MemberSettings, SettingsInEffect, differences, lagging};
-use crate::api::Api;
+use crate::api::cluster::peers::Peers;
+use crate::api::settings::members::SettingsQueries;
 use crate::common::findings::Finding;
 use crate::common::os::{self, Sleeper, Worker};
 use crate::engine::run::extensions;
-use crate::node::Member;
+use crate::node::{Handle, Member};
+use crate::recovery::backup::BackupHandle;
 
 /// The polling interval of the thread. A change is logged on all members within two intervals, and
 /// an idle node rarely wakes.
@@ -48,11 +48,42 @@ struct InEffectResponse {
     in_effect: SettingsInEffect,
 }
 
-impl Api {
+/// The cached responses are valid for as long as this value stays the same.
+#[derive(Clone, Default, PartialEq)]
+struct ComparisonInputs {
+    announcements: u64,
+    members: BTreeMap<String, Member>,
+    /// This node's own settings.
+    local: SettingsInEffect,
+}
+
+/// Fetches the members' effective settings, and caches them until something changes.
+pub(crate) struct SettingsComparison {
+    node: Handle,
+    peers: Arc<Peers>,
+    local: Arc<SettingsQueries>,
+    backups: Option<BackupHandle>,
+    /// The number of changes that other members have announced.
+    announcements: AtomicU64,
+    /// The thread's latest responses, and the inputs at the time when they were fetched.
+    last: Mutex<(ComparisonInputs, Vec<MemberSettings>)>,
+}
+
+impl SettingsComparison {
+    pub(in crate::api) fn new(
+        node: Handle,
+        peers: Arc<Peers>,
+        local: Arc<SettingsQueries>,
+        backups: Option<BackupHandle>,
+    ) -> Self {
+        let (announcements, last) = (AtomicU64::new(0), Mutex::default());
+        Self { node, peers, local, backups, announcements, last }
+    }
+
     /// Handles the call `in-effect` from another member.
-    pub(crate) fn answer_in_effect(&self, request: &Value) -> Value {
+    pub(in crate::api) fn answer(&self, request: &Value) -> Value {
         if InEffectRequest::deserialize(request).is_ok_and(|request| request.changed) {
-            self.settings_cache.announcements.fetch_add(1, Ordering::Relaxed);
+            self.announcements.fetch_add(1, Ordering::Relaxed);
         }
         json!(InEffectResponse { id: self.node.cluster().id, in_effect: self.settings_in_effect() })
     }
@@ -65,9 +96,9 @@ impl Api {
             let settings = SettingsInEffect {
                 version: state.version(),
                 basis: state.settings_digest(),
-                users: self.user_digests(),
-                targets: self.target_summaries(),
-                values: self.value_summaries(&state),
+                users: self.local.user_digests(),
+                targets: self.backups.as_ref().map_or_default(BackupHandle::tested_summaries),
+                values: self.local.value_summaries(&state),
                 extensions: Some(extensions::checksums()),
                 processor: std::env::consts::ARCH.to_owned(),
             };
@@ -80,7 +111,7 @@ impl Api {
 
     fn comparison_inputs(&self) -> ComparisonInputs {
         ComparisonInputs {
-            announcements: self.settings_cache.announcements.load(Ordering::Relaxed),
+            announcements: self.announcements.load(Ordering::Relaxed),
             members: self.node.cluster().members,
             // Ignore the version, because renewing a lock raises it without changing any setting.
             local: SettingsInEffect { version: 0, ..self.settings_in_effect() },
@@ -88,17 +119,17 @@ impl Api {
     }
 
     /// Fetches the settings of `members` now, omitting those that do not respond.
-    pub(in crate::api) fn ask_settings(&self, members: &[&Member]) -> Vec<MemberSettings> {
+    pub(in crate::api) fn fetch(&self, members: &[&Member]) -> Vec<MemberSettings> {
         self.exchange_settings(members, &BTreeSet::new())
     }
 
-    /// Like [`Self::ask_settings`], but also announces a change to the members in `to_notify`.
+    /// Like [`Self::fetch`], but also announces a change to the members in `to_notify`.
     fn exchange_settings(
         &self,
         members: &[&Member],
         to_notify: &BTreeSet<String>,
     ) -> Vec<MemberSettings> {
-        let ask = |member: &Member| self.fetch_settings(member, to_notify.contains(&member.id));
+        let ask = |member: &Member| self.fetch_one(member, to_notify.contains(&member.id));
         if let [member] = members {
             return Vec::from_iter(ask(member));
         }
@@ -111,13 +142,15 @@ impl Api {
     }
 
     /// Fetches one member's settings. Returns `None` if the member does not respond.
-    fn fetch_settings(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
+    fn fetch_one(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
         let Member { id, raft_address, is_voter, .. } = member.clone();
         let in_effect = if id == self.node.cluster().id {
             self.settings_in_effect()
         } else {
-            let body =
-                self.ask(&raft_address, "in-effect", &json!(InEffectRequest { changed })).ok()?;
+            let body = self
+                .peers
+                .ask(&raft_address, "in-effect", &json!(InEffectRequest { changed }))
+                .ok()?;
             InEffectResponse::deserialize(body).ok().filter(|reply| reply.id == id)?.in_effect
         };
         Some(MemberSettings { id, is_voter, in_effect })
@@ -125,53 +158,53 @@ impl Api {
 
     /// Returns the members' settings for a frequent probe. Uses the cached responses unless
     /// something has changed since they were fetched.
-    pub(super) fn recent_settings(&self) -> Vec<MemberSettings> {
-        let (cached_inputs, responses) = os::lock(&self.settings_cache.last).clone();
+    pub(super) fn recent(&self) -> Vec<MemberSettings> {
+        let (cached_inputs, responses) = os::lock(&self.last).clone();
         let now = self.comparison_inputs();
         if now == cached_inputs {
             responses
         } else {
-            self.ask_settings(&Vec::from_iter(now.members.values()))
+            self.fetch(&Vec::from_iter(now.members.values()))
         }
     }
 
     /// Returns the differences in the responses that the thread fetched last.
-    pub(super) fn known_differences(&self) -> Vec<Finding> {
-        differences(&os::lock(&self.settings_cache.last).1)
+    pub(super) fn known(&self) -> Vec<Finding> {
+        differences(&os::lock(&self.last).1)
     }
-}
 
-/// Starts the thread `differences`, which stops when the returned `Worker` is dropped.
-pub(crate) fn watch_differences(api: &Arc<Api>) -> io::Result<Worker> {
-    /// Long enough to stop a sleeping thread. A shutdown must not wait for a call to a member that
-    /// hangs.
-    const STOP_MAX: Duration = Duration::from_millis(100);
-    let api = Arc::clone(api);
-    Worker::spawn("differences", STOP_MAX, move |sleeper| watch(&api, sleeper))
-}
+    /// Starts the thread `differences`, which stops when the returned `Worker` is dropped.
+    pub(crate) fn start_watching(self: &Arc<Self>) -> io::Result<Worker> {
+        /// Long enough to stop a sleeping thread. A shutdown must not wait for a call to a member
+        /// that hangs.
+        const STOP_MAX: Duration = Duration::from_millis(100);
+        let comparison = Arc::clone(self);
+        Worker::spawn("differences", STOP_MAX, move |sleeper| comparison.watch(sleeper))
+    }
 
-fn watch(api: &Api, sleeper: &Sleeper) {
-    let (mut to_notify, mut logged) = (BTreeSet::new(), BTreeSet::new());
-    let (mut pause, mut is_complete) = (Duration::ZERO, false);
-    while sleeper.sleep(std::mem::replace(&mut pause, POLL_EVERY)) {
-        let (now, cached_inputs) =
-            (api.comparison_inputs(), os::lock(&api.settings_cache.last).0.clone());
-        if now.local != cached_inputs.local || now.members != cached_inputs.members {
-            to_notify = now.members.keys().cloned().collect();
-        } else if is_complete && now == cached_inputs {
-            continue;
-        }
-        let responses = api.exchange_settings(&Vec::from_iter(now.members.values()), &to_notify);
-        to_notify.retain(|id| responses.iter().all(|member| member.id != *id));
-        let findings = differences(&responses);
-        is_complete = responses.len() == now.members.len() && lagging(&responses).is_empty();
-        if is_complete {
-            logged.retain(|text| findings.iter().any(|finding| finding.text == *text));
-        }
-        *os::lock(&api.settings_cache.last) = (now, responses);
-        for Finding { text, fix, .. } in findings {
-            if logged.insert(text.clone()) {
-                log::warn!("{text}; {fix}");
+    fn watch(&self, sleeper: &Sleeper) {
+        let (mut to_notify, mut logged) = (BTreeSet::new(), BTreeSet::new());
+        let (mut pause, mut is_complete) = (Duration::ZERO, false);
+        while sleeper.sleep(std::mem::replace(&mut pause, POLL_EVERY)) {
+            let (now, cached_inputs) = (self.comparison_inputs(), os::lock(&self.last).0.clone());
+            if now.local != cached_inputs.local || now.members != cached_inputs.members {
+                to_notify = now.members.keys().cloned().collect();
+            } else if is_complete && now == cached_inputs {
+                continue;
+            }
+            let responses =
+                self.exchange_settings(&Vec::from_iter(now.members.values()), &to_notify);
+            to_notify.retain(|id| responses.iter().all(|member| member.id != *id));
+            let findings = differences(&responses);
+            is_complete = responses.len() == now.members.len() && lagging(&responses).is_empty();
+            if is_complete {
+                logged.retain(|text| findings.iter().any(|finding| finding.text == *text));
+            }
+            *os::lock(&self.last) = (now, responses);
+            for Finding { text, fix, .. } in findings {
+                if logged.insert(text.clone()) {
+                    log::warn!("{text}; {fix}");
+                }
             }
         }
     }
