@@ -36,6 +36,7 @@ use super::run::schema;
 use super::undo_log::recorder::UndoRecorder;
 use super::write::base::BaseDatabase;
 use super::write::changes::ChainChecksum;
+use super::write::draft::SpillCounter;
 use super::write::drafting::OpenDraft;
 use super::write_back::WriteBack;
 use crate::common::disk::durable;
@@ -79,6 +80,7 @@ pub struct StateMachine {
     pub(super) drafting: Option<OpenDraft>,
     /// The changes that drafts record for change data capture.
     pub(super) capture_options: Option<Wanted>,
+    pub(super) spills: SpillCounter,
     /// The database files and their checkpoint record.
     pub(super) marked: Marked,
     /// The applied state, as of the last applied entry.
@@ -136,6 +138,7 @@ impl StateMachine {
             undo: UndoRecorder::default(),
             drafting: None,
             capture_options: None,
+            spills: SpillCounter::default(),
             marked,
             state,
             readers,

@@ -16,7 +16,7 @@ use super::counters::{Count, Tally};
 use super::head::{self, HeadError, HeadFields, HeadScanner, RequestHead};
 use super::limits::{INPUT_BYTES, Limits};
 use super::registry::{ClientSocket, SocketRegistry};
-use super::reply::{self, SendError, SendOptions};
+use super::reply::{self, CachedHead, SendError, SendOptions};
 use super::stream::ClientStream;
 use super::types::{Client, Content, Handler, Method, Request};
 use crate::common::os::SendWindow;
@@ -46,7 +46,11 @@ enum CloseMode {
 }
 
 /// Serves one connection to its end. Never panics.
-pub(super) fn serve(shared: &ListenerState, socket: &Arc<ClientSocket>) {
+pub(super) fn serve(
+    shared: &ListenerState,
+    socket: &Arc<ClientSocket>,
+    last_head: &mut CachedHead,
+) {
     let served = catch_unwind(AssertUnwindSafe(|| {
         // Setting up the stream fails if the client has already reset the connection.
         let Ok(mut stream) = ClientStream::new(Arc::clone(socket), &shared.limits) else { return };
@@ -59,7 +63,7 @@ pub(super) fn serve(shared: &ListenerState, socket: &Arc<ClientSocket>) {
         let (incoming, fields, head_buffer) =
             (RequestReader::new(stream), HeadFields::default(), Vec::new());
         let mut connection =
-            HttpConnection { shared, incoming, fields, head_buffer, is_fresh: true };
+            HttpConnection { shared, incoming, fields, head_buffer, last_head, is_fresh: true };
         let close_mode = connection.run();
         connection.end(close_mode);
     }));
@@ -76,6 +80,7 @@ struct HttpConnection<'s> {
     /// Reused across requests to avoid allocations, as is `head_buffer` for response heads.
     fields: HeadFields,
     head_buffer: Vec<u8>,
+    last_head: &'s mut CachedHead,
     /// Whether no request has been answered yet.
     is_fresh: bool,
 }
@@ -158,7 +163,13 @@ impl HttpConnection<'_> {
         }
         let reply = reply::text(refusal.status, refusal.reason);
         let options = SendOptions { is_head: false, is_http_1_0: false, keeps_alive: false };
-        match reply::send(&mut self.incoming.stream, &mut self.head_buffer, reply, options) {
+        match reply::send(
+            &mut self.incoming.stream,
+            &mut self.head_buffer,
+            self.last_head,
+            reply,
+            options,
+        ) {
             Ok(_) => CloseMode::Linger,
             Err(_) => CloseMode::Reset,
         }
@@ -227,7 +238,7 @@ impl HttpConnection<'_> {
         if ends_by_close {
             stream.socket.reset_on_close(true).map_err(|_| CloseMode::Reset)?;
         }
-        let sent = reply::send(stream, &mut self.head_buffer, reply, options);
+        let sent = reply::send(stream, &mut self.head_buffer, self.last_head, reply, options);
         if ends_by_close && sent.is_ok() {
             stream.socket.reset_on_close(false).map_err(|_| CloseMode::Reset)?;
         }

@@ -12,6 +12,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use super::connection::{ListenerState, serve};
 use super::counters::{Count, Tally};
 use super::registry::SocketRegistry;
+use super::reply::CachedHead;
 use super::{Content, Handler, Limits, Reply, Request};
 use crate::common::os;
 
@@ -85,7 +86,7 @@ fn serve_input(sent: &[u8], kind: SocketType, read_size: usize) -> Option<Vec<Se
     };
     let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let link = shared.registry.admit(server, peer, &shared.limits).expect("it is the only one");
-    serve(&shared, &link);
+    serve(&shared, &link, &mut CachedHead::default());
     assert_eq!(tally.snapshot().get(Count::Panics), 0, "something panicked");
     let seen = std::mem::take(&mut *os::lock(&recorder.seen));
     Some(seen)

@@ -20,7 +20,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 use super::connection::{self, ListenerState};
 use super::counters::{Count, Counters, Tally};
 use super::limits::{ACCEPT_PAUSE, ACCEPT_PAUSE_MAX, BACKLOG, KEEPALIVE, Limits, THREADS_SPARE};
-use super::pool::ThreadPool;
+use super::pool::{ServeFn, ThreadPool};
 use super::registry::{ClientSocket, SocketRegistry};
 use super::types::Handler;
 use crate::common::os;
@@ -142,7 +142,7 @@ impl Listener {
         let worker = Arc::clone(&shared);
         let threads_max = shared.limits.connections_max + THREADS_SPARE;
         // `link` is an accepted connection, a `ClientSocket`.
-        let work = Box::new(move |link| connection::serve(&worker, &link));
+        let work: ServeFn = Box::new(move |link, head| connection::serve(&worker, &link, head));
         let pool = ThreadPool::new(name, threads_max, Arc::clone(&shared.tally), work);
         // Dropping `waker` makes `stop_signal` reach EOF, which stops the accept thread.
         let (waker, stop_signal) = UnixStream::pair()?;

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::counters::Count;
-use super::reply::{self, ReplyFraming, SendError, SendOptions};
+use super::reply::{self, CachedHead, ReplyFraming, SendError, SendOptions};
 use super::stream::ClientStream;
 use super::types::{Header, Push};
 
@@ -18,6 +18,7 @@ pub struct Outlet<'o> {
     pub(super) stream: &'o mut ClientStream,
     /// Buffer for the response head.
     pub(super) head: &'o mut Vec<u8>,
+    pub(super) last_head: &'o mut CachedHead,
     pub(super) status: u16,
     pub(super) headers: &'o [Header],
     pub(super) options: SendOptions,
@@ -114,7 +115,7 @@ impl Outlet<'_> {
         log::error!("a reply was not sent: {reason}");
         let options = SendOptions { keeps_alive: false, ..self.options };
         let reply = reply::text(500, "the request could not be answered: internal error");
-        reply::send(self.stream, self.head, reply, options)
+        reply::send(self.stream, self.head, self.last_head, reply, options)
     }
 
     /// Formats the response head into `self.head`. Returns `None` if the status or a header is
@@ -122,6 +123,6 @@ impl Outlet<'_> {
     fn print_head(&mut self, framing: &ReplyFraming) -> Option<()> {
         let keeps_alive = self.options.keeps_alive && !matches!(framing, ReplyFraming::Close);
         let options = SendOptions { keeps_alive, ..self.options };
-        reply::print_head(self.head, self.status, self.headers, framing, options)
+        reply::print_head(self.head, self.last_head, self.status, self.headers, framing, options)
     }
 }

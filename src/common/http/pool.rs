@@ -12,6 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use super::counters::{Count, Tally};
 use super::limits::{STACK_BYTES, THREAD_IDLE, THREADS_GUARANTEED};
 use super::registry::ClientSocket;
+use super::reply::CachedHead;
 use crate::common::{memory, os};
 
 /// The number of threads in all pools of this process. `TOTAL_THREADS_MAX` limits it.
@@ -25,8 +26,8 @@ pub(crate) fn limit_threads(max: usize) {
     TOTAL_THREADS_MAX.get_or_init(|| max);
 }
 
-/// The function that serves a connection. It must not panic.
-pub(super) type ServeFn = Box<dyn Fn(Arc<ClientSocket>) + Send + Sync>;
+/// The function that serves a connection, with its thread's last response head. It must not panic.
+pub(super) type ServeFn = Box<dyn Fn(Arc<ClientSocket>, &mut CachedHead) + Send + Sync>;
 
 /// A bounded set of threads.
 pub(super) struct ThreadPool {
@@ -106,8 +107,9 @@ impl ThreadPool {
         // Otherwise each request and each result would interrupt the writer, or the thread that
         // wakes the other callers of the same entry.
         os::wake_without_preempting();
+        let mut last_head = CachedHead::default();
         while let Some(socket) = self.next() {
-            (self.work)(socket);
+            (self.work)(socket, &mut last_head);
         }
         TOTAL_THREADS.fetch_sub(1, Ordering::Relaxed);
         self.tally.decrement(Count::Threads);

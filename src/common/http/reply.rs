@@ -5,7 +5,6 @@
 //! and ends a chunked body cleanly even if its source failed. It is therefore given an empty body,
 //! and the `Content-Length: 0` that it prints last is replaced with the real framing.
 
-use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -40,10 +39,10 @@ const PRINTED_END: &[u8] = b"Content-Length: 0\r\n\r\n";
 /// Size limit for a cached head. Longer heads are unusual, and every connection would keep one.
 const CACHED_BYTES_MAX: usize = 512;
 
-/// The last response head that this thread formatted. The next head is usually identical until the
-/// `Date` header changes, which happens once a second.
+/// The last response head that a thread formatted. The next head is usually identical until the
+/// `Date` header changes, which happens once a second, even if it is for another connection.
 #[derive(Default)]
-struct CachedHead {
+pub(super) struct CachedHead {
     /// The Unix time, in seconds, at which the head was formatted.
     second: u64,
     status: u16,
@@ -51,8 +50,20 @@ struct CachedHead {
     printed: Vec<u8>,
 }
 
-thread_local! {
-    static LAST: RefCell<CachedHead> = RefCell::default();
+impl CachedHead {
+    /// Like [`print_fields`], but copies the last head if that is the same. `out` must be empty.
+    fn print_fields(&mut self, out: &mut Vec<u8>, status: u16, headers: &[Header]) -> Option<()> {
+        let second = os::wall_clock().as_secs();
+        if (self.second, self.status) == (second, status) && self.headers == headers {
+            out.extend_from_slice(&self.printed);
+            return Some(());
+        }
+        print_fields(out, status, headers)?;
+        if out.len() <= CACHED_BYTES_MAX {
+            *self = Self { second, status, headers: headers.to_vec(), printed: out.clone() };
+        }
+        Some(())
+    }
 }
 
 /// How a reply is to be sent.
@@ -96,6 +107,7 @@ pub(super) enum ReplyFraming {
 pub(super) fn send(
     stream: &mut ClientStream,
     head_buffer: &mut Vec<u8>,
+    last_head: &mut CachedHead,
     reply: Reply,
     options: SendOptions,
 ) -> Result<bool, SendError> {
@@ -105,7 +117,8 @@ pub(super) fn send(
         _ if matches!(status, 204 | 304) => ReplyFraming::NoBody,
         Content::Pushed(producer) if !options.is_head => {
             let (head, headers, state) = (head_buffer, headers.as_slice(), OutletState::NotBegun);
-            return Outlet { stream, head, status, headers, options, state }.run(producer);
+            return Outlet { stream, head, last_head, status, headers, options, state }
+                .run(producer);
         }
         Content::Empty => ReplyFraming::Length(0),
         Content::Bytes(ref bytes) => ReplyFraming::Length(bytes.len() as u64),
@@ -114,10 +127,10 @@ pub(super) fn send(
     };
     let keeps_alive = options.keeps_alive && !matches!(framing, ReplyFraming::Close);
     let options = SendOptions { keeps_alive, ..options };
-    let Some(()) = print_head(head_buffer, status, &headers, &framing, options) else {
+    let Some(()) = print_head(head_buffer, last_head, status, &headers, &framing, options) else {
         log::error!("a reply was not sent: a header or the status ({status}) is not valid");
         let reply = text(500, "the reply has an invalid header").of_unknown_outcome();
-        return send(stream, head_buffer, reply, options);
+        return send(stream, head_buffer, last_head, reply, options);
     };
     let omits_body = options.is_head || matches!(framing, ReplyFraming::NoBody);
     match content {
@@ -144,6 +157,7 @@ pub(super) fn text(status: u16, message: &str) -> Reply {
 /// Replaces `out` with a response head. Returns `None` if the status or a header is invalid.
 pub(super) fn print_head(
     out: &mut Vec<u8>,
+    last_head: &mut CachedHead,
     status: u16,
     headers: &[Header],
     framing: &ReplyFraming,
@@ -153,18 +167,7 @@ pub(super) fn print_head(
     if !(200..=599).contains(&status) {
         return None;
     }
-    let second = os::wall_clock().as_secs();
-    LAST.with_borrow_mut(|last| {
-        if (last.second, last.status) == (second, status) && last.headers == headers {
-            out.extend_from_slice(&last.printed);
-            return Some(());
-        }
-        print_fields(out, status, headers)?;
-        if out.len() <= CACHED_BYTES_MAX {
-            *last = CachedHead { second, status, headers: headers.to_vec(), printed: out.clone() };
-        }
-        Some(())
-    })?;
+    last_head.print_fields(out, status, headers)?;
     match framing {
         ReplyFraming::Length(length) => write!(out, "Content-Length: {length}\r\n").ok()?,
         ReplyFraming::Chunks => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
@@ -256,7 +259,7 @@ mod tests {
 
     fn head(headers: &[Header], framing: &ReplyFraming, options: SendOptions) -> Option<String> {
         let mut out = b"old".to_vec();
-        print_head(&mut out, 200, headers, framing, options)?;
+        print_head(&mut out, &mut CachedHead::default(), 200, headers, framing, options)?;
         Some(String::from_utf8(out).unwrap())
     }
 

@@ -37,6 +37,8 @@ const RESULT_BYTES_FREE: u64 = 64 << 10;
 static LENT: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
+    /// The account of this thread's job. SQLite's `xMalloc`, `xRealloc` and `xFree` get no context
+    /// argument.
     static RUNNING: RefCell<Option<JobAccount>> = const { RefCell::new(None) };
 }
 

@@ -46,7 +46,7 @@ struct ManagedDisk {
 }
 
 impl SpaceSource {
-    /// Makes `manager` responsible for the disk that holds `dir`. Only the first call has an effect.
+    /// Makes `manager` responsible for the disk that holds `dir`. Later calls are ignored.
     pub(crate) fn attach(&self, dir: &Path, manager: Weak<dyn SpaceManager>) {
         if let Some(device) = device_of(dir) {
             self.0.get_or_init(|| ManagedDisk { device, manager });
@@ -88,7 +88,7 @@ impl SpaceSource {
         format!("Free some space in {}, or {alternative}{more}", dir.display())
     }
 
-    /// Returns a sentence to append to an error if the manager of the disk of `path` has advice, and
+    /// Returns a sentence to append to an error if the manager for `path` has advice, and
     /// otherwise an empty string.
     pub(crate) fn manager_advice(&self, path: &Path) -> String {
         let advice = self.manager_for(path).and_then(|manager| manager.advice());

@@ -46,7 +46,8 @@ const PREFETCHED_BYTES_MAX: usize = 4096;
 type CacheView = (WriteBackCache, Option<Arc<PinnedVersion>>, Arc<DataVersion>);
 
 thread_local! {
-    /// The cache for the connection that this thread is opening.
+    /// The cache for the connection that this thread is opening. All these connections share one
+    /// VFS, and SQLite's `xOpen` gets only a file name and flags.
     static OPENING: Cell<Option<CacheView>> = const { Cell::new(None) };
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::hooks::TransactionEvent;
 use crate::common::os::{self, SpaceSource};
-use crate::engine::write::draft::SpooledFile;
+use crate::engine::write::draft::{SpillCounter, SpooledFile};
 
 /// Events are buffered up to this size, so that a large statement needs few system calls.
 const TAIL_BYTES: usize = 64 << 10;
@@ -56,14 +56,19 @@ pub(super) struct EventBuffer {
 }
 
 impl EventBuffer {
-    pub(super) fn new(dir: &Path, bytes_max: u64, space: SpaceSource) -> Self {
+    pub(super) fn new(
+        dir: &Path,
+        spills: &SpillCounter,
+        bytes_max: u64,
+        space: SpaceSource,
+    ) -> Self {
         Self {
             dir: dir.to_owned(),
             space,
             bytes_max,
             limit: None,
             notice: None,
-            stored: SpooledFile::new(dir),
+            stored: spills.file(dir),
             stored_bytes: 0,
             tail: Vec::new(),
             kept: 0,

@@ -28,6 +28,7 @@ use crate::engine::keys;
 use crate::engine::run::raw;
 use crate::engine::run::schema::SchemaSummary;
 use crate::engine::sql::class::StatementClass;
+use crate::engine::write::draft::SpillCounter;
 
 /// The changes to record.
 #[derive(Clone)]
@@ -63,8 +64,9 @@ pub(in crate::engine) struct ChangeRecorder {
 
 impl ChangeRecorder {
     /// The events of a large transaction spill to a temporary file in `dir`.
-    pub(in crate::engine) fn new(wanted: Wanted, dir: &Path) -> Arc<Self> {
-        let buffer = Mutex::new(EventBuffer::new(dir, wanted.bytes_max, wanted.space.clone()));
+    pub(in crate::engine) fn new(wanted: Wanted, dir: &Path, spills: &SpillCounter) -> Arc<Self> {
+        let buffer =
+            Mutex::new(EventBuffer::new(dir, spills, wanted.bytes_max, wanted.space.clone()));
         Arc::new(Self { wanted, is_on: AtomicBool::new(false), tables: Mutex::default(), buffer })
     }
 

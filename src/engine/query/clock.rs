@@ -1,8 +1,9 @@
 //! Makes queries read the same clock as writes.
 //!
-//! All read connections share one VFS, and a process can run several nodes, so the clock cannot be
-//! stored in the VFS. Instead, a thread that uses a connection stores the clock of that
-//! connection's pool in a thread-local.
+//! SQLite asks for the time through the VFS method `xCurrentTimeInt64`, which is not told the
+//! connection. All read connections share one VFS, and a process can run several nodes, so the
+//! clock cannot be stored in the VFS. Instead, a thread that uses a connection stores the clock of
+//! that connection's pool in a thread-local.
 
 use std::cell::RefCell;
 use std::sync::Arc;

@@ -69,7 +69,7 @@ impl Reading {
         reader.counters.set_origins(UNSET_COUNTERS);
         reader.run_queries(&self.gone, options, || {
             for statement in statements {
-                let _timer = StatementTimer::start(statement);
+                let _timer = StatementTimer::start(statement, None);
                 let mut sink =
                     StreamingSink::new(receiver, &reader.cancel, options.result_bytes_max);
                 reader.authorizer.take_code();
@@ -132,6 +132,7 @@ impl ReadConnection {
             indirect_tables: None,
             keys: None,
             uncommitted: None,
+            held_lines: None,
             connection: &self.connection,
             authorizer: &self.authorizer,
             counters: &self.counters,

@@ -43,7 +43,8 @@ const KEPT_LOCKS: c_int = 2;
 static CHECKED_DATABASES: Mutex<Vec<(PathBuf, PageSums)>> = Mutex::new(Vec::new());
 
 thread_local! {
-    /// The page that this thread overwrites as a whole, or 0.
+    /// The page that this thread overwrites as a whole, or 0. SQLite's `xRead` is not told why it
+    /// reads a page, and the files of other threads' connections must still return that page.
     static OVERWRITTEN: Cell<u32> = const { Cell::new(0) };
 }
 

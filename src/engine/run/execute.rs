@@ -23,6 +23,7 @@ use super::fail_clause::FailedWrite;
 use super::fault::{self, Fault, FaultKind};
 use super::indirect_tables::IndirectTables;
 use super::outcome::StatementResult;
+use super::query_log::HeldLines;
 use super::rows::{RowBuffer, RowSink};
 use super::statement_cache::CachingConnection;
 use super::uncommitted::UncommittedWrites;
@@ -132,6 +133,8 @@ pub(in crate::engine) struct Executor<'c> {
     pub(in crate::engine) keys: Option<&'c RefCell<ForeignKeysTracker>>,
     /// Set in a request that may contain its own transactions.
     pub(in crate::engine) uncommitted: Option<&'c RefCell<UncommittedWrites>>,
+    /// Set on the write connection, whose statements may have to run again.
+    pub(in crate::engine) held_lines: Option<&'c HeldLines>,
 }
 
 impl Executor<'_> {

@@ -215,6 +215,8 @@ pub(crate) fn message(error: &Error) -> String {
     }
 }
 
+// SQLite's file methods, such as `xRead` and `xWrite`, can return only a result code, and the
+// methods of a temporary file do not know their connection. They leave the details here.
 thread_local! {
     /// Whether a write on this thread met a full disk since the last error was classified.
     static DISK_FULL: Cell<bool> = const { Cell::new(false) };

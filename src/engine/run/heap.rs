@@ -40,7 +40,7 @@ static IS_BUDGETED: AtomicBool = AtomicBool::new(false);
 static CACHE_PAGES_MAX: AtomicI32 = AtomicI32::new(c_int::MAX);
 
 thread_local! {
-    /// Set during [`recycling_blocks`].
+    /// Set during [`recycling_blocks`]. SQLite's `xMalloc` and `xFree` get no context argument.
     static RECYCLED: RefCell<Option<RecycledBlocks>> = const { RefCell::new(None) };
 }
 

@@ -42,7 +42,8 @@ static MMAP: OnceLock<Mmap> = OnceLock::new();
 static FTRUNCATE: OnceLock<Ftruncate> = OnceLock::new();
 
 thread_local! {
-    /// Whether this thread's last mapping has failed because the disk is full.
+    /// Whether this thread's last mapping has failed because the disk is full. SQLite's `xShmMap`
+    /// calls our `mmap` with the arguments of that system call only.
     static LACKED_SPACE: Cell<bool> = const { Cell::new(false) };
 }
 

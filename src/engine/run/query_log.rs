@@ -25,11 +25,6 @@ const BEFORE_NAMES: [&str; 7] = ["AS", "FROM", "INDEX", "INTO", "JOIN", "TABLE",
 /// The minimum duration that is logged, and whether values are shown.
 static SETTINGS: OnceLock<(Duration, ShownSql)> = OnceLock::new();
 
-thread_local! {
-    /// The lines that the running [`attempt`] holds back.
-    static HELD: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-}
-
 /// A user's name, which is empty for an unknown client. With `None`, nothing is logged.
 pub(in crate::engine) type SqlSender = Option<Arc<str>>;
 
@@ -56,21 +51,26 @@ pub(in crate::engine) fn sender() -> SqlSender {
     running::with_current(|work| work.logged_as.clone()).flatten()
 }
 
-/// Runs statements that may have to run again. They are logged only if `is_final` accepts the
-/// result.
-pub(in crate::engine) fn attempt<T>(run: impl FnOnce() -> T, is_final: fn(&T) -> bool) -> T {
-    let is_on = SETTINGS.get().is_some();
-    if is_on {
-        HELD.set(Some(Vec::new()));
+/// Holds back the lines of statements that may have to run again, so that they are logged once.
+#[derive(Default)]
+pub(in crate::engine) struct HeldLines(RefCell<Option<Vec<String>>>);
+
+impl HeldLines {
+    /// Begins an attempt. Outside an attempt, lines are logged immediately.
+    pub(in crate::engine) fn hold(&self) {
+        self.0.replace(Some(Vec::new()));
     }
-    let result = run();
-    if is_on
-        && let Some(lines) = HELD.take()
-        && is_final(&result)
-    {
-        lines.into_iter().for_each(write_line);
+
+    /// Ends the attempt, and logs its lines if it `is_final`.
+    pub(in crate::engine) fn release(&self, is_final: bool) {
+        if let Some(lines) = self.0.take()
+            && is_final
+        {
+            for line in lines {
+                write_line(None, line);
+            }
+        }
     }
-    result
 }
 
 /// Logs a slow statement when it is dropped, so also after a failure or a timeout.
@@ -78,14 +78,18 @@ pub(in crate::engine) struct StatementTimer<'s> {
     statement: &'s Statement,
     user: Arc<str>,
     started: Instant,
+    held: Option<&'s HeldLines>,
 }
 
 impl<'s> StatementTimer<'s> {
     /// Records the statement in the list of running work, and starts timing it. Returns `None` if
     /// it is not to be logged.
-    pub(in crate::engine) fn start(statement: &'s Statement) -> Option<Self> {
+    pub(in crate::engine) fn start(
+        statement: &'s Statement,
+        held: Option<&'s HeldLines>,
+    ) -> Option<Self> {
         running::with_current(|work| work.note_statement(statement));
-        sender().map(|user| Self { statement, user, started: Instant::now() })
+        sender().map(|user| Self { statement, user, started: Instant::now(), held })
     }
 }
 
@@ -94,16 +98,16 @@ impl Drop for StatementTimer<'_> {
         let time = self.started.elapsed();
         if let Some((_, shown)) = SETTINGS.get().filter(|(least, _)| time >= *least) {
             let (seconds, text) = (time.as_secs_f64(), describe(self.statement, *shown));
-            write_line(format!("seconds={seconds:.6} user={:?} {text}", self.user));
+            write_line(self.held, format!("seconds={seconds:.6} user={:?} {text}", self.user));
         }
     }
 }
 
-fn write_line(line: String) {
-    HELD.with_borrow_mut(|held| match held {
-        Some(held) => held.push(line),
-        None => log::info!(target: "query", "{line}"),
-    });
+fn write_line(held: Option<&HeldLines>, line: String) {
+    match held.map(|held| held.0.borrow_mut()).as_deref_mut() {
+        Some(Some(lines)) => lines.push(line),
+        _ => log::info!(target: "query", "{line}"),
+    }
 }
 
 /// Formats a statement for the log. `Debug` escapes quotes, all kinds of line breaks, and terminal

@@ -93,7 +93,7 @@ impl Executor<'_> {
         results: &mut ResultBudget,
         stream: Option<&mut dyn RowSink>,
     ) -> Result<StepOutput, ExecError> {
-        let _timer = StatementTimer::start(&step.statement);
+        let _timer = StatementTimer::start(&step.statement, self.held_lines);
         let (class, started) = (step.class(), Instant::now());
         let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };
         let mut sink = StepSink {

@@ -11,6 +11,8 @@ use std::cell::RefCell;
 use crate::engine::files::wal::FRAME_HEADER_BYTES;
 
 thread_local! {
+    /// Set during [`SlicedCheckpoint::attempt`], for SQLite's `xFileControl`, `xRead` and `xWrite`,
+    /// which the checkpoint calls on two different files without an argument from its caller.
     static ACTIVE: RefCell<Option<SlicedCheckpoint>> = const { RefCell::new(None) };
 }
 

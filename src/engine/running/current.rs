@@ -1,7 +1,7 @@
 //! The operation (`RunningWork`) that the current thread is performing.
 //!
-//! It is a thread-local because SQLite's progress handler and the allocator's wait for memory must
-//! notice a kill, and neither receives an argument from the request.
+//! It is a thread-local because SQLite's progress handler and its allocator (`xMalloc`, while it
+//! waits for memory) must notice a kill, and neither receives an argument from the request.
 
 use std::cell::RefCell;
 use std::io::{self, Read};

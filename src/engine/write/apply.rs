@@ -30,7 +30,7 @@ use crate::engine::run::fault::Fault;
 use crate::engine::run::indirect_tables::IndirectTables;
 use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::run::outcome::{KeptChanges, Outcome, StatementResult};
-use crate::engine::run::query_log::StatementTimer;
+use crate::engine::run::query_log::{HeldLines, StatementTimer};
 use crate::engine::run::rows::RowBuffer;
 use crate::engine::run::schema::{self, SchemaSize};
 use crate::engine::run::uncommitted::UncommittedWrites;
@@ -142,6 +142,7 @@ pub struct Applier {
     /// What each SQL text of the running request has done, for the record in its log entry.
     pub(super) effects: RefCell<RequestEffects>,
     pub(super) indirect_tables: RefCell<IndirectTables>,
+    pub(super) held_lines: HeldLines,
     /// Bytes of the rows that the request's statements have returned so far.
     buffered_bytes: Cell<u64>,
     /// Whether a statement of the request has updated or deleted many rows.
@@ -189,6 +190,7 @@ impl Applier {
             session: ActiveSession::default(),
             effects: RefCell::default(),
             indirect_tables: RefCell::default(),
+            held_lines: HeldLines::default(),
             buffered_bytes: Cell::new(0),
             has_bulk_change: Cell::new(false),
             counts: Cell::default(),
@@ -292,7 +294,7 @@ impl Applier {
         statement: &Statement,
         shared: Option<u64>,
     ) -> Result<Outcome, ExecError> {
-        let _timer = StatementTimer::start(statement);
+        let _timer = StatementTimer::start(statement, Some(&self.held_lines));
         let (started, is_enclosed) = (Instant::now(), shared.is_some());
         let total = self.writer.connection.total_changes();
         let rows = if batch.returns_rows { ReturnedRows::All } else { ReturnedRows::Returning };
@@ -382,6 +384,7 @@ impl Applier {
             indirect_tables: Some(&self.indirect_tables),
             keys: self.keys.as_ref(),
             uncommitted: self.uncommitted.as_ref(),
+            held_lines: Some(&self.held_lines),
         }
     }
 

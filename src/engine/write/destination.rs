@@ -57,7 +57,8 @@ impl WriteDestination {
             Self::Draft(files, _) | Self::Legacy(files) => {
                 let is_legacy = matches!(self, Self::Legacy(_));
                 let dialect = if is_legacy { Dialect::Legacy } else { Dialect::Plain };
-                let files = draft::PagedFiles::new(&files.draft, &files.folder);
+                let paged = draft::PagedFiles::new(&files.draft, &files.folder);
+                let files = draft::PagedFiles { spills: files.spills.clone(), ..paged };
                 connection::open_draft(files, settings, interrupter, dialect)?
             }
         };

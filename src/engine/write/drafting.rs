@@ -14,8 +14,7 @@ use super::apply::{Applied, Applier, CommittedGroup, DraftRequest, Task};
 use super::calls::CallResult;
 use super::changes::ChainChecksum;
 use super::destination::WriteDestination;
-pub(crate) use super::draft::counting_spills;
-use super::draft::{self, ChainStep, Draft, SpooledFile};
+use super::draft::{self, ChainStep, Draft, SpillCounter, SpooledFile};
 use crate::common::memory::{self, MemoryJob, MemoryShortage};
 use crate::common::os;
 use crate::common::os::fs::File;
@@ -353,6 +352,11 @@ impl StateMachine {
         draft.map_or(0, |draft| os::lock(draft).disk_bytes())
     }
 
+    /// Measures the journal, the changes and the events of drafts. Their pages always spill.
+    pub(crate) fn spill_counter(&self) -> SpillCounter {
+        self.spills.clone()
+    }
+
     /// Discards the draft, when its changes are lost or it is no longer needed.
     pub fn drop_draft(&mut self) {
         self.drafting = None;
@@ -361,7 +365,8 @@ impl StateMachine {
     /// Returns the draft, creating one from the current database if needed.
     pub(in crate::engine) fn drafting(&mut self) -> Result<&mut OpenDraft, Fault> {
         self.drafting_at(|files, wanted| {
-            let recorder = wanted.map(|wanted| ChangeRecorder::new(wanted, &files.folder));
+            let recorder =
+                wanted.map(|wanted| ChangeRecorder::new(wanted, &files.folder, &files.spills));
             WriteDestination::Draft(files, recorder)
         })
     }
@@ -377,7 +382,11 @@ impl StateMachine {
             let dir = self.marked.folder().to_owned();
             let chain = ChainChecksum(self.state.chain.unwrap_or_default());
             let draft = Arc::new(Mutex::new(Draft::new(self.base.cache.clone(), &dir, chain)));
-            let files = draft::DraftFiles { draft: Arc::clone(&draft), folder: dir };
+            let files = draft::DraftFiles {
+                draft: Arc::clone(&draft),
+                folder: dir,
+                spills: self.spills.clone(),
+            };
             let settings = WriterSettings { foreign_keys: self.state.settings.foreign_keys };
             let destination = destination(files, self.capture_options.clone());
             let applier = Applier::at(destination, settings, self.interrupter.clone())?;
@@ -392,7 +401,7 @@ impl StateMachine {
         &mut self,
         part: DraftPart,
     ) -> Result<(SpooledFile, ChainStep, bool), Fault> {
-        let mut changes = SpooledFile::new(self.marked.folder());
+        let mut changes = self.spills.file(self.marked.folder());
         let prepared = self.prepare_pages();
         let taken = match part {
             DraftPart::Kept => os::lock(&self.drafting()?.draft).take_kept(&mut changes, prepared),

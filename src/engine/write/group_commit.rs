@@ -13,7 +13,6 @@ use crate::engine::run::counters::CounterOrigins;
 use crate::engine::run::execute::ExecError;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::outcome::Outcome;
-use crate::engine::run::query_log;
 use crate::engine::running;
 use crate::engine::sql::scan;
 use crate::replication::command::{Batch, Statement};
@@ -63,9 +62,9 @@ impl Applier {
             // A replay of legacy SQL entries cannot discard spilled pages after a rollback, so it
             // keeps the large page cache.
             self.writer.size_cache(!self.writer.authorizer.is_legacy());
-            let run = || self.run_group(&requests[..count]);
-            let outcome =
-                query_log::attempt(run, |run| matches!(run, Ok(GroupOutcome::Committed(_))));
+            self.held_lines.hold();
+            let outcome = self.run_group(&requests[..count]);
+            self.held_lines.release(matches!(outcome, Ok(GroupOutcome::Committed(_))));
             self.writer.size_cache(false);
             match outcome? {
                 GroupOutcome::Committed(committed) => return Ok(committed),

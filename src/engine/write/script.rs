@@ -302,7 +302,7 @@ impl Applier {
             may_write_shadows: true,
             ..self.executor(ReturnedRows::Returning, true)
         };
-        let _timer = StatementTimer::start(statement);
+        let _timer = StatementTimer::start(statement, None);
         running::with_current(|work| work.show_text(&statement.sql));
         let mut buffer = RowBuffer::default();
         let ran = run.execute_with_own_counts(statement, &mut buffer).and_then(|first| {

@@ -29,7 +29,7 @@ use crate::common::os::{self, fs};
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::meanwhile;
 use crate::engine::undo_log::{DiskCost, StepSizes};
-use crate::engine::write::drafting::{Drafted, counting_spills};
+use crate::engine::write::drafting::Drafted;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::Allowance;
 use crate::node::undo_trimming::UndoTrimming;
@@ -237,7 +237,8 @@ impl Writer {
     /// Returns whether enough space was then freed.
     fn free_space_for_draft(&mut self, request: &WriterRequest, allowance: Allowance) -> bool {
         let before = self.quick_usage();
-        let (counted, shortfall) = counting_spills(|| self.draft(std::slice::from_ref(request)));
+        let (counted, shortfall) =
+            self.machine.spill_counter().counting(|| self.draft(std::slice::from_ref(request)));
         self.machine.drop_draft();
         let drafted = counted.map(|(mut parts, _)| parts.pop().filter(|part| part.has_changes));
         let write = match drafted {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use rusqlite::ffi;
 
-use super::{Draft, PagedFile, SpooledFile};
+use super::{Draft, PagedFile, SpillCounter, SpooledFile};
 use crate::common::os;
 use crate::engine::run::fault::{
     Fault, FaultKind, PageCorruption, UnreadableState, note_disk_full,
@@ -22,6 +22,8 @@ use crate::replication::storage::checked_file::CheckedFile;
 
 thread_local! {
     /// The first failure of one of these files on this thread since [`unless_files_fail`] began.
+    /// SQLite's `xOpen` does not tell to which connection a temporary file belongs, so the file's
+    /// methods, such as `xWrite`, have no owner to report to.
     static FAILURE: RefCell<Option<Fault>> = const { RefCell::new(None) };
 }
 
@@ -30,6 +32,7 @@ pub(in crate::engine) struct DraftFiles<F: ?Sized = Draft> {
     pub(in crate::engine) draft: Arc<Mutex<F>>,
     /// The directory to which the journal spills.
     pub(in crate::engine) folder: PathBuf,
+    pub(in crate::engine) spills: SpillCounter,
 }
 
 pub(in crate::engine) type PagedFiles = DraftFiles<dyn PagedFile>;
@@ -40,7 +43,7 @@ impl PagedFiles {
         folder: &Path,
     ) -> Self {
         let draft = Arc::clone(file);
-        Self { draft, folder: folder.to_owned() }
+        Self { draft, folder: folder.to_owned(), spills: SpillCounter::default() }
     }
 }
 
@@ -59,7 +62,7 @@ pub(in crate::engine) fn open(
     if request.has(ffi::SQLITE_OPEN_MAIN_DB) {
         Some(Box::new(FileStorage::Database(Arc::clone(&files.draft))))
     } else if request.has(ffi::SQLITE_OPEN_MAIN_JOURNAL) {
-        Some(Box::new(FileStorage::Journal(SpooledFile::new(&files.folder))))
+        Some(Box::new(FileStorage::Journal(files.spills.file(&files.folder))))
     } else {
         None
     }

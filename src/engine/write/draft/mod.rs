@@ -39,8 +39,7 @@ use crate::engine::files::header::WAL_BYTES;
 pub(crate) use file::unless_files_fail;
 pub(in crate::engine) use file::{DraftFiles, PagedFiles, open, open_temporary};
 pub(in crate::engine) use paged_file::PagedFile;
-pub(crate) use spooled_file::SpooledFile;
-pub(crate) use spooled_file::counting_spills;
+pub(crate) use spooled_file::{SpillCounter, SpooledFile};
 
 /// The number of already applied pages that stay in the overlay, because later requests often
 /// change them again. They must fit into the overlay's memory together with a batch, so a small

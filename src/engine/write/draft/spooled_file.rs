@@ -4,9 +4,11 @@
 //! The write path uses it for the draft's pages and rollback journal, for encoded page changes, and
 //! for change data capture events.
 
-use std::cell::Cell;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::common::{memory, os};
 use crate::replication::storage::checked_file::CheckedFile;
@@ -17,18 +19,36 @@ const MEMORY_BYTES_MAX: usize = 4 << 20;
 /// Buffer size for sequential reads.
 const BUFFER_BYTES: usize = 64 << 10;
 
-thread_local! {
-    /// Set during [`counting_spills`]: the largest number of bytes by which a file has exceeded the
-    /// free disk space.
-    static MAX_SHORTFALL: Cell<Option<u64>> = const { Cell::new(None) };
+/// Creates the files of a write, and can measure their disk space without using it. Clones share
+/// the measurement.
+#[derive(Clone, Default)]
+pub(crate) struct SpillCounter(Arc<SpillCount>);
+
+#[derive(Default)]
+struct SpillCount {
+    is_on: AtomicBool,
+    /// The largest number of bytes by which a file has exceeded the free disk space.
+    shortfall: AtomicU64,
 }
 
-/// Runs `work` in a measuring mode, in which files that would spill only track their length and
-/// cannot be read. A draft's pages still spill. Returns the result of `work`, and how many more
-/// bytes of disk space those files would have needed.
-pub(crate) fn counting_spills<T>(work: impl FnOnce() -> T) -> (T, u64) {
-    MAX_SHORTFALL.set(Some(0));
-    (work(), MAX_SHORTFALL.take().unwrap_or(0))
+impl SpillCounter {
+    /// Runs `work` in a measuring mode, in which new files from [`Self::file`] only track their
+    /// length instead of spilling, and then cannot be read. Returns the result of `work`, and how
+    /// many more bytes of disk space those files would have needed.
+    pub(crate) fn counting<T>(&self, work: impl FnOnce() -> T) -> (T, u64) {
+        self.0.shortfall.store(0, Relaxed);
+        self.0.is_on.store(true, Relaxed);
+        let result = work();
+        self.0.is_on.store(false, Relaxed);
+        (result, self.0.shortfall.load(Relaxed))
+    }
+
+    /// Creates a file that spills to `dir`, or only counts if it is created during
+    /// [`Self::counting`].
+    pub(in crate::engine) fn file(&self, dir: &Path) -> SpooledFile {
+        let counter = self.0.is_on.load(Relaxed).then(|| self.clone());
+        SpooledFile { counter, ..SpooledFile::new(dir) }
+    }
 }
 
 /// Random-access temporary storage.
@@ -38,21 +58,21 @@ pub(crate) struct SpooledFile {
     memory: Vec<u8>,
     memory_bytes_max: usize,
     file: Option<CheckedFile>,
-    /// `Some` if the file only counts instead of spilling: its length once the data has outgrown
-    /// the memory, and 0 before that.
-    counted: Option<u64>,
+    /// Set if the file only counts instead of spilling.
+    counter: Option<SpillCounter>,
+    /// The length of such a file once its data has outgrown the memory, and otherwise 0.
+    counted: u64,
 }
 
 impl SpooledFile {
     pub(crate) fn new(dir: &Path) -> Self {
-        let memory_bytes_max = memory::scaled(MEMORY_BYTES_MAX);
-        let counted = MAX_SHORTFALL.get().map(|_| 0);
-        Self { dir: dir.to_owned(), memory: Vec::new(), memory_bytes_max, file: None, counted }
+        Self::with_memory(dir, memory::scaled(MEMORY_BYTES_MAX))
     }
 
     /// Creates a file that spills once it exceeds `memory_bytes_max`.
     pub(in crate::engine) fn with_memory(dir: &Path, memory_bytes_max: usize) -> Self {
-        Self { memory_bytes_max, counted: None, ..Self::new(dir) }
+        let (dir, memory) = (dir.to_owned(), Vec::new());
+        Self { dir, memory, memory_bytes_max, file: None, counter: None, counted: 0 }
     }
 
     /// Creates the storage for a draft's pages. A draft holds the pages of two entries under any
@@ -64,7 +84,7 @@ impl SpooledFile {
     pub(in crate::engine) fn len(&self) -> io::Result<u64> {
         match &self.file {
             Some(file) => Ok(file.length()),
-            None => Ok(self.counted.unwrap_or(0).max(self.memory.len() as u64)),
+            None => Ok(self.counted.max(self.memory.len() as u64)),
         }
     }
 
@@ -78,7 +98,7 @@ impl SpooledFile {
 
     /// Reads until `into` is full or the data ends. Returns the number of bytes read.
     pub(in crate::engine) fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
-        if self.counted.is_some_and(|length| at < length) {
+        if at < self.counted {
             return Err(io::Error::other("its data was only counted"));
         }
         let Some(file) = &self.file else {
@@ -116,16 +136,16 @@ impl SpooledFile {
             self.memory.extend_from_slice(appended);
             return Ok(());
         }
-        let Some(length) = &mut self.counted else { return self.file()?.write_at(bytes, at) };
-        *length = (*length).max(end as u64);
-        let shortfall = length.saturating_sub(os::free_bytes(&self.dir)?);
-        MAX_SHORTFALL.set(MAX_SHORTFALL.get().map(|most| most.max(shortfall)));
+        let Some(counter) = &self.counter else { return self.file()?.write_at(bytes, at) };
+        self.counted = self.counted.max(end as u64);
+        let shortfall = self.counted.saturating_sub(os::free_bytes(&self.dir)?);
+        counter.0.shortfall.fetch_max(shortfall, Relaxed);
         Ok(())
     }
 
     /// Truncates to `length` bytes. Truncating to zero switches back to memory.
     pub(in crate::engine) fn truncate(&mut self, length: u64) -> io::Result<()> {
-        self.counted = self.counted.map(|counted| counted.min(length));
+        self.counted = self.counted.min(length);
         if length == 0 {
             self.file = None;
         }
