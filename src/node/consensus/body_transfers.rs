@@ -8,18 +8,18 @@
 //! majority has stored the body, so a failed transfer is a definite failure and never an unknown
 //! outcome.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
-use super::Consensus;
-use super::peers::BodyTransfer;
+use super::progress::has_heard;
 use crate::common::os;
 use crate::node::cluster::membership::id_of;
 use crate::node::requests::ProposeError;
 use crate::node::settings::TICKS_PER_ELECTION;
-use crate::replication::raft::NodeId;
+use crate::replication::raft::{Core, NodeId};
+use crate::replication::transport::Outbound;
 
 /// Minimum wait for the remaining responsive members once a majority holds a body.
 const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
@@ -28,22 +28,54 @@ const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
 /// body that has been unused for ten minutes.
 const REFRESH_EVERY: Duration = Duration::from_mins(3);
 
-impl Consensus {
+/// Sends detached bodies to the peers, and tells each caller when a majority has stored its body.
+pub(super) struct BodyTransfers {
+    own_id: NodeId,
+    /// The running transfers, keyed by SHA-256.
+    transfers: BTreeMap<String, BodyTransfer>,
+}
+
+/// The progress of sending one body.
+struct BodyTransfer {
+    /// When the transfer began.
+    since: Instant,
+    /// When the body was last offered to the holders, which keeps them from deleting it.
+    offered_at: Instant,
+    /// The members that have stored the body, including this node.
+    holders: BTreeSet<NodeId>,
+    /// The voters that refused the body for lack of disk space, and have not stored it since.
+    refusers: BTreeSet<NodeId>,
+    /// When a majority had first stored the body.
+    majority_at: Option<Instant>,
+    reply: Sender<Result<(), ProposeError>>,
+}
+
+impl BodyTransfers {
+    pub(super) fn new(own_id: NodeId) -> Self {
+        Self { own_id, transfers: BTreeMap::new() }
+    }
+
+    /// Ends all transfers, because the leadership is lost. The callers see their channels close.
+    pub(super) fn abandon(&mut self) {
+        self.transfers.clear();
+    }
+
     /// Starts sending a body to all peers. `reply` receives the result, or is dropped if this node
     /// is not the leader.
-    pub(super) fn replicate_body(
+    pub(super) fn start(
         &mut self,
         sha256: String,
         reply: Sender<Result<(), ProposeError>>,
+        core: &Core,
+        links: &dyn Outbound,
     ) {
-        if !self.core.is_leader() {
+        if !core.is_leader() {
             return;
         }
-        let own_id = self.own_member.node_id();
-        for id in self.core.configuration().members().filter(|id| **id != own_id) {
-            self.links.hand_body(id, &sha256);
+        for id in core.configuration().members().filter(|id| **id != self.own_id) {
+            links.hand_body(id, &sha256);
         }
-        let holders = BTreeSet::from([own_id]);
+        let holders = BTreeSet::from([self.own_id.clone()]);
         let now = os::now();
         let transfer = BodyTransfer {
             since: now,
@@ -53,49 +85,54 @@ impl Consensus {
             majority_at: None,
             reply,
         };
-        self.peers.body_transfers.insert(sha256, transfer);
-        self.finish_body_transfers();
+        self.transfers.insert(sha256, transfer);
+        self.finish(core, links);
     }
 
     /// Periodically offers each body again to its holders, so that they keep it.
-    pub(super) fn refresh_held_bodies(&mut self) {
-        for (sha256, transfer) in &mut self.peers.body_transfers {
+    pub(super) fn refresh(&mut self, links: &dyn Outbound) {
+        for (sha256, transfer) in &mut self.transfers {
             if os::since(transfer.offered_at) >= REFRESH_EVERY {
                 transfer.offered_at = os::now();
                 for id in &transfer.holders {
                     // The links ignore this node's own id.
-                    self.links.hand_body(id, sha256);
+                    links.hand_body(id, sha256);
                 }
             }
         }
     }
 
-    pub(super) fn withdraw_body(&mut self, sha256: &str) {
-        self.peers.body_transfers.remove(sha256);
-        self.links.withdraw_body(sha256);
+    pub(super) fn withdraw(&mut self, sha256: &str, links: &dyn Outbound) {
+        self.transfers.remove(sha256);
+        links.withdraw_body(sha256);
     }
 
-    pub(super) fn body_held(&mut self, by: NodeId, sha256: &str) {
-        if let Some(transfer) = self.peers.body_transfers.get_mut(sha256) {
+    pub(super) fn on_held(&mut self, by: NodeId, sha256: &str, core: &Core, links: &dyn Outbound) {
+        if let Some(transfer) = self.transfers.get_mut(sha256) {
             transfer.refusers.remove(&by);
             transfer.holders.insert(by);
-            self.finish_body_transfers();
+            self.finish(core, links);
         }
     }
 
     /// Handles a member that has no disk space for a body. Fails the transfer if the voters that
     /// respond and have space no longer form a majority.
-    pub(super) fn body_refused(&mut self, by: NodeId, sha256: &str) {
-        let configuration = self.core.configuration();
-        let Some(transfer) = self.peers.body_transfers.get_mut(sha256) else { return };
+    pub(super) fn on_refused(
+        &mut self,
+        by: NodeId,
+        sha256: &str,
+        core: &Core,
+        links: &dyn Outbound,
+    ) {
+        let configuration = core.configuration();
+        let Some(transfer) = self.transfers.get_mut(sha256) else { return };
         if !configuration.is_voter(&by) {
             return;
         }
         transfer.refusers.insert(by);
-        let transfer = &self.peers.body_transfers[sha256];
         let may_hold = |id: &NodeId| {
             transfer.holders.contains(id)
-                || (!transfer.refusers.contains(id) && self.has_heard(id, TICKS_PER_ELECTION))
+                || (!transfer.refusers.contains(id) && has_heard(core, id, TICKS_PER_ELECTION))
         };
         if configuration.is_majority(may_hold) {
             return;
@@ -114,19 +151,15 @@ impl Consensus {
         ));
         // The caller may have stopped waiting.
         transfer.reply.try_send(Err(error)).ok();
-        self.withdraw_body(sha256);
+        self.withdraw(sha256, links);
     }
 
     /// Completes each transfer whose body a majority has stored, after a short wait for the other
     /// responsive members.
-    pub(super) fn finish_body_transfers(&mut self) {
-        let configuration = self.core.configuration();
-        let core = &self.core;
-        let own_id = self.own_member.node_id();
-        let is_live = |id: &NodeId| {
-            *id == own_id || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
-        };
-        self.peers.body_transfers.retain(|sha256, transfer| {
+    pub(super) fn finish(&mut self, core: &Core, links: &dyn Outbound) {
+        let configuration = core.configuration();
+        let is_live = |id: &NodeId| *id == self.own_id || has_heard(core, id, TICKS_PER_ELECTION);
+        self.transfers.retain(|sha256, transfer| {
             if !configuration.is_majority(|id| transfer.holders.contains(id)) {
                 return true;
             }
@@ -141,7 +174,7 @@ impl Consensus {
                 // Stop sending, because a member that refuses the body would otherwise receive
                 // nothing that is queued behind it. A member that still needs the body requests it
                 // when the entry arrives.
-                self.links.withdraw_body(sha256);
+                links.withdraw_body(sha256);
                 // The caller may have stopped waiting.
                 transfer.reply.try_send(Ok(())).ok();
             }

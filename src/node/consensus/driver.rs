@@ -5,10 +5,6 @@
 //! threads handle their own events if the lock is free. Otherwise each small write would wake the
 //! consensus thread several times on every node. Events are dequeued only under the lock, so they
 //! are handled in the order in which they were sent.
-//!
-//! An idle node *rests*: a leader sends fewer heartbeats, and the thread sleeps through several
-//! ticks at a time. The skipped ticks run before the next event or tick, so every timeout keeps its
-//! length. The thread wakes for each tick at which a timeout can expire.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Weak};
@@ -16,23 +12,16 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
 
-use super::Consensus;
+use super::{Consensus, role};
 use crate::common::os;
 use crate::node::directory::DataDirectory;
 use crate::node::messages::{ConsensusEvent, NodeChannels, WriterMessage};
 use crate::node::proposals::Proposal;
-use crate::node::settings::{
-    Settings, TICKS_PER_ELECTION, TICKS_PER_IDLE_HEARTBEAT, TICKS_TO_MISS_HEARTBEAT,
-};
-use crate::replication::raft::{NodeId, Payload};
+use crate::node::settings::Settings;
 use crate::replication::transport::{LocalNode, Outbound};
 
 /// Limit on events per turn. Larger batches for one write and sync would not pay off.
 const EVENTS_PER_TURN: usize = 1024;
-
-/// Ticks without work after which a node rests. A node that gets a request every second never
-/// rests.
-const QUIET_TICKS: u32 = TICKS_PER_ELECTION;
 
 /// Holds the consensus state, from [`ConsensusDriver::init`] until the consensus thread has ended.
 #[derive(Clone, Default)]
@@ -50,7 +39,7 @@ impl ConsensusDriver {
     ) {
         let consensus = Consensus::new(directory, settings, channels, events, network);
         // Callers may ask for the members before the thread has started.
-        consensus.publish_state(false);
+        role::publish(&consensus.core, &consensus.memberships, false, &consensus.shared);
         *os::lock(&self.0) = Some(consensus);
     }
 
@@ -80,7 +69,7 @@ impl ConsensusDriver {
     pub(in crate::node) fn run(&self) {
         let events = self.with_state(|consensus| {
             consensus.members_changed();
-            consensus.state.is_running = true;
+            consensus.is_running = true;
             (consensus.events.clone(), consensus.transport.quiescence().wakeup().clone())
         });
         let Some((events, alarm)) = events else { return };
@@ -94,8 +83,8 @@ impl ConsensusDriver {
         // Stop the links outside the lock, because that can be slow and may need the writer.
         let consensus = os::lock(&self.0).take();
         if let Some(mut consensus) = consensus {
-            consensus.links.stop();
-            consensus.notify_writer(WriterMessage::Stop);
+            consensus.peers.stop();
+            consensus.writer.send(WriterMessage::Stop);
         }
     }
 }
@@ -119,8 +108,8 @@ impl EventSender {
         if let Some(state) = self.state.upgrade()
             && let Ok(mut turn) = state.try_lock()
             && let Some(consensus) = turn.as_mut()
-            && consensus.state.is_running
-            && !consensus.state.is_stopped
+            && consensus.is_running
+            && !consensus.is_stopped
             && self.queue.is_empty()
         {
             let work = AssertUnwindSafe(|| {
@@ -142,18 +131,18 @@ impl Consensus {
         self.run_due_ticks();
         let is_running = self.take_events();
         self.process_ready();
-        is_running.then(|| self.plan_sleep())
+        is_running.then(|| self.ticks.plan_sleep(&self.core, &self.transport))
     }
 
     /// Handles queued events. Returns false once the node is stopping.
     fn take_events(&mut self) -> bool {
         for _ in 0..EVENTS_PER_TURN {
-            if self.state.is_stopped {
+            if self.is_stopped {
                 return false;
             }
             match self.events.try_recv() {
                 Ok(ConsensusEvent::Stop) | Err(TryRecvError::Disconnected) => {
-                    self.state.is_stopped = true;
+                    self.is_stopped = true;
                 }
                 Ok(event) => self.step(event),
                 Err(TryRecvError::Empty) => return true,
@@ -165,100 +154,21 @@ impl Consensus {
     fn run_due_ticks(&mut self) {
         if self.transport.quiescence().wakeup().try_recv().is_ok() {
             self.run_skipped_ticks();
-            self.stop_resting();
+            self.ticks.stop_resting();
         }
         self.run_skipped_ticks();
-        if self.state.ticks.next.is_none_or(|next| os::now() >= next) {
-            self.state.ticks.quiet = self.state.ticks.quiet.saturating_add(1);
-            self.core.set_quiescent_ticks(if self.may_rest() {
-                TICKS_PER_IDLE_HEARTBEAT
-            } else {
-                0
-            });
+        if self.ticks.is_due() {
+            self.ticks.begin(&mut self.core, &self.transport);
             self.on_tick();
-            self.state.ticks.next = Some(os::now() + self.tick);
+            self.ticks.schedule_next();
         }
-    }
-
-    /// Returns when the thread must take its next turn.
-    fn plan_sleep(&mut self) -> Instant {
-        let ticks = if !self.may_rest() {
-            1
-        } else if self.core.is_leader() {
-            self.core.ticks_to_heartbeat()
-        } else {
-            TICKS_TO_MISS_HEARTBEAT.saturating_sub(self.core.ticks_without_leader())
-        };
-        self.state.ticks.to_skip = ticks.saturating_sub(1);
-        self.state.ticks.next.unwrap_or_else(os::now) + self.tick * self.state.ticks.to_skip
-    }
-
-    /// Runs the skipped ticks before `event` is handled, and stops resting if the event brings
-    /// work.
-    pub(super) fn wake_for(&mut self, event: &ConsensusEvent) {
-        self.run_skipped_ticks();
-        if !self.is_routine(event) {
-            if self.state.ticks.to_skip > 0 {
-                self.transport.quiescence().wake();
-            }
-            self.stop_resting();
-        }
-    }
-
-    fn stop_resting(&mut self) {
-        (self.state.ticks.to_skip, self.state.ticks.quiet) = (0, 0);
     }
 
     /// Runs the ticks that became due while the thread was asleep.
-    fn run_skipped_ticks(&mut self) {
-        while self.state.ticks.to_skip > 0
-            && let Some(due) = self.state.ticks.next.filter(|due| os::now() >= *due)
-        {
-            self.state.ticks.to_skip -= 1;
-            self.state.ticks.next = Some(due + self.tick);
+    pub(super) fn run_skipped_ticks(&mut self) {
+        while self.ticks.take_skipped() {
             self.on_tick();
         }
-    }
-
-    /// Whether `event` also occurs in an idle cluster, even one with a member down. Such an event
-    /// does not end the rest.
-    fn is_routine(&self, event: &ConsensusEvent) -> bool {
-        if let ConsensusEvent::Message(arrival) = event {
-            let payload = &arrival.message.payload;
-            let is_reply = matches!(payload, Payload::HeartbeatReply { .. });
-            return arrival.message.term == self.core.term()
-                && (matches!(payload, Payload::Heartbeat { .. })
-                    || (is_reply && !self.transport.quiescence().take_objection()));
-        }
-        if let ConsensusEvent::Unreachable { from: id, .. }
-        | ConsensusEvent::AppendEnded { to: id } = event
-        {
-            return self.core.silent_ticks(id).is_some_and(|ticks| ticks >= TICKS_PER_ELECTION);
-        }
-        matches!(
-            event,
-            ConsensusEvent::Ping { .. }
-                | ConsensusEvent::Peers { .. }
-                | ConsensusEvent::Report { .. }
-                | ConsensusEvent::Reported { .. }
-        )
-    }
-
-    fn may_rest(&self) -> bool {
-        if self.state.ticks.quiet < QUIET_TICKS || self.core.commit() < self.core.last().index {
-            return false;
-        }
-        if !self.core.is_leader() {
-            return self.core.leader().is_some()
-                && self.transport.quiescence().has_heartbeat_link();
-        }
-        // Stay awake while a member is late, because a leader must notice the loss of its majority
-        // on the exact tick.
-        let is_late = |id: &NodeId| {
-            let late = TICKS_TO_MISS_HEARTBEAT..TICKS_PER_ELECTION;
-            self.core.silent_ticks(id).is_some_and(|ticks| late.contains(&ticks))
-        };
-        !self.core.is_transferring() && !self.core.configuration().members().any(is_late)
     }
 }
 

@@ -8,117 +8,125 @@
 //! All of this runs under one lock. The holder of that lock must never touch a disk, wait for a
 //! socket or run SQL, so that votes and heartbeats continue during a long statement.
 //!
-//! The methods of `Consensus` are spread over these modules:
+//! `Consensus` itself only connects the core with the parts below. This file dispatches its events
+//! and ticks, and four modules have its other methods:
 //!
-//! * `driver`: the thread, the lock and the schedule of ticks.
-//! * `proposing`: client writes and the leader's own entries.
-//! * `peers`: messages from and to other nodes.
-//! * `body_transfers`: replication of large payloads that are stored outside the log.
-//! * `reconfiguration`, `tracking` and `addresses`: the membership.
-//! * `leadership_transfer` and `draining`: giving up the leadership.
-//! * `divergence`: a leader that does not have this node's committed entries.
-//! * `page_chain`: detection of page changes that were computed from an outdated database.
-//! * `clock_watch`: steps of the leader's clock.
+//! | module | purpose |
+//! |---|---|
+//! | `proposing` | how a proposal becomes an entry, and when it is committed; start here |
+//! | `driver` | the thread and the lock |
+//! | `peers` | messages from other nodes |
+//! | `own_entries` | entries that the leader proposes by itself |
+//!
+//! Each part keeps its state private, and does not know `Consensus`:
+//!
+//! | modules | state |
+//! |---|---|
+//! | `accepted`, `arrivals` | proposed and received entries that wait for a `Ready` |
+//! | `writer_queue`, `links`, `addresses` | the ways to the writer thread and to the peers |
+//! | `page_chain` | the checksum that the next page changes must start from |
+//! | `reads` | reads that wait for their read index |
+//! | `body_transfers` | large payloads that are replicated outside the log |
+//! | `memberships`, `reconfiguration`, `removal` | the members, and their changes |
+//! | `leadership_transfer`, `draining`, `fitness` | giving up the leadership |
+//! | `divergence` | peers whose logs contradict this node's |
+//! | `flags`, `clock_watch` | command-line flags and clock steps that belong in the log |
+//! | `role`, `progress` | what is published about this node and about its followers |
+//! | `ticks` | the schedule of the ticks |
 
+mod accepted;
 mod addresses;
+mod arrivals;
 mod body_transfers;
 mod clock_watch;
 mod divergence;
 mod draining;
 mod driver;
+mod fitness;
+mod flags;
 mod leadership_transfer;
+mod links;
+mod memberships;
+mod own_entries;
 mod page_chain;
 mod peers;
+mod progress;
 mod proposing;
+mod reads;
 mod reconfiguration;
-mod tracking;
+mod removal;
+mod role;
+#[cfg(test)]
+mod tests;
+mod ticks;
+mod writer_queue;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
 
+use self::accepted::AcceptedEntries;
+use self::arrivals::Arrivals;
+use self::body_transfers::BodyTransfers;
 use self::clock_watch::ClockWatch;
-use self::leadership_transfer::LeaderTransferState;
+use self::divergence::DivergenceGuard;
+use self::draining::RequestHold;
+use self::fitness::Fitness;
+use self::flags::StartupFlags;
+use self::leadership_transfer::{Candidates, LeaderTransfer};
+use self::links::PeerLinks;
+use self::memberships::Memberships;
 use self::page_chain::PendingPages;
-use self::peers::PeerTracker;
-use self::proposing::AcceptedEntry;
+use self::reads::WaitingReads;
 use self::reconfiguration::ChangeQueue;
-use self::tracking::{Memberships, ReadOnlyTail};
-use super::cluster::membership::{Member, id_of};
+use self::removal::OwnRemoval;
+use self::role::RoleWatch;
+use self::ticks::Ticks;
+use self::writer_queue::WriterQueue;
+use super::cluster::changes::ReapAfter;
+use super::cluster::membership::{Member, Membership};
 use super::directory::DataDirectory;
-use super::messages::{AppendBatch, ConsensusEvent, NodeChannels, WriterMessage};
-use super::requests::{AnswerReceiver, ProposeError};
+use super::joining::leave;
+use super::messages::{ConsensusEvent, NodeChannels, WriterMessage};
 use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
 use super::shared::SharedState;
 use crate::common::os;
-use crate::common::stats::{self, Stat};
-use crate::engine::files::lineage::TermRange;
-use crate::replication::raft::{Core, Index, LogSummary, NO_ID, NodeId, Ready, Role, Start, Term};
+use crate::replication::raft::{Core, Index, Start};
 use crate::replication::transport::{LocalNode, Outbound};
 
 pub(super) use driver::{ConsensusDriver, EventSender};
 
-/// Ticks between losing leadership and failing the waiting callers. The next leader usually commits
-/// their writes sooner than this, in which case they get a normal response.
-const GIVE_UP_TICKS: u32 = 20;
-
-/// The Raft core, and the state that connects it to the writer thread and to the peers.
+/// The Raft core, and the parts that connect it to the writer thread and to the peers.
 pub(super) struct Consensus {
     core: Core,
     events: Receiver<ConsensusEvent>,
-    writer: Sender<WriterMessage>,
+    writer: WriterQueue,
     shared: Arc<SharedState>,
-    memberships: Memberships,
+    /// The identity and state that this node shares with its transport.
+    transport: Arc<LocalNode>,
     /// This node as configured at startup. The membership may have older addresses.
     own_member: Member,
-    /// The membership was forced by `peers.json` or by a takeover (a manual failover), and is not
-    /// in the log yet.
-    has_unlogged_members: bool,
-    /// Foreign keys were requested at startup, and the database may not enforce them yet.
-    wants_foreign_keys: bool,
     /// The source of the random seeds in entries. Starts at a random value and advances with each
     /// entry.
     seed: u64,
-    /// The length of one tick.
-    tick: Duration,
-    /// The identity and state that this node shares with its transport.
-    transport: Arc<LocalNode>,
-    links: Box<dyn Outbound>,
-    peers: PeerTracker,
-    /// The last change of data that this node applied before it was restarted. The database file
-    /// may not contain that change yet.
-    changed_before_start: TermRange,
-    /// The queued and running membership changes.
-    changes: ChangeQueue,
-    transfer: LeaderTransferState,
-    state: WorkingState,
-}
-
-/// The part of the consensus state that starts with default values.
-#[derive(Default)]
-struct WorkingState {
-    /// The reply channels of pending read-index requests, by request number.
-    reads: BTreeMap<u64, oneshot::Sender<Index>>,
-    /// The number of the most recent read-index request.
-    next_read: u64,
-    read_only_tail: ReadOnlyTail,
+    ticks: Ticks,
+    role: RoleWatch,
+    accepted: AcceptedEntries,
+    arrivals: Arrivals,
     pending_pages: PendingPages,
-    /// The leader that was last published as ignored because it does not have all committed
-    /// entries.
-    ignored_leader: Option<NodeId>,
-    /// Bodies of the entries that the core has accepted and will list in its next `Ready`, in
-    /// order.
-    accepted: VecDeque<AcceptedEntry>,
-    /// Index of the last entry that `propose_flags` proposed.
-    flags_proposed_at: Option<Index>,
-    /// Receives the outcome of the request that `propose_flags` submitted.
-    flags_answer: Option<AnswerReceiver>,
-    /// When to fail the waiting callers, after this node has lost the leadership.
-    gives_up_at: Option<Instant>,
-    /// The `commit`, `commit_once_durable` and `failures` last sent to the writer.
-    sent_to_writer: (Index, Index, u64),
+    reads: WaitingReads,
+    peers: PeerLinks,
+    bodies: BodyTransfers,
+    divergence: DivergenceGuard,
+    memberships: Memberships,
+    changes: ChangeQueue,
+    removal: OwnRemoval,
+    transfer: LeaderTransfer,
+    hold: RequestHold,
+    fitness: Fitness,
+    flags: StartupFlags,
+    clock_watch: ClockWatch,
     /// This node was the leader at the last `Ready`.
     has_led: bool,
     /// `ConsensusEvent::Stop` was received.
@@ -127,33 +135,6 @@ struct WorkingState {
     is_running: bool,
     /// A repair is waiting for the leader's snapshot. No entry is applied in the meantime.
     awaits_snapshot: bool,
-    published: Option<LastPublished>,
-    ticks: Ticks,
-    clock_watch: ClockWatch,
-}
-
-/// The schedule of the ticks.
-#[derive(Default)]
-struct Ticks {
-    /// When the next tick is due. `None` before the first tick.
-    next: Option<Instant>,
-    /// The number of upcoming ticks that the thread will sleep through.
-    to_skip: u32,
-    /// The number of ticks since the last event that brought work.
-    quiet: u32,
-}
-
-/// The values last published in the shared state.
-#[derive(Clone, PartialEq, Eq)]
-struct LastPublished {
-    term: Term,
-    log: LogSummary,
-    commit: Index,
-    is_leading: bool,
-    is_candidate: bool,
-    distrusts_log: bool,
-    leader: Option<NodeId>,
-    membership: Index,
 }
 
 impl Consensus {
@@ -162,10 +143,9 @@ impl Consensus {
         settings: &Settings,
         channels: &NodeChannels,
         events: Receiver<ConsensusEvent>,
-        (transport, links): (Arc<LocalNode>, Box<dyn Outbound>),
+        network: (Arc<LocalNode>, Box<dyn Outbound>),
     ) -> Self {
         let core = build_core(directory);
-        let changed = directory.changed;
         let applied_state = directory.machine.applied_state();
         // Entries that are not applied yet may change the setting.
         let enforces =
@@ -175,24 +155,64 @@ impl Consensus {
         } else {
             applied_state.clock
         });
+        let (own_member, cluster) = (settings.local_member(&directory.identity), &settings.cluster);
+        let (voters, replicas) = (cluster.reap_voters_after, cluster.reap_replicas_after);
+        let memberships = std::mem::take(&mut directory.memberships);
+        let channels = (events, channels.writer_queue.clone(), Arc::clone(&channels.shared));
+        Self {
+            divergence: DivergenceGuard::new(directory.changed),
+            changes: ChangeQueue::new(own_member.node_id(), ReapAfter { voters, replicas }),
+            removal: OwnRemoval::new(cluster.stops_when_removed, leave::path(&settings.directory)),
+            flags: StartupFlags::new(
+                directory.has_unlogged_membership,
+                settings.foreign_keys && !enforces,
+            ),
+            ..Self::idle(core, own_member, memberships, settings.tick(), channels, network)
+        }
+    }
+
+    /// Creates a state in which nothing is pending and no optional behaviour is configured.
+    fn idle(
+        core: Core,
+        own_member: Member,
+        memberships: Vec<(Index, Membership)>,
+        tick: Duration,
+        (events, writer, shared): (
+            Receiver<ConsensusEvent>,
+            Sender<WriterMessage>,
+            Arc<SharedState>,
+        ),
+        (transport, links): (Arc<LocalNode>, Box<dyn Outbound>),
+    ) -> Self {
         Self {
             core,
             events,
-            writer: channels.writer_queue.clone(),
-            shared: Arc::clone(&channels.shared),
-            seed: os::random_u64(),
-            tick: settings.tick(),
-            memberships: Memberships::new(std::mem::take(&mut directory.memberships)),
-            own_member: settings.local_member(&directory.identity),
+            writer: WriterQueue::new(writer),
             transport,
-            links,
-            peers: PeerTracker::default(),
-            changed_before_start: TermRange { term: changed.term, id: 0, last: changed.index },
-            changes: ChangeQueue::new(settings),
-            has_unlogged_members: directory.has_unlogged_membership,
-            wants_foreign_keys: settings.foreign_keys && !enforces,
-            transfer: LeaderTransferState::default(),
-            state: WorkingState::default(),
+            seed: os::random_u64(),
+            ticks: Ticks::new(tick),
+            role: RoleWatch::new(tick),
+            accepted: AcceptedEntries::default(),
+            arrivals: Arrivals::default(),
+            pending_pages: PendingPages::default(),
+            reads: WaitingReads::default(),
+            peers: PeerLinks::new(links),
+            bodies: BodyTransfers::new(own_member.node_id()),
+            divergence: DivergenceGuard::default(),
+            memberships: Memberships::new(memberships),
+            changes: ChangeQueue::new(own_member.node_id(), ReapAfter::default()),
+            removal: OwnRemoval::default(),
+            transfer: LeaderTransfer::new(own_member.node_id(), Arc::clone(&shared), tick),
+            hold: RequestHold::new(Arc::clone(&shared), tick),
+            fitness: Fitness::new(own_member.node_id(), tick),
+            flags: StartupFlags::new(false, false),
+            clock_watch: ClockWatch::default(),
+            has_led: false,
+            is_stopped: false,
+            is_running: false,
+            awaits_snapshot: false,
+            own_member,
+            shared,
         }
     }
 
@@ -205,259 +225,143 @@ impl Consensus {
         self.core.saved(self.shared.writer.saved());
         let is_stopped =
             self.shared.successor.get().is_some() || self.shared.fork_stop.edit().is_some();
-        self.core.set_removed(is_stopped || self.changes.removed_by.is_some());
+        self.core.set_removed(is_stopped || self.removal.is_reported());
     }
 
     fn on_tick(&mut self) {
         self.read_shared_state();
-        self.step_down_if_unfit();
+        let (is_repairing, transfer) = (self.awaits_snapshot, &self.transfer);
+        self.fitness.step_down_if_unfit(&mut self.core, &self.shared, is_repairing, |id| {
+            transfer.distrusts_log(id)
+        });
         self.core.tick();
         self.watch_clock();
-        self.poll_flags_answer();
+        self.flags.poll_answer();
         self.propose_flags();
         self.check_peers();
         self.changes.tick();
         self.advance_changes();
         self.transfer_when_drained();
-        self.follow_priorities();
-        if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
-            self.state.gives_up_at = None;
-            self.notify_writer(WriterMessage::GiveUp);
+        self.transfer.follow_priorities(&mut self.core, &mut self.hold, self.memberships.latest());
+        if self.role.take_give_up() {
+            self.writer.send(WriterMessage::GiveUp);
         }
     }
 
     fn step(&mut self, event: ConsensusEvent) {
-        self.wake_for(&event);
+        self.run_skipped_ticks();
+        self.ticks.wake_for(&event, &self.core, &self.transport);
         self.read_shared_state();
-        if matches!(event, ConsensusEvent::Propose(_)) {
-            self.watch_clock();
-        }
+        self.dispatch(event);
+    }
+
+    /// Passes an event to its handler. A reply may fail, because its caller has stopped waiting.
+    fn dispatch(&mut self, event: ConsensusEvent) {
+        use ConsensusEvent as Event;
+        let (core, links) = (&self.core, self.peers.links());
         match event {
-            ConsensusEvent::Propose(proposal) => self.propose(proposal),
-            ConsensusEvent::Read { reply } => {
-                self.state.next_read += 1;
-                self.state.reads.insert(self.state.next_read, reply);
-                self.core.read(self.state.next_read);
+            Event::Propose(proposal) => {
+                self.watch_clock();
+                self.propose(proposal);
             }
-            ConsensusEvent::AppendFailed { last } => self.on_append_failed(last),
-            ConsensusEvent::AppendWanted => self.peers.end_append_requests(),
-            ConsensusEvent::Compacted { start } => self.core.compacted_to(start),
-            ConsensusEvent::Message(arrival) => self.receive(arrival),
-            ConsensusEvent::LeaderSnapshot { from, term, snapshot, tag, reply } => {
+            Event::Read { reply } => self.core.read(self.reads.add(reply)),
+            Event::AppendFailed { last } => self.on_append_failed(last),
+            Event::AppendWanted => self.peers.end_append_requests(),
+            Event::Compacted { start } => self.core.compacted_to(start),
+            Event::Message(arrival) => self.receive(arrival),
+            Event::LeaderSnapshot { from, term, snapshot, tag, reply } => {
                 self.receive_snapshot(&from, (term, tag), snapshot, reply);
                 // There is only one slot for a snapshot, so empty it before the next event can
                 // bring another snapshot.
                 self.process_ready();
             }
-            ConsensusEvent::AppendEnded { to } => self.core.not_delivered(&to),
-            ConsensusEvent::SnapshotEnded { to, sent } => self.core.snapshot_ended(&to, sent),
-            ConsensusEvent::Unreachable { from, is_refused } => {
-                self.on_unreachable(&from, is_refused);
+            Event::AppendEnded { to } => self.core.not_delivered(&to),
+            Event::SnapshotEnded { to, sent } => self.core.snapshot_ended(&to, sent),
+            Event::Unreachable { from, is_refused } => self.on_unreachable(&from, is_refused),
+            Event::Removed { index } => self.on_removed(index),
+            Event::ReplicateBody { sha256, reply } => self.bodies.start(sha256, reply, core, links),
+            Event::WithdrawBody { sha256 } => self.bodies.withdraw(&sha256, links),
+            Event::BodyHeld { by, sha256 } => self.bodies.on_held(by, &sha256, core, links),
+            Event::BodyRefused { by, sha256 } => self.bodies.on_refused(by, &sha256, core, links),
+            Event::Ping { reply } => drop(reply.try_send(())),
+            Event::Peers { reply } => drop(reply.send(self.peers.status(core))),
+            Event::AddressAnnounced { id, address } => self.on_address(&id, &address),
+            Event::RoutesFound(routes) => {
+                self.peers.set_routes(routes);
+                self.members_changed();
             }
-            ConsensusEvent::Removed { index } => self.removed(index),
-            ConsensusEvent::ReplicateBody { sha256, reply } => self.replicate_body(sha256, reply),
-            ConsensusEvent::WithdrawBody { sha256 } => self.withdraw_body(&sha256),
-            ConsensusEvent::BodyHeld { by, sha256 } => self.body_held(by, &sha256),
-            ConsensusEvent::BodyRefused { by, sha256 } => self.body_refused(by, &sha256),
-            ConsensusEvent::Ping { reply } => drop(reply.try_send(())),
-            ConsensusEvent::Peers { reply } => self.show_peers(reply),
-            ConsensusEvent::AddressAnnounced { id, address } => self.record_address(&id, &address),
-            ConsensusEvent::RoutesFound(routes) => self.use_routes(routes),
-            ConsensusEvent::Change { request, reply } => self.change(request, reply),
-            ConsensusEvent::Bootstrap { membership, reply } => self.bootstrap(membership, reply),
-            ConsensusEvent::AwaitSnapshot { is_awaited } => self.state.awaits_snapshot = is_awaited,
-            ConsensusEvent::SendBody { to, sha256 } => drop(self.links.hand_body(&to, &sha256)),
-            ConsensusEvent::SendSnapshot { to, reply } => self.send_snapshot(&to, reply),
-            ConsensusEvent::SetClockBack { reply } => self.set_clock_back(reply),
-            ConsensusEvent::StepDown { to, reply } => {
-                self.transfer_leadership(to.as_deref(), reply);
+            Event::Change { request, reply } => {
+                if self.changes.add(request, reply, core) {
+                    self.advance_changes();
+                }
             }
-            ConsensusEvent::Report { reply } => self.report(reply),
-            ConsensusEvent::Reported { from, report } => self.record_report(&from, report),
-            ConsensusEvent::Restarted { id } => self.transfer.ranking.forget(&id),
-            // Sync progress was already read above.
-            ConsensusEvent::Saved | ConsensusEvent::Stop => {}
+            Event::Bootstrap { membership, reply } => drop(reply.send(self.bootstrap(membership))),
+            Event::AwaitSnapshot { is_awaited } => self.awaits_snapshot = is_awaited,
+            Event::SendBody { to, sha256 } => drop(links.hand_body(&to, &sha256)),
+            Event::SendSnapshot { to, reply } => drop(reply.send(self.send_snapshot(&to))),
+            Event::SetClockBack { reply } => drop(reply.send(self.set_clock_back())),
+            Event::StepDown { to, reply } => {
+                if self.transfer.request(to, reply, core) {
+                    self.transfer_when_drained();
+                }
+            }
+            Event::Report { reply } => drop(reply.send(self.transfer.report(core))),
+            Event::Reported { from, report } => {
+                self.transfer.record_report(&from, report, self.changes.catch_up_index());
+            }
+            Event::Restarted { id } => self.transfer.forget_report(&id),
+            // `step` has already read the sync progress.
+            Event::Saved | Event::Stop => {}
         }
     }
 
     /// Carries out the core's pending work and publishes the new state.
     fn process_ready(&mut self) {
         self.carry_out_all();
-        self.publish_fork();
+        self.divergence.publish_fork(&self.core, &self.shared);
         let is_leading = self.core.is_established();
-        let was_leading =
-            self.state.published.as_ref().is_some_and(|published| published.is_leading);
-        if is_leading && !was_leading {
+        if is_leading && !self.role.was_leading() {
             self.shared.set_inherited(self.core.commit());
             // Publish first, because the writer accepts requests only on a leader.
-            self.publish_state(is_leading);
+            role::publish(&self.core, &self.memberships, is_leading, &self.shared);
             self.propose_flags();
             self.carry_out_all();
         }
-        match self.peers.forget_arrivals() {
-            Some(snapshot) if self.state.awaits_snapshot => {
-                self.notify_writer(WriterMessage::Repair(snapshot));
+        match self.arrivals.clear() {
+            Some(snapshot) if self.awaits_snapshot => {
+                self.writer.send(WriterMessage::Repair(snapshot));
             }
-            Some(snapshot) => self.notify_writer(WriterMessage::Discard(snapshot.file)),
+            Some(snapshot) => self.writer.send(WriterMessage::Discard(snapshot.file)),
             None => {}
         }
         self.finish_changes();
-        self.finish_transfer();
-        let current = LastPublished {
-            term: self.core.term(),
-            log: self.core.log_summary(),
-            commit: self.core.commit(),
-            is_leading,
-            is_candidate: !matches!(self.core.role(), Role::Follower { .. } | Role::Leader { .. }),
-            distrusts_log: self.core.distrusts_log(),
-            leader: self.core.leader().cloned(),
-            membership: self.memberships.index(),
-        };
-        if self.state.published.as_ref() != Some(&current) {
-            self.announce(&current, was_leading);
-            self.state.published = Some(current);
-            self.publish_state(is_leading);
-        }
-        self.record_leader();
+        let from = candidates(&self.memberships, &self.changes);
+        self.transfer.finish(&mut self.core, &mut self.hold, from);
+        self.role.update(&self.core, &self.memberships, is_leading, &self.own_member, &self.shared);
+        self.transfer.record_leader(&self.core, &mut self.hold, self.changes.is_demoting_itself());
     }
 
-    fn carry_out_all(&mut self) {
-        if matches!(self.core.role(), Role::Candidate { .. }) {
-            // Draw a fresh leadership id each time. An id drawn at startup would repeat in a
-            // virtual machine that is rolled back.
-            self.core.set_next_leadership(os::random_u64().max(NO_ID + 1));
-        }
-        while let Some(ready) = self.core.take_ready() {
-            self.carry_out(ready);
-        }
-        // Any remaining entries were accepted just before the leadership was lost, so no `Ready`
-        // will list them.
-        self.refuse_accepted(0, &ProposeError::NotLeader);
-    }
-
-    fn carry_out(&mut self, ready: Ready) {
-        if !self.core.is_leader() && self.state.has_led {
+    /// Ends a leader's work if this node has stopped leading since the last `Ready`.
+    fn notice_lost_leadership(&mut self) {
+        if self.has_led && !self.core.is_leader() {
             // Suspend the links before the log is truncated, or they could send the new leader's
             // entries that replace ours.
-            self.links.suspend();
-            // The callers see their channels close.
-            self.peers.body_transfers.clear();
-            // An uncommitted entry from `propose_flags` may be lost, so propose it again when this
-            // node next becomes the leader.
-            self.state.flags_proposed_at.take_if(|index| *index > self.core.commit());
+            self.peers.links().suspend();
+            self.bodies.abandon();
+            self.flags.retry_if_after(self.core.commit());
         }
-        self.state.has_led = self.core.is_leader();
-        for (read_id, index) in ready.reads {
-            if let Some(reply) = self.state.reads.remove(&read_id) {
-                // The caller may have timed out.
-                reply.send(self.state.read_only_tail.before(index)).ok();
-            }
-        }
-        for read_id in ready.reads_refused {
-            // The caller sees its channel close.
-            self.state.reads.remove(&read_id);
-        }
-        let install = ready.install.map(|install| self.install(install.last));
-        let entries: Vec<_> =
-            ready.entries.into_iter().map(|(id, kind)| self.entry(id, kind)).collect();
-        self.record_members(&entries);
-        let append = AppendBatch {
-            number: ready.number,
-            failures: ready.failures,
-            hard_state: ready.hard_state,
-            install,
-            entries,
-            commit: ready.commit,
-            commit_once_durable: ready.commit_once_durable,
-        };
-        let sent_to_writer = (append.commit, append.commit_once_durable, append.failures);
-        if append.number > 0 || sent_to_writer != self.state.sent_to_writer {
-            self.state.sent_to_writer = sent_to_writer;
-            self.notify_writer(WriterMessage::AppendBatch(append));
-        }
-        for (to, message) in ready.messages {
-            self.send(&to, message);
-        }
-        for append in ready.appends {
-            self.send_append(append);
-        }
-        for to in ready.snapshots {
-            self.start_snapshot(&to);
-        }
+        self.has_led = self.core.is_leader();
     }
 
-    /// Sends a message to the writer thread. The send cannot fail in practice, because the writer
-    /// outlives this thread unless it exits the process.
-    fn notify_writer(&self, message: WriterMessage) {
-        drop(self.writer.send(message));
+    /// Starts a requested leadership transfer once the running requests have ended.
+    fn transfer_when_drained(&mut self) {
+        let from = candidates(&self.memberships, &self.changes);
+        self.transfer.start_when_drained(&mut self.core, &mut self.hold, from);
     }
+}
 
-    /// Whether this node is the leader and has heard from member `id` within the last `ticks`
-    /// ticks.
-    fn has_heard(&self, id: &NodeId, ticks: u32) -> bool {
-        self.core.silent_ticks(id).is_some_and(|silent| silent < ticks)
-    }
-
-    /// Logs and counts changes of leader and role. On a loss of leadership, starts the timer that
-    /// fails the waiting callers.
-    fn announce(&mut self, current: &LastPublished, was_leading: bool) {
-        if let Some(published) = &self.state.published
-            && published.leader != current.leader
-            && current.leader.is_some()
-        {
-            stats::add(Stat::LeaderChanges, 1);
-        }
-        let distrusted_log = self.state.published.as_ref().is_some_and(|last| last.distrusts_log);
-        if current.distrusts_log && !distrusted_log {
-            log::warn!(
-                "this node may have lost entries or a vote: it votes again once it has caught up \
-                 with a leader, or has heard from all other voters; if one of them is gone for \
-                 good and no leader is elected, run quorlite takeover on the node with most data"
-            );
-        } else if distrusted_log && !current.distrusts_log {
-            log::info!("this node is no longer missing entries, and votes again");
-        }
-        if current.is_leading != was_leading {
-            let role = if current.is_leading { "now" } else { "no longer" };
-            let (id, address) = (&self.own_member.id, &self.own_member.raft_address);
-            log::info!("this node (ID={id}, addr={address}) is {role} Leader");
-        }
-        if was_leading && !current.is_leading {
-            self.state.gives_up_at = Some(os::now() + self.tick * GIVE_UP_TICKS);
-        }
-        if current.is_leading {
-            self.state.gives_up_at = None;
-        }
-    }
-
-    /// Publishes the role, the last entry and the membership in the shared state.
-    fn publish_state(&self, is_leading: bool) {
-        let role = match self.core.role() {
-            Role::Follower { .. } => "Follower",
-            Role::PreCandidate { .. } | Role::Candidate { .. } => "Candidate",
-            Role::Leader { .. } => "Leader",
-        };
-        if is_leading {
-            self.shared.set_catch_up_to(self.core.commit());
-        }
-        let latest = self.memberships.latest();
-        // Do not report this node as leader until it knows the commit index.
-        let leader = if self.core.is_leader() && !is_leading { None } else { self.core.leader() };
-        let leader = leader.map(|node| id_of(node).to_owned());
-        self.shared.consensus.update_raft(is_leading, |view| {
-            view.role = role;
-            view.distrusts_log = self.core.distrusts_log();
-            view.term = self.core.term();
-            view.leader = leader;
-            view.commit = self.core.commit();
-            view.last = self.core.last();
-            view.log = self.core.log_summary();
-            if view.membership_index != self.memberships.index() || view.membership != *latest {
-                view.membership = latest.clone();
-                view.membership_index = self.memberships.index();
-            }
-        });
-    }
+fn candidates<'a>(memberships: &'a Memberships, changes: &ChangeQueue) -> Candidates<'a> {
+    Candidates { members: memberships.latest(), catch_up_index: changes.catch_up_index() }
 }
 
 /// Builds the Raft core from the state that was recovered from the data directory.

@@ -12,6 +12,7 @@
 
 use std::collections::VecDeque;
 
+use crate::node::shared::SharedState;
 use crate::replication::command::Work;
 use crate::replication::raft::{EntryId, Index, Term};
 
@@ -25,9 +26,17 @@ pub(super) struct PendingPages {
 }
 
 impl PendingPages {
+    /// Whether `work` contains page changes that do not start from the state at the end of the log
+    /// of the leader of `term`.
+    pub(super) fn is_outdated(&mut self, work: &Work, term: Term, shared: &SharedState) -> bool {
+        let Work::Pages(pages) = work else { return false };
+        let disk = shared.writer.disk();
+        self.chain_at_end(term, (disk.applied, disk.chain)) != Some(pages.from)
+    }
+
     /// Returns the chain checksum at the end of the log of the leader of `term`, or `None` if it is
     /// not known yet. `chain` is the database's checksum after the entry `applied`.
-    pub(super) fn chain_at_end(
+    fn chain_at_end(
         &mut self,
         term: Term,
         (applied, chain): (EntryId, Option<u64>),

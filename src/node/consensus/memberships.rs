@@ -1,20 +1,13 @@
-//! Two records that the consensus state keeps about the entries in the log.
+//! The recent memberships, so that truncating the log restores the previous one (Raft thesis,
+//! section 4.1).
 //!
-//! `Memberships` keeps the recent memberships, so that truncating the log restores the previous one
-//! (Raft thesis, section 4.1). The Raft core does the same with node ids only, whereas this list
-//! also has the addresses. Every membership change passes through this list on every node, so
-//! changes are logged here.
-//!
-//! `ReadOnlyTail` keeps linearizable reads from waiting for a long statement. The writer thread
-//! applies nothing during such a statement, but strong reads and membership changes are still
-//! committed. Those entries leave the database unchanged, so a read does not have to wait until
-//! they are applied.
-
-use std::ops::Range;
+//! The Raft core does the same with node ids only, whereas this list also has the addresses. Every
+//! membership change passes through this list on every node, so changes are logged here.
 
 use crate::node::cluster::describe;
 use crate::node::cluster::membership::Membership;
-use crate::replication::raft::{EntryId, Index};
+use crate::node::proposals::NewEntry;
+use crate::replication::raft::{EntryId, EntryKind, Index};
 
 /// Memberships by ascending log index. Never empty, but the first may have no members.
 #[derive(Clone, Debug)]
@@ -51,8 +44,29 @@ impl Memberships {
         self.0.push((id.index, membership));
     }
 
-    /// Drops the memberships after `index`, but always keeps the first.
-    pub(super) fn drop_after(&mut self, index: Index) {
+    /// Follows the entries that a leader has sent, which may replace the end of the log. Returns
+    /// whether the index of the latest membership has changed.
+    pub(super) fn record_received(&mut self, entries: &[NewEntry]) -> bool {
+        let Some(first) = entries.first() else { return false };
+        let before = self.index();
+        if before >= first.entry.id.index && !first.is_local {
+            self.drop_after(first.entry.id.index - 1);
+        }
+        for NewEntry { entry, is_local, .. } in entries {
+            if entry.kind == EntryKind::Membership
+                && !is_local
+                && let Some(members) = Membership::decode(&entry.body)
+            {
+                self.push(entry.id, members, &describe::decode_reason(&entry.body));
+            }
+        }
+        self.index() != before
+    }
+
+    /// Drops the memberships after `index`, but always keeps the first. Returns whether the index
+    /// of the latest membership has changed.
+    pub(super) fn drop_after(&mut self, index: Index) -> bool {
+        let before = self.index();
         while self.0.len() > 1
             && let Some((dropped_index, dropped)) =
                 self.0.pop_if(|(dropped_index, _)| *dropped_index > index)
@@ -64,6 +78,7 @@ impl Memberships {
                 "the entry was never committed and is undone",
             );
         }
+        self.index() != before
     }
 
     /// Restarts the list with the membership from a leader's snapshot.
@@ -85,34 +100,9 @@ fn log_change(before: &Membership, after: &Membership, index: Index, reason: &st
     }
 }
 
-/// The indexes of the log's last run of consecutive entries that cannot change the database.
-#[derive(Default)]
-pub(super) struct ReadOnlyTail(Range<Index>);
-
-impl ReadOnlyTail {
-    /// Records an entry. Must be called for every entry that is appended to the log, including one
-    /// that replaces another.
-    pub(super) fn record(&mut self, index: Index, is_read_only: bool) {
-        if !is_read_only {
-            self.0.end = self.0.end.min(index);
-        } else if self.0.end == index && !self.0.is_empty() {
-            self.0.end += 1;
-        } else {
-            self.0 = index..index + 1;
-        }
-    }
-
-    /// Returns the earliest known entry after which the database is the same as after the entry at
-    /// `index`.
-    pub(super) fn before(&self, index: Index) -> Index {
-        if self.0.contains(&index) { self.0.start - 1 } else { index }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chance::Random;
 
     fn membership_for(cluster: &str) -> Membership {
         Membership { cluster: cluster.to_owned(), ..Membership::default() }
@@ -151,33 +141,5 @@ mod tests {
         let second = Membership { since: 200, ..membership_for("second") };
         all.push(EntryId { term: 101, index: 10 }, second.clone(), "");
         assert_eq!(all.latest(), &second, "it knows of a later one");
-    }
-
-    #[test]
-    fn a_read_skips_the_read_only_entries_before_its_index() {
-        let mut read_only_tail = ReadOnlyTail::default();
-        for (index, is_read_only) in [(1, false), (2, true), (3, true), (4, false)] {
-            read_only_tail.record(index, is_read_only);
-        }
-        assert_eq!([1, 2, 3, 4].map(|index| read_only_tail.before(index)), [1, 1, 1, 4]);
-    }
-
-    #[test]
-    fn no_write_is_skipped_however_the_log_is_truncated() {
-        let (mut read_only_tail, mut random, mut log) =
-            (ReadOnlyTail::default(), Random::new(1), Vec::new());
-        for _ in 0..2000 {
-            if random.below(4) == 0 {
-                log.truncate(log.len().saturating_sub(usize::try_from(random.below(8)).unwrap()));
-            }
-            let (index, is_read_only) = (log.len() as u64 + 1, random.below(3) > 0);
-            log.push((index, is_read_only));
-            read_only_tail.record(index, is_read_only);
-            let mut last_write = 0;
-            for &(index, is_read_only) in &log {
-                last_write = if is_read_only { last_write } else { index };
-                assert!((last_write..=index).contains(&read_only_tail.before(index)));
-            }
-        }
     }
 }
