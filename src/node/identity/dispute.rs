@@ -22,6 +22,7 @@
 use std::cmp::Reverse;
 
 use super::facts::{NodeFacts, PeerAnswers};
+use super::stalemate::Election;
 use crate::common::util::advice::advice;
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::{Member, Membership};
@@ -171,7 +172,7 @@ impl<'a> Dispute<'a> {
         let mut voting = self.answers.clone();
         voting.retain(|(_, info)| !facts.has_forked_from(info) || Party::new(info).covers(own));
         self.other_leader().is_none()
-            && (self.witness().is_some() || !facts.can_elect(&voting, false))
+            && (self.witness().is_some() || !Election::new(facts, &voting, false).has_winner())
     }
 
     /// Returns the node on which a takeover keeps the most data, for this side and for the other.

@@ -18,6 +18,7 @@ use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files;
 use super::fork_watch::ForkWatch;
 use super::incoming::{self, PeerNotice};
+use super::stalemate;
 use crate::common::findings::{Finding, FindingKind};
 use crate::common::os::fs;
 use crate::common::os::{self, lock};
@@ -150,7 +151,7 @@ impl IdentityMonitor {
         *lock(&self.announced_takeover) = None;
         let has_yielded = std::mem::take(&mut poll_state.has_yielded);
         let answers = self.ask_others_and_callers(&facts);
-        let stalemate = facts.stalemate(&answers);
+        let stalemate = stalemate::explain(&facts, &answers);
         let is_waiting = !self.has_leader() && !*lock(&self.is_recovery_pending);
         if is_waiting && let Some(reason) = stalemate.as_ref() {
             poll_state.stalemates.log(reason.clone());

@@ -14,6 +14,7 @@ use std::io;
 
 use super::facts::{NodeFacts, PeerAnswers};
 use super::files::Successor;
+use super::stalemate::Election;
 use crate::node::cluster::membership::{Member, Takeover};
 use crate::node::joining::info::NodeInfo;
 
@@ -211,7 +212,7 @@ pub(super) fn check_takeover(
     }
     // Also look for a leader, because the membership may have changed since this node last saw it.
     let has_leader = facts.on_same_timeline(answers).any(NodeInfo::leads);
-    if has_leader || facts.can_elect(answers, is_superseded) {
+    if has_leader || Election::new(facts, answers, is_superseded).has_winner() {
         return Err(RecoveryRefusal::Majority);
     }
     // After a restore from an image, the newest log may be missing committed entries.

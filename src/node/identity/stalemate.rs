@@ -39,77 +39,60 @@ impl Participant<'_> {
     }
 }
 
-impl NodeFacts {
-    /// Returns the members that respond, sorted by id. This node is included unless it
-    /// `is_superseded`, which means that another node has taken over without it.
-    fn participants<'a>(
-        &'a self,
-        answers: &'a PeerAnswers,
-        is_superseded: bool,
-    ) -> Vec<Participant<'a>> {
-        let others = self.on_same_timeline(answers);
+/// The election that the responding members would hold.
+pub(super) struct Election<'a> {
+    /// Sorted by id.
+    participants: Vec<Participant<'a>>,
+    /// Whether every voter responds.
+    all_answer: bool,
+}
+
+impl<'a> Election<'a> {
+    /// This node takes part unless it `is_superseded`, which means that another node has taken over
+    /// without it.
+    pub(super) fn new(facts: &'a NodeFacts, answers: &'a PeerAnswers, is_superseded: bool) -> Self {
+        let others = facts.on_same_timeline(answers);
         let others = others.filter(|info| !info.superseded && info.is_supported());
         let others = others.map(|info| Participant {
             member: &info.member,
-            membership: info.membership.as_ref().unwrap_or(&self.membership),
+            membership: info.membership.as_ref().unwrap_or(&facts.membership),
             elector: Elector { log: info.log_summary(), distrusts_log: info.in_doubt },
         });
         let own = (!is_superseded).then(|| Participant {
-            member: &self.own,
-            membership: &self.membership,
-            elector: Elector { log: self.log.clone(), distrusts_log: self.distrusts_log },
+            member: &facts.own,
+            membership: &facts.membership,
+            elector: Elector { log: facts.log.clone(), distrusts_log: facts.distrusts_log },
         });
         // A node that distrusts its log may have lost log entries or its vote. It does not vote
         // while any voter is unresponsive.
-        let all_answer = self.silent_voters(answers) == 0;
+        let all_answer = facts.silent_voters(answers) == 0;
         let mut all: Vec<_> = others.chain(own).collect();
         all.retain(|node| all_answer || !node.elector.distrusts_log);
         // A node stops voting once it hears of its removal, which this node's log may not have.
-        for ahead in self.on_same_timeline(answers).filter(|info| !self.has_forked_from(info)) {
-            if self.log.history.lacks(ahead.log_summary().committed) {
+        for ahead in facts.on_same_timeline(answers).filter(|info| !facts.has_forked_from(info)) {
+            if facts.log.history.lacks(ahead.log_summary().committed) {
                 all.retain(|node| !ahead.removed.contains(&node.member.node_id()));
             }
         }
         all.sort_by_key(|node| &node.member.id);
         all.dedup_by_key(|node| &node.member.id);
-        all
+        Self { participants: all, all_answer }
     }
 
-    pub(super) fn can_elect(&self, answers: &PeerAnswers, is_superseded: bool) -> bool {
-        let all = self.participants(answers, is_superseded);
-        all.iter().any(|candidate| candidate.can_win(&all))
+    pub(super) fn has_winner(&self) -> bool {
+        self.participants.iter().any(|candidate| candidate.can_win(&self.participants))
     }
 
-    /// Explains why this node will get no leader and what to do, if waiting cannot help.
-    pub(super) fn stalemate(&self, answers: &PeerAnswers) -> Option<String> {
-        let mut members = self.on_same_timeline(answers);
-        // Another node has taken over, so this node needs a rejoin and not an election.
-        if self.successor.is_some() {
-            return None;
-        }
-        if let Some(dispute) = self.dispute(answers) {
-            return dispute.explain();
-        }
-        if self.can_elect(answers, false) {
-            return None;
-        }
-        if let Some(old) = members.find(|info| !info.is_supported()) {
-            return Some(describe::unsupported_release(&old.member.id));
-        }
-        // A replica remembers its last leader, even if that node no longer leads.
-        let is_deposed = |leader: &String| {
-            let mut others = self.on_same_timeline(answers);
-            *leader == self.own.raft_address
-                || others.any(|info| info.member.raft_address == *leader && !info.leads())
-        };
-        let mut leaders = self.on_same_timeline(answers).filter_map(|info| info.leader.as_ref());
-        let has_leader = leaders.any(|leader| !is_deposed(leader));
-        let all = self.participants(answers, false);
-        let voters = all.iter().filter(|node| node.is_voter_in(&self.membership));
-        if has_leader || voters.count() * 2 <= self.membership.voters() {
-            return None;
-        }
-        let electors: Vec<_> = all.iter().map(|node| (node.member, &node.elector)).collect();
+    /// Whether a majority of the voters of `membership` takes part.
+    fn has_majority(&self, membership: &Membership) -> bool {
+        let voters = self.participants.iter().filter(|node| node.is_voter_in(membership));
+        voters.count() * 2 > membership.voters()
+    }
+
+    /// Tells the operator how to get a leader if this election has no winner.
+    fn remedy(&self) -> Option<String> {
+        let electors: Vec<_> =
+            self.participants.iter().map(|node| (node.member, &node.elector)).collect();
         let logs: Vec<&LogSummary> = electors.iter().map(|(_, elector)| &elector.log).collect();
         let furthest =
             logs.iter().map(|log| log.committed).max_by_key(|point| point.entry.index)?;
@@ -128,10 +111,10 @@ impl NodeFacts {
                 format!("`{}`", advice!("quorlite rejoin -H {}", member.http_address))
             })
             .collect();
-        let first_step = if self.silent_voters(answers) > 0 {
-            "Start the other voters. If they are gone for good, keep"
-        } else {
+        let first_step = if self.all_answer {
             "Keep"
+        } else {
+            "Start the other voters. If they are gone for good, keep"
         };
         Some(format!(
             "nodes {} cannot elect a leader, because they are missing \
@@ -144,4 +127,35 @@ impl NodeFacts {
             rejoins.join(" and ")
         ))
     }
+}
+
+/// Explains why this node will get no leader and what to do, if waiting cannot help.
+pub(super) fn explain(facts: &NodeFacts, answers: &PeerAnswers) -> Option<String> {
+    let mut members = facts.on_same_timeline(answers);
+    // Another node has taken over, so this node needs a rejoin and not an election.
+    if facts.successor.is_some() {
+        return None;
+    }
+    if let Some(dispute) = facts.dispute(answers) {
+        return dispute.explain();
+    }
+    let election = Election::new(facts, answers, false);
+    if election.has_winner() {
+        return None;
+    }
+    if let Some(old) = members.find(|info| !info.is_supported()) {
+        return Some(describe::unsupported_release(&old.member.id));
+    }
+    // A replica remembers its last leader, even if that node no longer leads.
+    let is_deposed = |leader: &String| {
+        let mut others = facts.on_same_timeline(answers);
+        *leader == facts.own.raft_address
+            || others.any(|info| info.member.raft_address == *leader && !info.leads())
+    };
+    let mut leaders = facts.on_same_timeline(answers).filter_map(|info| info.leader.as_ref());
+    let has_leader = leaders.any(|leader| !is_deposed(leader));
+    if has_leader || !election.has_majority(&facts.membership) {
+        return None;
+    }
+    election.remedy()
 }

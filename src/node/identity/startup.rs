@@ -41,7 +41,7 @@ pub(in crate::node) fn open(
     archives: Option<&dyn ArchiveSource>,
 ) -> Result<DataDirectory, StartError> {
     let plan = StartPlan::new(settings, archives)?;
-    let facts = NodeFacts::from_plan(&plan, settings)?;
+    let facts = read_facts(&plan, settings)?;
     let action = match ask_and_decide(&facts, settings, caller) {
         IdentityAction::Reset { reason, .. } => {
             reset(plan, &reason, settings)?;
@@ -86,7 +86,7 @@ pub(in crate::node) fn reset_if_unused(settings: &Settings) -> Result<(), StartE
         return Ok(());
     }
     let plan = StartPlan::new(settings, None)?;
-    match ask_and_decide(&NodeFacts::from_plan(&plan, settings)?, settings, &settings.cluster) {
+    match ask_and_decide(&read_facts(&plan, settings)?, settings, &settings.cluster) {
         IdentityAction::Reset { reason, .. } => reset(plan, &reason, settings),
         _ => Ok(()),
     }
@@ -140,27 +140,26 @@ fn log_ignored_flags(facts: &NodeFacts, settings: &Settings) {
     }
 }
 
-impl NodeFacts {
-    fn from_plan(plan: &StartPlan, settings: &Settings) -> Result<Self, StartError> {
-        let (identity, last) = (&plan.identity, plan.last());
-        let membership = plan.membership().cloned().unwrap_or_default();
-        Ok(Self {
-            own: settings.local_member(identity),
-            membership: Membership { changed: membership.changed_by(last.index), ..membership },
-            last: (last.term, last.index),
-            log: plan.log_summary(),
-            distrusts_log: plan.distrusts_log(),
-            local_data: plan.local_data()?,
-            has_settings: plan.applied_state().cluster_state().has_settings(),
-            is_bound: identity.cluster().is_some() || plan.membership().is_some(),
-            recalled: identity.recalled().map(str::to_owned),
-            successor: files::read_successor(&settings.directory).map_err(start_error)?,
-            announced_takeover: None,
-            opponents: Vec::from_iter(files::read_witness(&settings.directory)),
-            ignored_leader: None,
-            phase: NodePhase::Start { was_always_alone: plan.was_always_alone() },
-        })
-    }
+/// Reads the facts of a node that does not run yet from its files.
+fn read_facts(plan: &StartPlan, settings: &Settings) -> Result<NodeFacts, StartError> {
+    let (identity, last) = (&plan.identity, plan.last());
+    let membership = plan.membership().cloned().unwrap_or_default();
+    Ok(NodeFacts {
+        own: settings.local_member(identity),
+        membership: Membership { changed: membership.changed_by(last.index), ..membership },
+        last: (last.term, last.index),
+        log: plan.log_summary(),
+        distrusts_log: plan.distrusts_log(),
+        local_data: plan.local_data()?,
+        has_settings: plan.applied_state().cluster_state().has_settings(),
+        is_bound: identity.cluster().is_some() || plan.membership().is_some(),
+        recalled: identity.recalled().map(str::to_owned),
+        successor: files::read_successor(&settings.directory).map_err(start_error)?,
+        announced_takeover: None,
+        opponents: Vec::from_iter(files::read_witness(&settings.directory)),
+        ignored_leader: None,
+        phase: NodePhase::Start { was_always_alone: plan.was_always_alone() },
+    })
 }
 
 /// Carries out the pending takeover or rejoin, and returns `None` if there is none. After an outer
@@ -234,7 +233,7 @@ fn takeover_membership(
     if let Some(forced) = plan.identity.forced().filter(|forced| forced.timeline() == history) {
         return Ok(Ok(forced.clone()));
     }
-    let facts = NodeFacts::from_plan(plan, settings)?;
+    let facts = read_facts(plan, settings)?;
     let answers = facts.ask(&settings.cluster.join, caller);
     // After a restart, this node may not know the nodes and commits that showed the fork.
     let check = if ends_fork { rules::check_no_successor } else { rules::check_takeover };

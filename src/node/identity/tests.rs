@@ -63,7 +63,7 @@ fn answer(id: &str, last: (Term, Index)) -> NodeInfo {
 fn a_node_among_peers_of_an_old_release_reports_the_upgrade_step() {
     let own = facts_for(&["a", "b", "c"]);
     let old = |id| NodeInfo { log: None, leader: Some("b".to_owned()), ..answer(id, (2, 10)) };
-    let reason = own.stalemate(&peer_answers(&[old("b"), old("c")])).unwrap();
+    let reason = super::stalemate::explain(&own, &peer_answers(&[old("b"), old("c")])).unwrap();
     assert!(reason.contains("node b") && reason.contains("Stop all nodes"), "{reason}");
 }
 
