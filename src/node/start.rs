@@ -271,7 +271,7 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
         os::spawn_owner("writer", WRITER_STACK_BYTES, writer).map_err(start_error)?,
     ];
     let neighbours = Arc::new(Neighbours::new(handle.clone()));
-    neighbours.current_keys().store();
+    neighbours.keys().store();
     let scrub = scrub::start(handle.clone(), scrub_tasks).map_err(start_error)?;
     Ok(Node {
         handle,

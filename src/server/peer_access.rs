@@ -134,7 +134,7 @@ impl PeerAccess {
 
     /// Unless the answer `is_urgent`, finding it may take a call.
     fn is_from_member(&self, request: &Request<'_>, is_urgent: bool) -> bool {
-        let keys = self.neighbours.current_keys();
+        let keys = self.neighbours.keys();
         match keys.check(&self.own.cluster(), request) {
             Proved::Member => true,
             Proved::UnknownKey { key, address }
@@ -150,7 +150,7 @@ impl PeerAccess {
     /// Whether a caller without any credentials can act as a member.
     pub(super) fn is_open(&self) -> bool {
         let cluster = self.own.cluster();
-        let has_keys = cluster.is_empty() || self.neighbours.current_keys().can_refuse(&cluster);
+        let has_keys = cluster.is_empty() || self.neighbours.keys().can_refuse(&cluster);
         !self.verifies_certificates
             && self.own.admits(None)
             && !(has_keys && self.users.requires_login())

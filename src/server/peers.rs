@@ -146,7 +146,7 @@ impl PeerHandler {
         };
         count_question(name);
         if name == "hello" {
-            return json_reply(&self.neighbours.current_keys().answer_hello(&question));
+            return json_reply(&self.neighbours.keys().answer_hello(&question));
         }
         let is_stranger = trust == PeerTrust::Stranger;
         if is_stranger && name == "info" {

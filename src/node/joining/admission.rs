@@ -28,13 +28,14 @@ impl Neighbours {
     }
 
     /// This node's keys, with those of the members as it knows them now.
-    pub(crate) fn current_keys(&self) -> NodeKeys {
-        self.keys()
+    pub(crate) fn keys(&self) -> NodeKeys {
+        self.update_ring();
+        self.handle.cluster_settings().keys.clone()
     }
 
     /// Takes the keys from the membership once that is committed. The memberships from before this
     /// node's admission are skipped, because the response to its join had newer keys.
-    pub(super) fn update_ring(&self) {
+    fn update_ring(&self) {
         let (keys, own) = (&self.handle.cluster_settings().keys, self.join_state().own());
         let mut compared = os::lock(&self.ring_position);
         let new = self.handle.inner.shared.consensus.with_raft(|view| {

@@ -259,8 +259,7 @@ impl JoinHost for Neighbours {
     }
 
     fn keys(&self) -> NodeKeys {
-        self.update_ring();
-        self.handle.cluster_settings().keys.clone()
+        Self::keys(self)
     }
 
     fn info_at(&self, address: &str) -> Option<NodeInfo> {
