@@ -22,8 +22,8 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `state_machine` | applies log entries, using the modules below |
-//! | `write_back/` | flushes the cache and runs checkpoints, in slices between entries |
+//! | `state_machine/` | applies committed log entries in order, using the modules below |
+//! | `stored/` | the cache and the files; flushes and checkpoints, in slices between entries |
 //! | `replay` | applies log entries outside a running node |
 //! | `entries` | whether an entry may write, and which detached body it needs |
 //! | `sizes` | the disk space that the database uses |
@@ -82,7 +82,7 @@ pub(crate) mod follow;
 pub(crate) mod fuzz;
 pub(crate) mod history;
 pub(crate) mod keys;
-mod legacy;
+pub(crate) mod legacy;
 pub(crate) mod locks;
 pub mod query;
 pub(crate) mod replay;
@@ -90,13 +90,13 @@ pub mod run;
 pub(crate) mod running;
 pub(crate) mod salvage;
 pub(crate) mod session;
-mod sizes;
+pub(crate) mod sizes;
 pub mod sql;
 pub mod state_machine;
 pub(crate) mod state_pages;
+pub(crate) mod stored;
 pub(crate) mod temporary_vfs;
 pub(crate) mod undo_log;
 mod vfs_adapter;
 pub(crate) mod virtual_file;
 pub mod write;
-pub(crate) mod write_back;

@@ -14,10 +14,11 @@ use crate::common::disk::durable;
 use crate::common::os::fs::{self, File};
 use crate::engine::export::snapshot::{self, Limits};
 use crate::engine::files::replace;
+use crate::engine::legacy::SqlReplayer;
 use crate::engine::run::fault::{Fault, FaultKind};
-use crate::engine::state_machine::{Options, StateMachine};
+use crate::engine::state_machine::{Options, PagesTask, StateMachine, Written};
 use crate::engine::write::apply::Task;
-use crate::engine::write::drafting::{PagesTask, Written};
+use crate::engine::write::drafting::Drafter;
 use crate::replication::command::{Changes, Command, Pages, Stamp, Work};
 use crate::replication::raft::{EntryId, EntryKind, Index};
 use crate::replication::storage::Entry;
@@ -71,15 +72,16 @@ impl Replay {
         mut entries: &[Entry],
         body_of: BodyOf<'_>,
     ) -> Result<(), Unapplied> {
+        let mut sql = SqlReplayer::default();
         while let Some(first) = entries.first() {
             // A shared transaction that fails changes nothing, so retry the first entry alone to
             // find the failing entry and its error.
             let count = match self.write_together(entries) {
                 Ok(count @ 1..) => count,
-                Ok(0) | Err(_) => self.apply_one(first, body_of).map(|()| 1)?,
+                Ok(0) | Err(_) => self.apply_one(first, body_of, &mut sql).map(|()| 1)?,
             };
             entries = &entries[count..];
-            if self.machine.wal()?.to_copy > WAL_BYTES_MAX {
+            if self.machine.sizes().wal()?.to_copy > WAL_BYTES_MAX {
                 self.machine.checkpoint(Duration::ZERO)?;
             }
         }
@@ -89,8 +91,8 @@ impl Replay {
     /// Reads every page, and returns whether all pages match their checksums.
     pub(crate) fn is_intact(&mut self) -> bool {
         let readers = self.machine.readers();
-        let slice =
-            snapshot::connect(&readers.path()).and_then(|reader| self.machine.take_slice(reader));
+        let slice = snapshot::connect(&readers.path())
+            .and_then(|reader| self.machine.snapshot_source().take_slice(reader));
         let read = slice.map_err(io::Error::other).and_then(|slice| slice.read(1, u64::MAX));
         !readers.has_unlocated_damage() && read.is_ok_and(|read| read.findings.is_empty())
     }
@@ -116,11 +118,16 @@ impl Replay {
             .iter_mut()
             .map(|(id, stamp, pages, changes)| PagesTask { id: *id, stamp: *stamp, pages, changes })
             .collect();
-        let written = self.machine.write_pages(&mut tasks)?;
+        let written = self.machine.write_pages(&mut tasks, &mut Drafter::default())?;
         Unapplied::check(&written).map(|()| written.len())
     }
 
-    fn apply_one(&mut self, entry: &Entry, body_of: BodyOf<'_>) -> Result<(), Unapplied> {
+    fn apply_one(
+        &mut self,
+        entry: &Entry,
+        body_of: BodyOf<'_>,
+        sql: &mut SqlReplayer,
+    ) -> Result<(), Unapplied> {
         let id = entry.id;
         if entry.kind != EntryKind::Command {
             self.machine.skip(id, None);
@@ -134,7 +141,7 @@ impl Replay {
                 self.machine.skip(id, Some(stamp));
             }
             Work::Read | Work::State(_) => self.machine.skip(id, Some(stamp)),
-            Work::Batch(batch) => drop(self.machine.apply(&[Task { id, stamp, batch }])?),
+            Work::Batch(batch) => drop(sql.apply(&mut self.machine, &[Task { id, stamp, batch }])?),
             Work::Load { only_if_empty: true, .. } if !self.machine.is_empty()? => {
                 self.machine.skip(id, Some(stamp));
             }
@@ -144,12 +151,12 @@ impl Replay {
                 fs::copy(body_of(sha256)?, &copy)
                     .map_err(|error| Fault::unwritable(&durable::at(&copy, &error)))?;
                 // An invalid database file changes nothing, as on every node.
-                let replaced = self.machine.replace(id, stamp, &copy);
+                let replaced = self.machine.replace(id, stamp, &copy, &mut Drafter::default());
                 fs::remove_file(&copy).ok();
                 drop(replaced?);
             }
             Work::Script { sha256 } => {
-                drop(self.machine.run_script(id, stamp, &body_of(sha256)?)?);
+                drop(sql.run_script(&mut self.machine, id, stamp, &body_of(sha256)?)?);
             }
             Work::Begin { changed, pages } => {
                 Unapplied::check(&[self.machine.begin_pages(id, stamp, (*changed, *pages))?])?;
@@ -161,7 +168,7 @@ impl Replay {
                 let file = File::open(body_of(sha256)?);
                 let changes = &mut BufReader::new(file.map_err(|error| Fault::unreadable(&error))?);
                 let task = PagesTask { id, stamp, pages, changes };
-                Unapplied::check(&self.machine.write_pages(&mut [task])?)?;
+                Unapplied::check(&self.machine.write_pages(&mut [task], &mut Drafter::default())?)?;
             }
         }
         Ok(())

@@ -1,119 +1,110 @@
 //! Measures the disk usage of the database and its WAL, and decides how far the database may grow.
 //!
-//! The writer thread uses these methods of `StateMachine` to keep the disk from filling up. A
-//! changed page passes through the cache and the WAL before a checkpoint copies it into the main
-//! file, and only a checkpoint frees the WAL. There must therefore always be enough free space for
-//! the next checkpoint.
+//! The writer thread uses these figures to keep the disk from filling up. A changed page passes
+//! through the cache and the WAL before a checkpoint copies it into the main file, and only a
+//! checkpoint frees the WAL. There must therefore always be enough free space for the next
+//! checkpoint.
 
 use std::io::BufRead;
+use std::path::PathBuf;
 
+use super::cache::{CacheVersion, WriteBackCache};
 use super::files::wal_index::WalPosition;
-use super::files::{checkpoint, mark, wal};
+use super::files::{mark, wal};
 use super::run::fault::Fault;
-use super::state_machine::{StateMachine, Wal};
-use super::write::changes::{ChainChecksum, ChangeDecoder};
+use super::write::changes::{ChainChecksum, ChangeDecoder, peek_page_bytes};
 use crate::common::os;
 use crate::common::os::fs;
-use crate::replication::raft::EntryId;
 
 /// Offset of the number of free pages in page 1 (SQLite: fileformat2.html, section 1.3).
 const FREE_PAGES_AT: usize = 36;
 
-impl StateMachine {
+/// The size of the WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Wal {
+    /// Bytes in use. This grows until the WAL restarts.
+    pub(crate) bytes: u64,
+    /// Bytes not yet copied into the main file.
+    pub(crate) to_copy: u64,
+}
+
+/// Measures the committed database, its cache and its WAL.
+pub(crate) struct DatabaseSizes {
+    cache: WriteBackCache,
+    /// The main file.
+    database: PathBuf,
+    page_bytes: usize,
+    /// Disk space that the node can free for a checkpoint.
+    freeable_bytes: u64,
+}
+
+impl DatabaseSizes {
+    pub(super) fn new(cache: WriteBackCache, database: PathBuf) -> Self {
+        let page_bytes = cache.version().page_bytes();
+        Self { cache, database, page_bytes, freeable_bytes: 0 }
+    }
+
+    /// Switches to the file that has replaced the database.
+    pub(super) fn switch_to(&mut self, cache: WriteBackCache, database: PathBuf) {
+        *self = Self { freeable_bytes: self.freeable_bytes, ..Self::new(cache, database) };
+    }
+
+    /// The pages that are measured.
+    pub(super) fn version(&self) -> CacheVersion {
+        self.cache.version()
+    }
+
+    pub(super) fn page_bytes(&self) -> usize {
+        self.page_bytes
+    }
+
+    /// Whether these changes have a different page size. Applying them also advances the checkpoint
+    /// record (`Mark`).
+    pub(crate) fn is_resized_by(&self, changes: &mut dyn BufRead) -> bool {
+        peek_page_bytes(changes).is_some_and(|bytes| bytes != self.page_bytes)
+    }
+
     /// Returns the WAL's size. The pages in the cache count as frames that are still to be copied.
-    pub fn wal(&mut self) -> Result<Wal, Fault> {
-        let WalPosition { frames, copied, .. } = self.position()?;
+    pub(crate) fn wal(&self) -> Result<Wal, Fault> {
+        let position = self.cache.version().stored.position();
+        let WalPosition { frames, copied, .. } =
+            position.map_err(|error| Fault::unreadable(&error))?;
         let bytes = |frames: u32| u64::from(frames) * self.frame_bytes();
         let cached = self.cached_bytes();
         Ok(Wal { bytes: bytes(frames) + cached, to_copy: bytes(frames - copied) + cached })
     }
 
-    pub(super) fn position(&self) -> Result<WalPosition, Fault> {
-        self.base.cache.version().stored.position().map_err(|error| Fault::unreadable(&error))
-    }
-
-    pub(super) fn frame_bytes(&self) -> u64 {
-        (self.base.page_bytes() + wal::FRAME_HEADER_BYTES) as u64
+    fn frame_bytes(&self) -> u64 {
+        (self.page_bytes + wal::FRAME_HEADER_BYTES) as u64
     }
 
     /// Bytes that flushing the cache adds to the WAL.
     pub(crate) fn cached_bytes(&self) -> u64 {
-        self.base.cache.version().cached() as u64 * self.frame_bytes()
-    }
-
-    /// Bytes of the pages in the cache's temporary file. Long-running reads can keep many pages
-    /// there.
-    pub(crate) fn spilled_bytes(&self) -> u64 {
-        self.base.slots.disk_bytes()
-    }
-
-    /// Frees the verified pages that are kept in memory, unless a read has used them since the last
-    /// call.
-    pub(crate) fn release_unused_pages(&self) {
-        self.marked.sums().resident().release_if_unused();
+        self.cache.version().cached() as u64 * self.frame_bytes()
     }
 
     /// Returns the total size of free pages, which SQLite reuses before growing the file.
-    pub fn spare_bytes(&mut self) -> Result<u64, Fault> {
+    pub(crate) fn spare_bytes(&self) -> Result<u64, Fault> {
         let mut pages = [0; 4];
-        let read = self.base.cache.version().read(1, FREE_PAGES_AT, &mut pages);
+        let read = self.cache.version().read(1, FREE_PAGES_AT, &mut pages);
         read.map_err(|error| Fault::unreadable(&error))?;
-        Ok(u64::from(u32::from_be_bytes(pages)) * self.base.page_bytes() as u64)
-    }
-
-    /// Truncates a fully checkpointed WAL to free disk space.
-    pub fn shrink_wal(&mut self) -> Result<(), Fault> {
-        self.finish_write_back()?;
-        self.base.reserved_bytes = 0;
-        self.base.with_connection(checkpoint::shrink).map_err(|error| Fault::from_sqlite(&error))
-    }
-
-    /// Durably truncates the WAL. Returns false if it is not fully copied, or a read still uses it.
-    pub(crate) fn erase_wal(&mut self) -> Result<bool, Fault> {
-        self.shrink_wal()?;
-        let path = wal::path_of(&self.marked.database());
-        if fs::is_present(&path) {
-            let synced = crate::common::disk::durable::sync_file(&path);
-            synced.map_err(|error| Fault::unwritable(&error))?;
-        }
-        Ok(self.wal_file_bytes() == 0)
-    }
-
-    /// Frees the part of the WAL file after its last commit. A failed transaction can leave so much
-    /// there that no disk space remains for the checkpoint. The cache is flushed first, so that it
-    /// can use the space reserved for it.
-    pub(crate) fn trim_wal(&mut self) -> Result<(), Fault> {
-        self.on_base(|_| Ok(()))?;
-        self.base.reserved_bytes = 0;
-        let used = u64::from(self.position()?.frames) * self.frame_bytes();
-        let trimmed = wal::trim(&wal::path_of(&self.marked.database()), used);
-        trimmed.map_err(|error| Fault::unwritable(&error))
+        Ok(u64::from(u32::from_be_bytes(pages)) * self.page_bytes as u64)
     }
 
     /// Bytes that the WAL file occupies on the disk, used or not.
     pub(crate) fn wal_file_bytes(&self) -> u64 {
-        fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |meta| meta.len())
+        fs::metadata(wal::path_of(&self.database)).map_or(0, |meta| meta.len())
     }
 
     /// Bytes of the database.
     pub(crate) fn database_bytes(&self) -> u64 {
-        u64::from(self.base.cache.version().pages) * self.base.page_bytes() as u64
+        u64::from(self.cache.version().pages) * self.page_bytes as u64
     }
 
     /// Bytes of the database after an entry with these changes.
     pub(crate) fn bytes_after(changes: impl BufRead) -> Option<u64> {
         let changes = ChangeDecoder::new(changes, ChainChecksum::default()).ok()?;
         Some(u64::from(changes.pages) * changes.page_bytes as u64)
-    }
-
-    /// The last entry that is durable in the database files.
-    pub(crate) fn checkpointed(&self) -> EntryId {
-        self.marked.mark().applied_state.applied
-    }
-
-    /// Whether the last checkpoint has copied the whole WAL.
-    pub(crate) fn is_whole(&self) -> bool {
-        matches!(self.marked.mark().state, mark::State::Whole(_))
     }
 
     /// Sets how much disk space the node can free for a checkpoint.
@@ -124,7 +115,7 @@ impl StateMachine {
     /// Returns a check that refuses a commit if the next checkpoint would then not fit on the disk.
     /// Only a checkpoint frees the WAL, so the node could never write again.
     pub(super) fn growth_check(&self) -> impl Fn(u64) -> Result<(), Fault> + use<> {
-        let (database, freeable_bytes) = (self.marked.database(), self.freeable_bytes);
+        let (database, freeable_bytes) = (self.database.clone(), self.freeable_bytes);
         move |database_bytes| {
             let main = mark::Stamp::of(&database).map_or(u64::MAX, |main| main.bytes);
             let needed = database_bytes.saturating_sub(main).saturating_sub(freeable_bytes);
@@ -141,8 +132,9 @@ impl StateMachine {
     ///
     /// After pending growth, it may use half of the free space above `free_bytes_min`, because new
     /// data goes to the WAL first. It also gets some of that reserve, as deletes can add pages.
-    pub fn bytes_max(&mut self, free_bytes_min: u64) -> Option<u64> {
-        let free = os::free_bytes(self.marked.folder()).ok()?.saturating_add(self.undo.log.bytes());
+    /// The `undo_bytes` of the undo log count as free.
+    pub(crate) fn bytes_max(&self, free_bytes_min: u64, undo_bytes: u64) -> Option<u64> {
+        let free = os::free_bytes(self.database.parent()?).ok()?.saturating_add(undo_bytes);
         let (bytes, main) = self.sizes()?;
         let free = free.saturating_sub(bytes.saturating_sub(main));
         // Below `free_bytes_min`, allow little growth, because writes that only reuse free pages
@@ -153,13 +145,13 @@ impl StateMachine {
     }
 
     /// Bytes by which the next checkpoint makes the main file longer.
-    pub fn pending_bytes(&mut self) -> Option<u64> {
+    pub(crate) fn pending_bytes(&self) -> Option<u64> {
         self.sizes().map(|(bytes, main)| bytes.saturating_sub(main))
     }
 
     /// Bytes of the database, and of its main file; `None` if unknown.
-    fn sizes(&mut self) -> Option<(u64, u64)> {
-        let main = mark::Stamp::of(&self.marked.database()).ok()?.bytes;
+    fn sizes(&self) -> Option<(u64, u64)> {
+        let main = mark::Stamp::of(&self.database).ok()?.bytes;
         Some((self.database_bytes(), main))
     }
 }

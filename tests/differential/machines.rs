@@ -15,9 +15,9 @@ use quorlite::engine::export::pages::{self, Journal};
 use quorlite::engine::export::snapshot::{self, Limits, Snapshot};
 use quorlite::engine::query::readers::{Gone, QueryOptions};
 use quorlite::engine::run::outcome::StatementResult;
-use quorlite::engine::state_machine::{Options, StateMachine};
+use quorlite::engine::state_machine::{Options, PagesTask, StateMachine, Written};
 use quorlite::engine::write::apply::Task;
-use quorlite::engine::write::drafting::{Drafted, PagesTask, Written};
+use quorlite::engine::write::drafting::{Drafted, Drafter};
 use quorlite::replication::command::{Batch, Changes, Pages, Stamp};
 use quorlite::replication::raft::EntryId;
 use tempfile::TempDir;
@@ -33,6 +33,8 @@ const REQUESTS_PER_ENTRY: usize = 6;
 pub(super) struct Machines {
     /// The leader comes first.
     machines: [StateMachine; 2],
+    /// One for each machine. Only the leader has a draft.
+    drafters: [Drafter; 2],
     /// Entries that are not applied yet.
     drafted: Vec<Drafted>,
     dir: TempDir,
@@ -47,17 +49,18 @@ impl Machines {
             let directory = dir.path().join(name);
             StateMachine::open(&Options { directory, readers_max: 0, backup_limits }).unwrap()
         });
-        Self { machines, drafted: Vec::new(), dir }
+        Self { machines, drafters: Default::default(), drafted: Vec::new(), dir }
     }
 
     /// Applies the drafted entries: one by one on the leader, and as many at a time as possible on
     /// the follower.
     fn apply(&mut self) {
         let drafted = std::mem::take(&mut self.drafted);
-        for (machine, batch_max) in self.machines.iter_mut().zip([1, usize::MAX]) {
+        let nodes = self.machines.iter_mut().zip(&mut self.drafters);
+        for ((machine, drafter), batch_max) in nodes.zip([1, usize::MAX]) {
             let mut rest = &drafted[..];
             while !rest.is_empty() {
-                let written = write(machine, &rest[..batch_max.min(rest.len())]);
+                let written = write(machine, drafter, &rest[..batch_max.min(rest.len())]);
                 assert!(written.iter().all(|outcome| *outcome == Written::Done), "{written:?}");
                 rest = &rest[written.len()..];
             }
@@ -74,9 +77,12 @@ impl Subject for Machines {
         let space = Room::new(self.dir.path().to_owned(), 0);
         let (file, path) =
             (read_all(Upload::new(file, space).unwrap()), self.dir.path().join("body"));
-        for machine in &mut self.machines {
+        for (machine, drafter) in self.machines.iter_mut().zip(&mut self.drafters) {
             fs::write(&path, &file).unwrap();
-            machine.replace(next_entry_id(machine, 1), Stamp::default(), &path).unwrap().unwrap();
+            machine
+                .replace(next_entry_id(machine, 1), Stamp::default(), &path, drafter)
+                .unwrap()
+                .unwrap();
             fs::remove_file(&path).unwrap();
         }
         if self.machines[0].applied_state().settings.foreign_keys {
@@ -87,11 +93,11 @@ impl Subject for Machines {
     fn set_foreign_keys(&mut self, is_on: bool) {
         let task =
             Task { id: EntryId::default(), stamp: Stamp::default(), batch: &Batch::default() };
-        let mut drafted = self.machines[0].draft(&[task]).unwrap();
+        let mut drafted = self.drafters[0].draft(self.machines[0].draft_base(), &[task]).unwrap();
         drafted.applied[0].foreign_keys = is_on;
         self.drafted.push(drafted);
         self.apply();
-        self.machines[0].drop_draft();
+        self.drafters[0].discard();
     }
 
     fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)> {
@@ -107,14 +113,15 @@ impl Subject for Machines {
         while answers.len() < batches.len() {
             let tasks: Vec<_> =
                 batches[answers.len()..].iter().take(REQUESTS_PER_ENTRY).map(task).collect();
-            let drafted =
-                self.machines[0].draft(&tasks).unwrap_or_else(|error| panic!("{error}: {tasks:?}"));
+            let drafted = self.drafters[0]
+                .draft(self.machines[0].draft_base(), &tasks)
+                .unwrap_or_else(|error| panic!("{error}: {tasks:?}"));
             for applied in &drafted.applied {
                 answers
                     .push(applied.outcomes.iter().map(|outcome| outcome.result.clone()).collect());
             }
             self.drafted.push(drafted);
-            if !self.machines[0].has_draft() {
+            if !self.drafters[0].has_draft() {
                 self.apply();
             }
         }
@@ -143,7 +150,9 @@ impl Subject for Machines {
     fn load_sql(&mut self, sql: &str) {
         let path = self.dir.path().join("script");
         fs::write(&path, sql).unwrap();
-        let drafted = self.machines[0].draft_script(Stamp::default(), &path).unwrap();
+        let drafted = self.drafters[0]
+            .draft_script(self.machines[0].draft_base(), Stamp::default(), &path)
+            .unwrap();
         let result = &drafted.applied[0].outcomes[0].result;
         assert!(!matches!(result, StatementResult::Failed(_)), "{result:?}");
         self.drafted.push(drafted);
@@ -151,7 +160,7 @@ impl Subject for Machines {
     }
 }
 
-fn write(machine: &mut StateMachine, drafted: &[Drafted]) -> Vec<Written> {
+fn write(machine: &mut StateMachine, drafter: &mut Drafter, drafted: &[Drafted]) -> Vec<Written> {
     let entry = |drafted: &Drafted| Pages {
         from: drafted.checksums.0,
         to: drafted.checksums.1,
@@ -170,7 +179,7 @@ fn write(machine: &mut StateMachine, drafted: &[Drafted]) -> Vec<Written> {
             changes,
         });
     }
-    machine.write_pages(&mut tasks).unwrap()
+    machine.write_pages(&mut tasks, drafter).unwrap()
 }
 
 fn next_entry_id(machine: &StateMachine, offset: u64) -> EntryId {
@@ -178,7 +187,8 @@ fn next_entry_id(machine: &StateMachine, offset: u64) -> EntryId {
 }
 
 fn pin(machine: &mut StateMachine) -> Snapshot {
-    machine.take_snapshot(snapshot::connect(&machine.readers().path()).unwrap()).unwrap()
+    let connection = snapshot::connect(&machine.readers().path()).unwrap();
+    machine.snapshot_source().take_snapshot(connection).unwrap()
 }
 
 fn read_all(mut source: impl Read) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! The write-back cache: committed pages that have not been written to the database files yet.
 //!
 //! The Raft log already holds each change durably, so the writer thread applies an entry to this
-//! cache instead of the files. A later flush (`engine::write_back`) writes the cached pages to
+//! cache instead of the files. A later flush (`engine::stored`) writes the cached pages to
 //! SQLite's WAL, so a page that many entries change is written only once. After a crash, replaying
 //! the log restores what the cache held.
 //!

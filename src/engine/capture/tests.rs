@@ -14,12 +14,13 @@ use crate::engine::export::snapshot::Limits;
 use crate::engine::run::outcome::StatementResult;
 use crate::engine::state_machine::{Options, StateMachine};
 use crate::engine::write::apply::Task;
-use crate::engine::write::drafting::Drafted;
+use crate::engine::write::drafting::{Drafted, Drafter};
 use crate::replication::command::{self, Batch, Stamp, Statement};
 use crate::replication::raft::EntryId;
 
 struct Leader {
     machine: StateMachine,
+    drafter: Drafter,
     dir: TempDir,
 }
 
@@ -29,21 +30,23 @@ impl Leader {
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
         let options = Options { directory: dir.path().join("db"), readers_max: 0, backup_limits };
-        let mut machine = StateMachine::open(&options).unwrap();
-        machine.capture(Wanted {
+        let (machine, mut drafter) = (StateMachine::open(&options).unwrap(), Drafter::default());
+        drafter.capture(Some(Wanted {
             table: Arc::new(|name| name != "secret"),
             row_ids_only,
             bytes_max: 8 << 20,
             space: SpaceSource::default(),
-        });
-        let mut leader = Self { machine, dir };
+        }));
+        let mut leader = Self { machine, drafter, dir };
         assert_eq!(leader.run(schema), json!([]));
         leader
     }
 
     fn draft(&mut self, batches: &[Batch]) -> Drafted {
         let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-        self.machine.draft(&batches.iter().map(task).collect::<Vec<_>>()).unwrap()
+        self.drafter
+            .draft(self.machine.draft_base(), &batches.iter().map(task).collect::<Vec<_>>())
+            .unwrap()
     }
 
     fn run(&mut self, sql: &str) -> Value {
@@ -123,7 +126,10 @@ fn a_script_has_all_its_events_or_none() {
         [("nonsense;", 0), ("SAVEPOINT a; DELETE FROM t; ROLLBACK TO a; RELEASE a;", 5000)]
     {
         std::fs::write(&path, format!("{fill}{end}")).unwrap();
-        let drafted = leader.machine.draft_script(Stamp::default(), &path).unwrap();
+        let drafted = leader
+            .drafter
+            .draft_script(leader.machine.draft_base(), Stamp::default(), &path)
+            .unwrap();
         assert_eq!(events(&drafted).len(), count);
     }
 }
@@ -275,7 +281,10 @@ fn the_events_of_a_bulk_change_go_into_its_own_entry() {
             .each_ref()
             .map(task)
             .map(|task| crate::engine::write::apply::DraftRequest::Batch(task, None, &None));
-        let (parts, _) = leader.machine.draft_entries(&requests, true, &mut |_| ()).unwrap();
+        let (parts, _) = leader
+            .drafter
+            .draft_entries(leader.machine.draft_base(), &requests, true, &mut || ())
+            .unwrap();
         assert_eq!(parts.len(), 2);
         for (drafted, operation) in parts.into_iter().zip(["INSERT", "DELETE"]) {
             let operations: Vec<Value> =

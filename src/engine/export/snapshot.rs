@@ -401,6 +401,13 @@ impl OpenSnapshots {
         pin
     }
 
+    /// Like `enforce`, and logs the limit.
+    pub(crate) fn end_costly(&self, wal_bytes: u64, free_bytes: u64) {
+        if let Some(breach) = self.enforce(wal_bytes, free_bytes) {
+            log::warn!("the oldest copy that is being sent was cancelled: {breach}");
+        }
+    }
+
     /// Aborts the oldest snapshot that exceeds a limit, and returns which limit. The writer calls
     /// this periodically. It never waits for a reader.
     pub fn enforce(&self, wal_bytes: u64, free_bytes: u64) -> Option<Breach> {

@@ -15,7 +15,7 @@
 //! Step 5 is needed because the next transaction restarts the WAL. A crash could then leave any mix
 //! of old and unsynced frames.
 //!
-//! Only the copying needs SQLite, so `engine::write_back` can leave all the syncs to another
+//! Only the copying needs SQLite, so `engine::stored` can leave all the syncs to another
 //! thread.
 
 use std::io;

@@ -319,6 +319,18 @@ impl AppliedState {
         }
     }
 
+    /// Advances to the entry `id`. `changes` is whether that entry changes data.
+    pub(crate) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
+        self.applied = id;
+        if changes {
+            self.record_change(id, stamp.map_or(0, |stamp| stamp.seed));
+        }
+        if let Some(stamp) = stamp {
+            // Follow the leader's clock, which may be set back.
+            self.clock = stamp.unix_milliseconds;
+        }
+    }
+
     /// Makes `id` the last entry that changed data.
     pub(crate) fn record_change(&mut self, id: EntryId, seed: u64) {
         let before = self.changed;

@@ -150,9 +150,10 @@ pub enum MarkError {
 }
 
 impl AppliedState {
-    /// Whether page replication has yet to begin, so that the nodes' pages may differ.
-    pub(crate) fn is_legacy(&self) -> bool {
-        self.chain.is_none()
+    /// Whether the checksum chain has begun. Until then, the nodes' pages may differ. A new cluster
+    /// begins it before its first write.
+    pub(crate) fn has_chain(&self) -> bool {
+        self.chain.is_some()
     }
 
     /// Serialises the applied state, to send with a copy of the database to another node.

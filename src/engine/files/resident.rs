@@ -13,7 +13,7 @@
 //!
 //! * A read of the last commit gets the pages that a checkpoint may overwrite from the WAL
 //!   (`engine::cache::stored`).
-//! * No checkpoint copies pages while a read of an earlier commit exists (`engine::write_back`).
+//! * No checkpoint copies pages while a read of an earlier commit exists (`engine::stored`).
 
 #![allow(unsafe_code, reason = "readers share one mapping, as they would share a mapped file")]
 

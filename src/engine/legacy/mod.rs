@@ -8,7 +8,9 @@
 //! | file | purpose |
 //! |---|---|
 //! | `rules` | the settings and restrictions under which release 0.1.0 ran SQL |
-//! | `replay` | applies entries that hold SQL, and the entry that switches to pages |
+//! | `replay` | applies entries that hold SQL |
 
 mod replay;
 pub(super) mod rules;
+
+pub(crate) use replay::SqlReplayer;

@@ -35,6 +35,7 @@ use super::sql::statement::WriteStatement;
 use crate::replication::command::Batch;
 
 pub(crate) use records::{has_moved, moved_at};
+pub(crate) use requests::{LockRequest, show_in_draft};
 pub(super) use view::LockView;
 pub(crate) use virtual_table::SeenLocks;
 

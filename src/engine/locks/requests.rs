@@ -8,6 +8,8 @@
 //! Release 0.4.0 kept the locks in a real table, the *stored table*. The first lock request moves
 //! its rows into the state, and the next write drops the table. See `engine::locks`.
 
+use std::sync::Arc;
+
 use rusqlite::{Connection, OptionalExtension as _, Row, params};
 
 use super::records::{LOCK_BYTES_MAX, Lock, LockSet, TooManyLocks, has_moved};
@@ -15,12 +17,14 @@ use super::virtual_table::SeenLocks;
 use super::{CREATE, NAME, is_ours_sql, is_stored};
 use crate::common::memory::MemoryJob;
 use crate::common::settings::ClusterState;
+use crate::engine::query::readers::Readers;
 use crate::engine::run::connection::{WriterSettings, without_foreign_keys, writer_bytes};
 use crate::engine::run::fault::{Fault, FaultKind};
+use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::run::outcome::Outcome;
-use crate::engine::state_machine::StateMachine;
 use crate::engine::write::apply::{Applier, Task};
 use crate::engine::write::destination::WriteDestination;
+use crate::engine::write::drafting::{DraftBase, Drafter, RefreshHook};
 use crate::replication::command::{BLOCK_BYTES, Batch, Stamp};
 use crate::replication::raft::EntryId;
 
@@ -34,102 +38,116 @@ const TABLE_BLOCKS_MAX: u64 = 8 * LOCK_BYTES_MAX as u64 / BLOCK_BYTES;
 /// An upper bound on the rows that fit into the state, where each needs over 64 bytes.
 const ROWS_MAX: usize = LOCK_BYTES_MAX / 64;
 
-impl StateMachine {
-    /// Returns the outcomes of a lock request and the resulting state, or `None` if the request
-    /// must run on the stored table instead. No entry may be in flight.
-    pub(crate) fn run_lock_request(
-        &mut self,
+/// A command on the cluster state, written as SQL on `quorlite_locks`.
+pub(crate) struct LockRequest<'r> {
+    batch: &'r Batch,
+    stamp: Stamp,
+}
+
+impl<'r> LockRequest<'r> {
+    pub(crate) fn new(batch: &'r Batch, stamp: Stamp) -> Self {
+        Self { batch, stamp }
+    }
+
+    /// Returns the outcomes of the request and the state after it, or `None` if the request must
+    /// run on the stored table instead. The draft is only read, and no entry may be in flight.
+    pub(crate) fn run(
+        &self,
         state: &ClusterState,
-        batch: &Batch,
-        stamp: Stamp,
+        drafter: &mut Drafter,
+        base: DraftBase<'_>,
     ) -> Result<Option<(Vec<Outcome>, ClusterState)>, Fault> {
-        self.within_budget(MemoryJob::for_writer(writer_bytes(), 1), |machine| {
-            let now = stamp.unix_milliseconds;
-            let Some(state) = machine.with_locks_moved(state, now)? else { return Ok(None) };
-            let (settings, interrupter) = (WriterSettings::default(), machine.interrupter());
-            let mut applier = Applier::at(WriteDestination::Memory, settings, interrupter)?;
-            let before = LockSet::from_state(&state);
-            applier
-                .as_trusted(|db| fill(db, &before))
-                .map_err(|error| Fault::from_sqlite(&error))?;
-            let instructions_max = match batch.instructions_max {
-                0 => INSTRUCTIONS_MAX,
-                given => given.min(INSTRUCTIONS_MAX),
+        drafter.within_budget(MemoryJob::for_writer(writer_bytes(), 1), |drafter| {
+            let moved = if has_moved(state) {
+                Some(state.clone())
+            } else {
+                with_locks_moved(state, drafter.open(base)?.applier(), self.stamp)?
             };
-            let task = Task {
-                id: EntryId::default(),
-                stamp: Stamp { database_blocks_max: TABLE_BLOCKS_MAX, ..stamp },
-                batch: &Batch { instructions_max, ..batch.clone() },
-            };
-            let outcomes = applier.apply(&[task])?.remove(0).outcomes;
-            let mut after = applier
-                .as_trusted(|db| read(db, now))
-                .map_err(|error| Fault::from_sqlite(&error))?;
-            after.floor = after.floor.max(before.floor);
-            Ok(Some((outcomes, after.put_into(&state, now)?)))
+            moved.map(|state| self.run_in_memory(&state, base.interrupter.clone())).transpose()
         })
     }
 
-    /// Returns the state with the rows of the stored table moved into it, unless that has already
-    /// happened. Returns `None` if the stored table belongs to the user, or if its rows do not fit.
-    fn with_locks_moved(
-        &mut self,
+    fn run_in_memory(
+        &self,
         state: &ClusterState,
-        now: i64,
-    ) -> Result<Option<ClusterState>, Fault> {
-        if has_moved(state) {
-            return Ok(Some(state.clone()));
-        }
-        let stored = self.drafting()?.applier.as_trusted(|connection| {
-            match connection.query_row(&is_ours_sql(), [], |row| row.get(0)).optional()? {
-                None => Ok(Some(LockSet::default())),
-                Some(true) => read(connection, now).map(Some),
-                Some(false) => Ok(None),
-            }
-        });
-        let stored = stored.map_err(|error| Fault::from_sqlite(&error))?;
-        Ok(stored.and_then(|locks| locks.put_into(state, now).ok()))
+        interrupter: Interrupter,
+    ) -> Result<(Vec<Outcome>, ClusterState), Fault> {
+        let (settings, now) = (WriterSettings::default(), self.stamp.unix_milliseconds);
+        let mut applier = Applier::at(WriteDestination::Memory, settings, interrupter)?;
+        let before = LockSet::from_state(state);
+        applier.as_trusted(|db| fill(db, &before)).map_err(|error| Fault::from_sqlite(&error))?;
+        let instructions_max = match self.batch.instructions_max {
+            0 => INSTRUCTIONS_MAX,
+            given => given.min(INSTRUCTIONS_MAX),
+        };
+        let task = Task {
+            id: EntryId::default(),
+            stamp: Stamp { database_blocks_max: TABLE_BLOCKS_MAX, ..self.stamp },
+            batch: &Batch { instructions_max, ..self.batch.clone() },
+        };
+        let outcomes = applier.apply(&[task])?.remove(0).outcomes;
+        let mut after =
+            applier.as_trusted(|db| read(db, now)).map_err(|error| Fault::from_sqlite(&error))?;
+        after.floor = after.floor.max(before.floor);
+        Ok((outcomes, after.put_into(state, now)?))
     }
+}
 
-    /// Whether the database has a stored table that Quorlite owns. No entry may be in flight.
-    fn has_stored_locks(&mut self) -> Result<bool, Fault> {
-        self.drafting()?.applier.as_trusted(is_stored).map_err(|error| Fault::from_sqlite(&error))
-    }
-
-    /// Makes the current locks visible in the draft (the overlay in which the leader runs SQL), and
-    /// drops an outdated stored table. The pages changed by the drop go into the next entry, even
-    /// if its requests fail.
-    pub(in crate::engine) fn show_locks_to_draft(&mut self) -> Result<(), Fault> {
-        let state = self.readers.cluster_state();
-        let drafting = self.drafting()?;
-        if drafting.applier.writer.authorizer.is_legacy() {
-            return Ok(());
+/// Returns the state with the rows of the stored table moved into it. Returns `None` if the stored
+/// table belongs to the user, or if its rows do not fit.
+fn with_locks_moved(
+    state: &ClusterState,
+    applier: &mut Applier,
+    stamp: Stamp,
+) -> Result<Option<ClusterState>, Fault> {
+    let now = stamp.unix_milliseconds;
+    let stored = applier.as_trusted(|connection| {
+        match connection.query_row(&is_ours_sql(), [], |row| row.get(0)).optional()? {
+            None => Ok(Some(LockSet::default())),
+            Some(true) => read(connection, now).map(Some),
+            Some(false) => Ok(None),
         }
-        let connection = &drafting.applier.writer.connection;
-        connection.locks.show(connection, state).map_err(|error| Fault::from_sqlite(&error))?;
+    });
+    let stored = stored.map_err(|error| Fault::from_sqlite(&error))?;
+    Ok(stored.and_then(|locks| locks.put_into(state, now).ok()))
+}
+
+/// Returns the hook that makes the locks that `readers` see visible in the draft (the overlay in
+/// which the leader runs SQL), and drops an outdated stored table.
+pub(crate) fn show_in_draft(readers: Arc<Readers>) -> RefreshHook {
+    Box::new(move |applier: &mut Applier| {
+        let to_fault = |error| Fault::from_sqlite(&error);
+        let connection = &applier.writer.connection;
+        connection.locks.show(connection, readers.cluster_state()).map_err(to_fault)?;
         if !connection.locks.has_moved() || !connection.is_autocommit() {
-            return Ok(());
+            return Ok(false);
         }
-        if drafting.applier.as_trusted(drop_stored).map_err(|error| Fault::from_sqlite(&error))? {
-            drafting.applier.writer.authorizer.schema_changed.set(true);
-            drafting.applier.clean_up()?;
-            drafting.keep();
+        let has_dropped = applier.as_trusted(drop_stored).map_err(to_fault)?;
+        if has_dropped {
+            applier.writer.authorizer.schema_changed.set(true);
+            applier.clean_up()?;
         }
-        Ok(())
-    }
+        Ok(has_dropped)
+    })
 }
 
 impl SeenLocks {
     /// Whether a transaction may have read a lock that has since been acquired or released. No
     /// entry may be in flight.
-    pub(crate) fn is_outdated(&self, now: &ClusterState, machine: &mut StateMachine) -> bool {
+    pub(crate) fn is_outdated(
+        &self,
+        now: &ClusterState,
+        drafter: &mut Drafter,
+        base: DraftBase<'_>,
+    ) -> bool {
         let holders = |state: &ClusterState| {
             state.all::<Lock>().into_iter().map(|(name, lock)| (name, lock.holder, lock.fence))
         };
         match &self.state {
             Some(seen) if self.was_read => holders(seen).ne(holders(now)),
             Some(seen) if has_moved(now) && !has_moved(seen) => {
-                machine.has_stored_locks().unwrap_or(true)
+                let open = drafter.open(base).ok();
+                open.and_then(|open| open.applier().as_trusted(is_stored).ok()).unwrap_or(true)
             }
             Some(_) | None => false,
         }

@@ -5,9 +5,10 @@ use std::io::{self, BufRead};
 
 use super::format::PAGE_HEAD_BYTES;
 use super::packing;
+use super::recorder::UndoRecorder;
 use crate::engine::cache::ReadPurpose;
 use crate::engine::run::meanwhile;
-use crate::engine::state_machine::StateMachine;
+use crate::engine::sizes::DatabaseSizes;
 use crate::engine::write::changes::{ChainChecksum, ChangeDecoder};
 use crate::engine::write::draft::FRAME_EXTRA_BYTES;
 
@@ -35,18 +36,18 @@ pub(crate) struct StepSizes {
     pub(crate) record_max: u64,
 }
 
-impl StateMachine {
+impl StepSizes {
     /// Computes the sizes cheaply, from the encoded changes alone and without reading any page.
-    pub(crate) fn step_sizes(&self, changes: impl BufRead) -> io::Result<StepSizes> {
+    pub(crate) fn new(changes: impl BufRead, database: &DatabaseSizes) -> io::Result<Self> {
         // Without this buffer, each byte would cost a call through a trait object.
         let changes = io::BufReader::new(changes);
         let mut changes = ChangeDecoder::new(changes, ChainChecksum::default())?;
-        let (before, after) = (self.base.cache.version().pages, changes.pages);
-        let (page_bytes, old_bytes) = (changes.page_bytes as u64, self.base.page_bytes() as u64);
+        let (before, after) = (database.version().pages, changes.pages);
+        let (page_bytes, old_bytes) = (changes.page_bytes as u64, database.page_bytes() as u64);
         let frames = |pages: u32| u64::from(pages) * (old_bytes + FRAME_EXTRA_BYTES);
         if page_bytes != old_bytes {
             let wal = u64::from(after) * page_bytes;
-            return Ok(StepSizes { wal, growth: 0, record_max: frames(before) });
+            return Ok(Self { wal, growth: 0, record_max: frames(before) });
         }
         let (mut changed, added) = (0, after.saturating_sub(before));
         while changes.next_page()?.is_some_and(|number| number <= before) {
@@ -54,21 +55,27 @@ impl StateMachine {
             changed += 1;
         }
         let heads = u64::from(added) * PAGE_HEAD_BYTES as u64;
-        Ok(StepSizes {
+        Ok(Self {
             wal: frames(changed + added),
             growth: u64::from(added) * page_bytes,
             record_max: frames(changed + before.saturating_sub(after)) + heads,
         })
     }
+}
 
+impl UndoRecorder {
     /// Computes the size of the undo record for `changes`. This packs each page, so it takes as
     /// long as making the record.
-    pub(crate) fn record_bytes(&self, changes: impl BufRead) -> io::Result<u64> {
-        if !self.undo.is_on() {
+    pub(crate) fn record_bytes(
+        &self,
+        changes: impl BufRead,
+        database: &DatabaseSizes,
+    ) -> io::Result<u64> {
+        if !self.is_on() {
             return Ok(0);
         }
         let mut changes = ChangeDecoder::new(changes, ChainChecksum::default())?;
-        let version = self.base.cache.version();
+        let version = database.version();
         let kept = if changes.page_bytes == version.page_bytes() { changes.pages } else { 0 };
         let (mut old, mut packed) = (vec![0; version.page_bytes()], Vec::new());
         let mut new = old.clone();

@@ -15,7 +15,7 @@
 //! | `retention` | pure functions that decide which segments to delete |
 //! | `cost` | predicts the disk space that an entry needs |
 //! | `recorder` | buffers and writes the records |
-//! | `applying` | the state machine's calls to the recorder |
+//! | `applying` | keeps the recorder at the last applied entry, also across loads |
 //! | `records` | iterates over the records, newest first |
 //! | `times` | finds the entry for a wall-clock time |
 //! | `page_index` | finds the records of a page |

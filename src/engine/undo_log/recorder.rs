@@ -51,7 +51,7 @@ const MARGIN_BYTES: u64 = 32 << 10;
 
 /// The writing side of the undo log. The default value records nothing.
 #[derive(Default)]
-pub(in crate::engine) struct UndoRecorder {
+pub(crate) struct UndoRecorder {
     pub(in crate::engine) log: Arc<UndoLog>,
     pub(super) limits: UndoLimits,
     /// The state after the last noted entry. `None` while nothing is recorded.
@@ -391,8 +391,9 @@ impl UndoRecorder {
         self.stop();
     }
 
-    /// Deletes all records, and records nothing until `continue_at` is called.
-    pub(super) fn stop(&mut self) {
+    /// Deletes all records, and records nothing until `continue_at` is called. The next entry can
+    /// therefore use the freed disk space.
+    pub(crate) fn stop(&mut self) {
         if let Some(open) = std::mem::take(&mut self.block).file {
             segment_list::discard(&open.path, OpenReads::Fail);
         }
@@ -410,7 +411,7 @@ impl UndoRecorder {
 
     /// Sets the limits, and immediately deletes the records that exceed the size limit or must be
     /// forgotten.
-    pub(super) fn set_limits(&mut self, limits: UndoLimits) {
+    pub(in crate::engine) fn set_limits(&mut self, limits: UndoLimits) {
         let is_forgotten = self.block.span.is_some_and(|span| span.first.entry <= limits.forgotten);
         if is_forgotten || !limits.is_on() {
             self.stop();
@@ -421,7 +422,7 @@ impl UndoRecorder {
     }
 
     /// Deletes the records that are too old. Writes nothing.
-    pub(super) fn expire(&mut self) {
+    pub(crate) fn expire(&mut self) {
         let (now, at, limits) = (os::unix_milliseconds(), os::now(), self.limits);
         let mut list = self.log.lock();
         let reading = ClockSteps::new(now, at);

@@ -15,10 +15,10 @@ use super::times::TimeSearch;
 use super::{format, packing, segment, state};
 use crate::chance::{Random, to_usize};
 use crate::engine::export::{pages, snapshot};
-use crate::engine::state_machine::{Options, StateMachine};
+use crate::engine::state_machine::{Options, PagesTask, StateMachine, Written};
 use crate::engine::state_pages::StatePages;
 use crate::engine::write::apply::Task;
-use crate::engine::write::drafting::{PagesTask, Written};
+use crate::engine::write::drafting::Drafter;
 use crate::replication::command::{Batch, Changes, Pages, Stamp, Statement};
 use crate::replication::raft::EntryId;
 
@@ -39,6 +39,7 @@ const STATEMENTS: &[&str] = &[
 
 struct UndoFixture {
     machine: StateMachine,
+    drafter: Drafter,
     /// The entries since the last load.
     log: BTreeMap<u64, (Pages, Vec<u8>)>,
     states: BTreeMap<u64, Vec<u8>>,
@@ -50,7 +51,7 @@ fn open(dir: &Path) -> StateMachine {
         snapshot::Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
     let options = Options { directory: dir.join("db"), readers_max: 0, backup_limits };
     let mut machine = StateMachine::open(&options).unwrap();
-    machine.allow_cache(8 << 20);
+    machine.stored_mut().allow_cache(8 << 20);
     machine.open_undo_log(dir.join("past"));
     machine.set_undo_limits(LIMITS);
     machine
@@ -65,7 +66,13 @@ fn bytes_of(state: &dyn StatePages) -> std::io::Result<Vec<u8>> {
 impl UndoFixture {
     fn new(dir: &Path) -> Self {
         let (log, states) = Default::default();
-        let mut fixture = Self { machine: open(dir), log, states, dir: dir.to_owned() };
+        let mut fixture = Self {
+            machine: open(dir),
+            drafter: Drafter::default(),
+            log,
+            states,
+            dir: dir.to_owned(),
+        };
         let sum = fixture.machine.sum_pages().unwrap();
         fixture.machine.begin_pages(fixture.next(), Stamp::default(), (0, sum)).unwrap();
         fixture.machine.checkpoint(Duration::ZERO).unwrap();
@@ -79,13 +86,12 @@ impl UndoFixture {
     }
 
     fn take_snapshot(&mut self) -> snapshot::Snapshot {
-        self.machine
-            .take_snapshot(snapshot::connect(&self.machine.readers().path()).unwrap())
-            .unwrap()
+        let connection = snapshot::connect(&self.machine.readers().path()).unwrap();
+        self.machine.snapshot_source().take_snapshot(connection).unwrap()
     }
 
     fn undo_reader(&mut self) -> UndoReader {
-        UndoReader::new(self.take_snapshot(), &self.machine.undo.log).unwrap()
+        UndoReader::new(self.take_snapshot(), &self.machine.undo_recorder().log).unwrap()
     }
 
     fn remember(&mut self) {
@@ -97,8 +103,8 @@ impl UndoFixture {
     fn run(&mut self, sql: &str) {
         let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
         let stamp = Stamp { seed: self.next().index, ..Stamp::default() };
-        let drafted =
-            self.machine.draft(&[Task { id: self.next(), stamp, batch: &batch }]).unwrap();
+        let task = Task { id: self.next(), stamp, batch: &batch };
+        let drafted = self.drafter.draft(self.machine.draft_base(), &[task]).unwrap();
         let ((from, to), has_changes) = (drafted.checksums, drafted.has_changes);
         let changes = Changes::Here(0..0);
         let pages =
@@ -122,15 +128,19 @@ impl UndoFixture {
                 let id = EntryId { term: 1, index: *index };
                 tasks.push(PagesTask { id, stamp: Stamp::default(), pages, changes });
             }
-            assert_eq!(self.machine.write_pages(&mut tasks).unwrap()[0], Written::Done);
+            assert_eq!(
+                self.machine.write_pages(&mut tasks, &mut self.drafter).unwrap()[0],
+                Written::Done
+            );
         }
     }
 
     /// Simulates a crash: drops everything in memory, reopens the database and replays the log.
     fn restart(self) -> Self {
-        let Self { machine, log, states, dir } = self;
-        drop(machine);
-        let mut fixture = Self { machine: open(&dir), log, states, dir };
+        let Self { machine, drafter, log, states, dir } = self;
+        drop((drafter, machine));
+        let mut fixture =
+            Self { machine: open(&dir), drafter: Drafter::default(), log, states, dir };
         fixture.apply_log();
         fixture
     }
@@ -163,7 +173,11 @@ fn each_state_is_exact_through_crashes_loads_and_new_page_sizes() {
                 4 => {
                     let (file, id) = (dir.path().join("load"), fixture.next());
                     fs::write(&file, &fixture.states[&(2 + random.below(id.index - 2))]).unwrap();
-                    fixture.machine.replace(id, Stamp::default(), &file).unwrap().unwrap();
+                    fixture
+                        .machine
+                        .replace(id, Stamp::default(), &file, &mut fixture.drafter)
+                        .unwrap()
+                        .unwrap();
                     fs::remove_file(file).unwrap();
                     fixture.remember();
                 }
@@ -199,10 +213,10 @@ fn damage_loses_only_older_states_and_a_copied_segment_restores_them() {
     fixture.machine.checkpoint(Duration::ZERO).unwrap();
     let lender = dir.path().join("lender");
     fs::rename(dir.path().join("past"), &lender).unwrap();
-    let lender = super::segment_list::UndoLog::open(lender, fixture.machine.undo.head);
+    let lender = super::segment_list::UndoLog::open(lender, fixture.machine.undo_recorder().head);
     assert_eq!(fixture.exact_states(), 1);
     for round in 0..60 {
-        let log = std::sync::Arc::clone(&fixture.machine.undo.log);
+        let log = std::sync::Arc::clone(&fixture.machine.undo_recorder().log);
         while let Some(UndoPoint { entry: up_to @ 2.., .. }) = log.oldest() {
             let mut lent = Vec::new();
             while let slice @ [_, ..] = &*lender.lend(up_to, lent.len() as u64, 3000).unwrap() {
@@ -271,7 +285,7 @@ fn decoders_do_not_panic_on_corrupt_input() {
     (0..8).for_each(|_| fixture.run_any(&mut random, &STATEMENTS[..5]));
     let mut fixture = fixture.restart();
     drop(fixture.take_snapshot());
-    let view = fixture.machine.undo.log.view();
+    let view = fixture.machine.undo_recorder().log.view();
     let (file, listed) = (view.segments[0].file().unwrap(), &view.segments[0].listed);
     let (trailer, _) = segment::trailer(file, listed.bytes).unwrap();
     let end = listed.bytes - format::TRAILER_BYTES as u64;

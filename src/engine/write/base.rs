@@ -185,7 +185,7 @@ impl BaseDatabase {
 
     /// Writes steps in order in one transaction. Stops early when the page buffer fills or the
     /// database shrinks. The cache must be empty.
-    pub(super) fn write(
+    pub(in crate::engine) fn write(
         &mut self,
         steps: &mut [StepChanges<'_>],
         check_size: CheckSize<'_>,
@@ -340,10 +340,10 @@ impl PageFile for BaseDatabase {
 }
 
 /// The result of a write transaction.
-pub(super) struct WrittenSteps {
+pub(in crate::engine) struct WrittenSteps {
     /// Number of steps written.
-    pub(super) count: usize,
-    pub(super) has_new_schema: bool,
+    pub(in crate::engine) count: usize,
+    pub(in crate::engine) has_new_schema: bool,
     commit: CommitInfo,
 }
 

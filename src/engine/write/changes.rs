@@ -205,7 +205,7 @@ pub(crate) fn database_bytes_after(step: impl BufRead) -> Option<u64> {
 }
 
 /// Returns the page size of a step without consuming any input.
-pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
+pub(in crate::engine) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
     usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
 }
 

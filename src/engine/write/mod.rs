@@ -2,8 +2,8 @@
 //!
 //! The leader runs requests (`apply`, `drafting`) in the `draft`, a copy-on-write overlay that
 //! readers cannot see. The changed pages are encoded (`changes`) and become a Raft entry. Once the
-//! entry is committed, every node applies it (`page_entries`), either to the write-back cache
-//! (`caching`) or directly to SQLite's WAL (`base`).
+//! entry is committed, every node applies it (`engine::state_machine`), either to the write-back
+//! cache (`caching`) or directly to SQLite's WAL (`base`).
 
 pub mod apply;
 pub(super) mod base;
@@ -20,16 +20,14 @@ mod many;
 pub(crate) mod mirror;
 mod mirror_record;
 pub(crate) mod mirror_steps;
-mod page_entries;
 mod page_writer;
 pub(crate) mod patched_file;
 pub(super) mod prepared;
 pub(crate) mod redact;
-mod resize;
 mod script;
 pub(super) mod size_limit;
 mod statements;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
-mod wiping;
+pub(crate) mod wiping;

@@ -8,13 +8,13 @@ use std::io;
 use std::sync::Arc;
 
 use super::changes::{COUNTERS, ChainChecksum, ChangeDecoder, peek_page_bytes, without_counters};
-use super::drafting::{PagesTask, Written};
 use crate::common::util::stop::Stop;
 use crate::engine::export::start::{PagesDigest, Start};
 use crate::engine::files::header::{
     DatabaseHeader, HEADER_BYTES, JOURNAL_BYTES_AT, ROLLBACK_BYTES,
 };
 use crate::engine::files::mark::AppliedState;
+use crate::engine::state_machine::{PagesTask, Written};
 use crate::engine::state_pages::{FileState, StatePages};
 use crate::engine::virtual_file::VirtualDatabase;
 use crate::replication::storage::checked_file::CheckedFile;

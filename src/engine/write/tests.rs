@@ -11,8 +11,10 @@ use super::base::{BaseDatabase, StepChanges};
 use super::calls::{CallEnd, SessionCall};
 use super::changes::{ChainChecksum, ChangeEncoder, PAGE_COUNT, without_counters};
 use super::draft::ChainStep;
+use super::drafting::{DraftPart, Drafter};
 use crate::engine::check::rehearse;
 use crate::engine::export::snapshot::Limits;
+use crate::engine::legacy::SqlReplayer;
 use crate::engine::run::connection::WriterSettings;
 use crate::engine::run::instruction_limit::Interrupter;
 use crate::engine::run::outcome::StatementResult;
@@ -27,6 +29,8 @@ use crate::replication::raft::EntryId;
 struct Database {
     reader: Connection,
     machine: StateMachine,
+    drafter: Drafter,
+    replayer: SqlReplayer,
     dir: TempDir,
 }
 
@@ -37,17 +41,29 @@ impl Database {
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
         let options = Options { directory: dir.path().join("db"), readers_max: 0, backup_limits };
         let machine = StateMachine::open(&options).unwrap();
-        let reader = Connection::open(machine.marked.database()).unwrap();
-        let mut database = Self { reader, machine, dir };
+        let reader = Connection::open(machine.stored().marked().database()).unwrap();
+        let mut database = Self {
+            reader,
+            machine,
+            drafter: Drafter::default(),
+            replayer: SqlReplayer::default(),
+            dir,
+        };
         database.load(script).unwrap();
         database
     }
 
     /// Runs a script in the draft and applies its pages, as a leader does.
     fn load(&mut self, script: &str) -> Result<(), String> {
-        let applier = &mut self.machine.drafting().unwrap().applier;
-        let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
-        self.machine.write_draft(None).unwrap();
+        self.replayer = SqlReplayer::default();
+        let base = self.machine.draft_base();
+        let open = self.drafter.open(base).unwrap();
+        let outcome =
+            open.applier().apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
+        let (changes, step, _) = open.take_changes(base, DraftPart::All).unwrap();
+        let changed = StepChanges { changes: &mut changes.reader(), step, change: None };
+        self.machine.write_steps(&mut [changed]).unwrap();
+        self.drafter.note_applied(step);
         match outcome.result {
             StatementResult::Failed(message) => Err(message),
             _ => Ok(()),
@@ -59,7 +75,13 @@ impl Database {
         let path = self.dir.path().join("script");
         std::fs::write(&path, script).unwrap();
         let id = EntryId { term: 1, index: self.machine.applied().index + 1 };
-        match self.machine.run_script(id, Stamp::default(), &path).unwrap().result {
+        self.drafter.discard();
+        match self
+            .replayer
+            .run_script(&mut self.machine, id, Stamp::default(), &path)
+            .unwrap()
+            .result
+        {
             StatementResult::Failed(message) => Err(message),
             _ => Ok(()),
         }
@@ -133,10 +155,10 @@ fn a_dry_run_with_a_temporary_table_leaves_one_file() {
 #[test]
 fn a_later_entry_that_faults_midway_stores_nothing() {
     let mut db = Database::with("CREATE TABLE broken(a); CREATE TABLE t(a);");
-    db.machine.drop_draft();
+    db.drafter.discard();
     let damage = "UPDATE sqlite_dbpage SET data=zeroblob(4096) WHERE pgno=2";
     db.machine.on_base(|base| base.execute(damage, [])).unwrap();
-    db.machine.base.publish_commit(3, 0, None).unwrap();
+    db.machine.stored_mut().base_mut().publish_commit(3, 0, None).unwrap();
     // The pragma makes the request run alone.
     let sql = ["INSERT INTO t VALUES(1)", "PRAGMA user_version", "INSERT INTO broken VALUES(1)"];
     let statements = sql.map(Statement::plain);
@@ -145,8 +167,8 @@ fn a_later_entry_that_faults_midway_stores_nothing() {
     let task =
         |(index, batch)| Task { id: EntryId { term: 1, index }, stamp: Stamp::default(), batch };
     let tasks: Vec<_> = (1..).zip(&batches).map(task).collect();
-    assert_eq!(db.machine.apply(&tasks).unwrap().len(), 1);
-    db.machine.apply(&tasks[1..]).unwrap_err();
+    assert_eq!(db.replayer.apply(&mut db.machine, &tasks).unwrap().len(), 1);
+    db.replayer.apply(&mut db.machine, &tasks[1..]).unwrap_err();
     assert_eq!((db.machine.applied().index, db.count("t")), (1, 1));
 }
 
@@ -168,7 +190,8 @@ fn sql_refused_by_old_releases_fails_in_legacy_entries_but_works_in_a_draft() {
         assert!(db.replay(&script).is_err(), "{refused}");
         assert_eq!(db.count("t"), 0, "{refused}");
         let path = db.dir.path().join("script");
-        let drafted = db.machine.draft_script(Stamp::default(), &path).unwrap();
+        let drafted =
+            db.drafter.draft_script(db.machine.draft_base(), Stamp::default(), &path).unwrap();
         let result = &drafted.applied[0].outcomes[0].result;
         assert!(matches!(result, StatementResult::Written { rows_affected: 1, .. }), "{refused}");
     }
@@ -257,7 +280,7 @@ fn sql_in_the_log_runs_with_the_settings_of_its_release() {
         let mut db = Database::with(schema);
         db.replay(script).ok();
         assert_eq!(db.count("t"), in_log, "{script}");
-        db.machine.drop_draft();
+        db.drafter.discard();
         db.load(script).unwrap();
         assert_eq!(db.count("t") - in_log, as_pages, "{script}");
     }
@@ -347,8 +370,13 @@ fn a_read_only_transaction_in_the_draft_changes_nothing() {
         let mut db = Database::with("CREATE TABLE t AS SELECT 1 AS a");
         let call = call(&["BEGIN READONLY", "SELECT * FROM t", sql, "COMMIT"]);
         let (parts, all) = db
-            .machine
-            .draft_entries(&[DraftRequest::Call(Stamp::default(), &call, &None)], true, &mut |_| ())
+            .drafter
+            .draft_entries(
+                db.machine.draft_base(),
+                &[DraftRequest::Call(Stamp::default(), &call, &None)],
+                true,
+                &mut || (),
+            )
             .unwrap();
         let SessionStepResult::Failed(failure) = &all[0].done[2] else { panic!("{sql}") };
         assert_eq!(*failure, StepError::read_only(), "{sql}");
@@ -371,8 +399,10 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
         calls.iter().map(|call| DraftRequest::Call(Stamp::default(), call, &None)).collect();
     let (mut all, mut bytes) = (Vec::new(), 0);
     while all.len() < calls.len() {
-        let (parts, called) =
-            db.machine.draft_entries(&calls[all.len()..], true, &mut |_| ()).unwrap();
+        let (parts, called) = db
+            .drafter
+            .draft_entries(db.machine.draft_base(), &calls[all.len()..], true, &mut || ())
+            .unwrap();
         bytes += parts.iter().map(|part| part.bytes().unwrap()).sum::<u64>();
         all.extend(called);
     }
@@ -397,7 +427,7 @@ fn a_rolled_back_group_leaves_nothing_in_its_entries() {
     });
     let (mut done, mut bytes) = (0, 0);
     while done < tasks.len() {
-        let drafted = db.machine.draft(&tasks[done..]).unwrap();
+        let drafted = db.drafter.draft(db.machine.draft_base(), &tasks[done..]).unwrap();
         done += drafted.applied.len();
         bytes += drafted.bytes().unwrap();
     }

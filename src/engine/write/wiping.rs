@@ -8,52 +8,44 @@
 //! Nothing is changed then.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use rusqlite::Connection;
 
 use super::apply::DraftRequest;
 use super::draft::{Draft, PagedFile as _};
-use super::drafting::{DraftPart, Drafted, PauseHook};
+use super::drafting::{DraftBase, Drafted, Drafter, PauseHook};
 use crate::common::memory::MemoryJob;
 use crate::common::os;
 use crate::engine::btree_page::{BtreeError, BtreePage, RESERVED_AT, number_at};
 use crate::engine::run::connection::writer_bytes;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::meanwhile;
-use crate::engine::state_machine::StateMachine;
 
 /// The header's offset of the first trunk page of the free list (SQLite: fileformat2.html, 1.3).
 const FREE_LIST_AT: usize = 32;
 
-impl StateMachine {
-    /// Runs `request`, which only labels the entry in the history, and clears the unused space.
-    pub(crate) fn draft_wipe(
-        &mut self,
-        request: DraftRequest<'_>,
-        is_cancelled: &dyn Fn() -> bool,
-        pause: PauseHook<'_>,
-    ) -> Result<Drafted, Fault> {
-        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
-        let drafted = self.within_budget(MemoryJob::for_writer(writer_bytes(), 1), |machine| {
-            machine.begin_requests()?;
-            let draft = Arc::clone(&machine.drafting()?.draft);
-            let committed = machine.in_draft(pause, |applier| {
-                let committed = applier.apply_next(&[request], &mut [true])?;
-                let roots =
-                    applier.as_trusted(roots).map_err(|error| Fault::from_sqlite(&error))?;
-                wipe(&draft, roots, is_cancelled).map_err(|error| match error {
-                    BtreeError::Read(error) => Fault::unreadable(&error),
-                    BtreeError::Unusual => Fault::damaged("its pages are malformed"),
-                })?;
-                Ok(committed)
-            })?;
-            machine.drafted(committed, DraftPart::All)
-        });
-        // SQLite's page cache still has the old bytes, and would write them back.
-        self.drop_draft();
-        drafted
-    }
+/// Runs `request`, which only labels the entry in the history, and clears the unused space.
+pub(crate) fn draft_wipe(
+    drafter: &mut Drafter,
+    base: DraftBase<'_>,
+    request: DraftRequest<'_>,
+    is_cancelled: &dyn Fn() -> bool,
+    pause: PauseHook<'_>,
+) -> Result<Drafted, Fault> {
+    let job = MemoryJob::for_writer(writer_bytes(), 1);
+    let drafted = drafter.draft_alone(base, job, pause, |applier, draft| {
+        let committed = applier.apply_next(&[request], &mut [true])?;
+        let roots = applier.as_trusted(roots).map_err(|error| Fault::from_sqlite(&error))?;
+        wipe(draft, roots, is_cancelled).map_err(|error| match error {
+            BtreeError::Read(error) => Fault::unreadable(&error),
+            BtreeError::Unusual => Fault::damaged("its pages are malformed"),
+        })?;
+        Ok(committed)
+    });
+    // SQLite's page cache still has the old bytes, and would write them back.
+    drafter.discard();
+    drafted
 }
 
 fn roots(connection: &Connection) -> rusqlite::Result<Vec<u32>> {

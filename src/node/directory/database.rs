@@ -18,7 +18,8 @@ use crate::engine::files::mark::{AppliedState, Mark};
 use crate::engine::files::partial::QUARANTINE_DIR;
 use crate::engine::files::recovery::{self, RecoveryError};
 use crate::engine::files::replace;
-use crate::engine::state_machine::{OpenError, Options, StateMachine};
+use crate::engine::state_machine::{self, OpenError, Options, StateMachine};
+use crate::engine::write::drafting::Drafter;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::page_source;
@@ -110,7 +111,9 @@ impl DatabasePlan {
                 if let Some((file, _)) = &built {
                     // A file in another journal mode would be copied, which needs free space.
                     replace::write_journal_bytes(file, replace::WAL_BYTES).map_err(start_error)?;
-                    machine.install(file, mark.applied_state).map_err(start_error)?;
+                    machine
+                        .install(file, mark.applied_state, &mut Drafter::default())
+                        .map_err(start_error)?;
                 }
                 machine
             }
@@ -126,5 +129,5 @@ fn check_opens(marked: Marked, settings: &Settings) -> Result<Marked, OpenError>
     let members = Membership::decode(marked.mark().applied_state.membership.as_bytes());
     let peers =
         page_source::peers(&settings.cluster, &settings.raft_address, move || members.clone());
-    StateMachine::check_opens(&marked, peers).map(|()| marked)
+    state_machine::check_opens(&marked, peers).map(|()| marked)
 }

@@ -42,7 +42,8 @@ use crate::common::os::fs;
 use crate::common::os::{self, SpaceSource};
 use crate::common::stats::{self, Stat};
 use crate::engine::state_machine::StateMachine;
-use crate::engine::undo_log;
+use crate::engine::write::drafting::Drafter;
+use crate::engine::{locks, undo_log};
 use crate::replication::command::{Command, Pages, Work};
 use crate::replication::raft::{
     Configuration, EntryId, EntryKind, HardState, Index, Leaderships, NO_ID, Term,
@@ -88,6 +89,8 @@ pub(super) struct DataDirectory {
     pub(super) log: Log,
     /// The database, to which committed entries are applied.
     pub(super) machine: StateMachine,
+    /// Runs SQL on that database while this node leads.
+    pub(super) drafter: Drafter,
     /// The last entry that changed the database before this start, or the default id if the log no
     /// longer has it.
     pub(super) changed: EntryId,
@@ -143,7 +146,8 @@ impl DataDirectory {
             log.sync().map_err(start_error)?;
         }
         begin_log(&mut log, content.start)?;
-        machine.note_log_begun();
+        // The log has reached the position of the database, so it needs no reset.
+        machine.applied_state_mut().begins_log = false;
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);
         }
@@ -164,6 +168,7 @@ impl DataDirectory {
             space: SpaceSource::default(),
             identity: plan.identity,
             log,
+            drafter: Drafter::new(locks::show_in_draft(machine.readers())),
             machine,
             changed,
             committed,
@@ -267,7 +272,7 @@ impl DataDirectory {
         };
         let outbox = Outbox::open(&outbox_dir, opening, self.space.clone()).map_err(start_error)?;
         self.outbox = Some(Arc::new(outbox));
-        self.machine.capture(capture.wanted.clone().spilling_to(&self.space));
+        self.drafter.capture(Some(capture.wanted.clone().spilling_to(&self.space)));
         Ok(())
     }
 

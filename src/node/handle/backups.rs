@@ -236,7 +236,7 @@ fn source(
     }
     refuse_damaged(node)?;
     let live = content(node, take_snapshot(&node.inner)?);
-    let uncompared = if live.snapshot.applied_state().is_legacy() { UNCOMPARED } else { "" };
+    let uncompared = if live.snapshot.applied_state().has_chain() { "" } else { UNCOMPARED };
     Ok(BackupSource { tag: tag(&live.tag, format, compress) + uncompared, snapshot: live.snapshot })
 }
 

@@ -20,11 +20,12 @@ use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
 use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::engine::files::alone;
+use crate::engine::legacy::SqlReplayer;
 use crate::engine::replay;
 use crate::engine::run::fault::{Fault, FaultKind};
 use crate::engine::run::outcome::{Outcome, StatementResult};
+use crate::engine::state_machine::{PagesTask, Written};
 use crate::engine::write::apply::Task;
-use crate::engine::write::drafting::{PagesTask, Written};
 use crate::node::cluster::membership::Membership;
 use crate::node::directory::skipped;
 use crate::node::proposals::{NewEntry, PendingReply, ReplyTo};
@@ -145,7 +146,7 @@ impl Writer {
         // Take the entries out of the saver, because it may save more while they are applied.
         let mut run = self.saver().take_run(next, entries_max);
         let bodies = self.saver().bodies.bytes_in(..=next);
-        self.machine.set_freeable_bytes(bodies + self.space.held_bytes());
+        self.machine.sizes_mut().set_freeable_bytes(bodies + self.space.held_bytes());
         self.applied_at = os::now();
         let result = self.with_undo_checks(|writer| writer.apply_run(&run));
         let spent = os::since(self.applied_at);
@@ -205,7 +206,8 @@ impl Writer {
             let Work::Batch(batch) = &command.work else { unreachable!("they are all alike") };
             tasks.push(Task { id: *id, stamp: command.stamp, batch });
         }
-        let applied = self.machine.apply(&tasks)?;
+        self.drafter.discard();
+        let applied = SqlReplayer::default().apply(&mut self.machine, &tasks)?;
         let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
         let outcomes = applied.into_iter().map(|result| result.outcomes).collect();
         Ok(AppliedRun { outcomes, stamp })
@@ -233,7 +235,7 @@ impl Writer {
         for (changes, pages, stamp, id) in &mut sources {
             tasks.push(PagesTask { id: *id, stamp: *stamp, pages, changes: changes.as_mut() });
         }
-        if self.outbox.is_some() && self.machine.is_resized_by(tasks[0].changes) {
+        if self.outbox.is_some() && self.machine.sizes().is_resized_by(tasks[0].changes) {
             self.save_outbox()?;
         }
         // Write together only entries with similar timestamps, because the undo log expires the
@@ -246,11 +248,16 @@ impl Writer {
         // a running checkpoint. In that case, provide a second reader of its changes.
         let pages = tasks[0].pages;
         let would_wait =
-            matches!(pages.changes, Changes::InBody(_)) && self.machine.is_writing_back();
+            matches!(pages.changes, Changes::InBody(_)) && self.machine.stored().is_writing_back();
         let mut second = would_wait.then(|| self.changes_of(&run[0].entry, pages)).transpose()?;
         let second = second.as_mut().map(|reader| -> &mut dyn BufRead { reader });
-        let before = self.machine.database_bytes();
-        let written = self.machine.write_entries(&mut tasks[..bodies.len()], &bodies, second)?;
+        let before = self.machine.sizes().database_bytes();
+        let written = self.machine.write_entries(
+            &mut tasks[..bodies.len()],
+            &bodies,
+            second,
+            &mut self.drafter,
+        )?;
         if written == [Written::Differs] {
             return Err(self.report_divergence(Difference::Pages));
         }
@@ -292,9 +299,9 @@ impl Writer {
                 } else if new > Some(1) && old != new {
                     self.checkpoints.voters_changed_at = id.index;
                 }
-                self.machine.set_membership(&text);
+                self.machine.applied_state_mut().set_membership(&text);
             } else {
-                self.machine.begin_leadership(id, leadership_in(&entry.body));
+                self.machine.applied_state_mut().begin_leadership(id, leadership_in(&entry.body));
             }
             self.machine.skip(id, None);
             return Ok(AppliedRun::single(Vec::new(), None));
@@ -328,7 +335,8 @@ impl Writer {
             }
             Work::Script { sha256 } => {
                 let body = self.saver().bodies.path(sha256)?;
-                vec![self.machine.run_script(id, stamp, &body)?]
+                self.drafter.discard();
+                vec![SqlReplayer::default().run_script(&mut self.machine, id, stamp, &body)?]
             }
             Work::Begin { changed, pages } => {
                 let begun = self.machine.begin_pages(id, stamp, (*changed, *pages))?;
@@ -352,7 +360,8 @@ impl Writer {
         self.save_outbox()?;
         let file = self.saver().bodies.consume(sha256, id.index)?;
         let sender = Command::load_sender(&new.entry.body);
-        let replaced = self.machine.replace_next(after, stamp, file.path(), &sender);
+        let replaced =
+            self.machine.replace_next(after, stamp, file.path(), &sender, &mut self.drafter);
         self.saver().bodies.end_use(sha256, &file, matches!(replaced, Ok(Ok(()))));
         if let Err(unusable) = replaced? {
             return Ok(vec![failed(unusable)]);
@@ -424,7 +433,7 @@ impl Writer {
         if fault.kind == FaultKind::DiskFull {
             // The draft (the overlay in which the leader runs SQL) may occupy as much disk space as
             // the entry needs.
-            self.machine.drop_draft();
+            self.drafter.discard();
             // The failed attempt has filled the disk with useless WAL frames.
             self.machine.trim_wal().ok();
             self.handle_full_disk();

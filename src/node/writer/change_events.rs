@@ -29,7 +29,7 @@ impl Writer {
             return self.end_capture();
         };
         let bytes_max = capture.wanted.bytes_max;
-        self.machine.capture(capture.wanted.spilling_to(&self.shared.space));
+        self.drafter.capture(Some(capture.wanted.spilling_to(&self.shared.space)));
         if let Some(outbox) = &self.outbox {
             return outbox.set_bytes_max(bytes_max);
         }
@@ -49,7 +49,7 @@ impl Writer {
     }
 
     fn end_capture(&mut self) {
-        self.machine.end_capture();
+        self.drafter.capture(None);
         (self.outbox, self.lacks_events) = (None, false);
         self.shared.writer.outbox.set(None);
         self.outbox_opener.remove();

@@ -19,7 +19,7 @@ use crate::common::stats::{self, Stat};
 use crate::common::{memory, os};
 use crate::engine::files::checkpoint::Checkpoint;
 use crate::engine::run::fault::{Fault, FaultKind};
-use crate::engine::write_back::WriteBackGoal;
+use crate::engine::stored::WriteBackGoal;
 use crate::replication::raft::{EntryId, Index};
 
 /// Lower bound on the WAL size that triggers an immediate checkpoint. A smaller size would make
@@ -174,7 +174,11 @@ impl Writer {
     /// cache.
     pub(super) fn wal_bytes_due(&self) -> u64 {
         let in_memory = memory::shares().cache_bytes() as u64 / 2;
-        self.machine.database_bytes().min(in_memory).clamp(WAL_BYTES_DUE_MIN, WAL_BYTES_DUE_MAX)
+        self.machine
+            .sizes()
+            .database_bytes()
+            .min(in_memory)
+            .clamp(WAL_BYTES_DUE_MIN, WAL_BYTES_DUE_MAX)
     }
 
     /// Returns the cache size that the free disk space allows. 0 disables the cache.
@@ -187,20 +191,21 @@ impl Writer {
 
     /// Runs the next slice of a flush or a checkpoint, and handles its completion.
     pub(super) fn write_back(&mut self) {
-        let is_wanted = !self.checkpoints.requests.is_empty() || self.machine.is_cache_full();
-        if is_wanted && !self.machine.is_writing_back() {
+        let is_wanted =
+            !self.checkpoints.requests.is_empty() || self.machine.stored().is_cache_full();
+        if is_wanted && !self.machine.stored().is_writing_back() {
             self.write_back_if_due();
         }
         let is_busy = self.saver().has_work() || self.can_apply();
         if !is_busy || os::since(self.checkpoints.sliced_at) >= SLICE_EVERY {
-            self.checkpoints.pause = self.machine.write_back_some();
+            self.checkpoints.pause = self.machine.stored_mut().write_back_some();
             self.checkpoints.sliced_at = os::now();
         }
         self.collect_written_back();
         if !self.checkpoints.requests.is_empty() {
             self.checkpoints.pause.get_or_insert_default();
         }
-        let delay = self.machine.write_delay();
+        let delay = self.machine.stored_mut().write_delay();
         if std::mem::take(&mut self.checkpoints.has_delayed) {
             // Shorten the sleep, because no message will wake the writer for the requests that were
             // held back.
@@ -213,13 +218,13 @@ impl Writer {
 
     /// Whether new requests must wait so that a slow device can keep up.
     pub(super) fn delays_writes(&mut self) -> bool {
-        self.checkpoints.has_delayed = !self.machine.write_delay().is_zero();
+        self.checkpoints.has_delayed = !self.machine.stored_mut().write_delay().is_zero();
         self.checkpoints.has_delayed
     }
 
     /// Handles the result of a flush or a checkpoint that ran in slices, if it has ended.
     pub(super) fn collect_written_back(&mut self) {
-        let Some(ended) = self.machine.take_written_back() else { return };
+        let Some(ended) = self.machine.stored_mut().take_written_back() else { return };
         match self.checkpoints.running.take() {
             Some(running) => {
                 let trailing = self.tail_for(&running);
@@ -237,7 +242,7 @@ impl Writer {
     /// Begins a checkpoint or a flush if one is due.
     pub(super) fn write_back_if_due(&mut self) {
         self.collect_written_back();
-        if self.machine.is_writing_back() {
+        if self.machine.stored().is_writing_back() {
             return;
         }
         self.drop_unreadable();
@@ -245,7 +250,7 @@ impl Writer {
         if self.machine.applied() <= self.checkpoints.last {
             requests.drain(..).for_each(|(_, reply)| drop(reply.send(Ok(false))));
         }
-        let wal = self.machine.wal().unwrap_or_default();
+        let wal = self.machine.sizes().wal().unwrap_or_default();
         if requests.is_empty() && !self.is_checkpoint_due(wal.to_copy) {
             return self.flush_if_due();
         }
@@ -266,7 +271,7 @@ impl Writer {
 
     fn start_checkpoint(&mut self, running: RunningCheckpoint) {
         if self.cache_bytes_max() == 0 {
-            let wal = self.machine.wal().unwrap_or_default();
+            let wal = self.machine.sizes().wal().unwrap_or_default();
             let timeout =
                 if wal.bytes > WAL_BYTES_BEFORE_WAITING { READERS_TIMEOUT } else { Duration::ZERO };
             let trailing = self.tail_for(&running);
@@ -320,7 +325,7 @@ impl Writer {
         if let Err(fault) = ended {
             stats::add(Stat::WalSnapshotsFailed, running.is_for_wal.into());
             let has_settings =
-                self.checkpoints.settings_changed_at > self.machine.checkpointed().index;
+                self.checkpoints.settings_changed_at > self.machine.stored().checkpointed().index;
             let operation =
                 if has_settings { "the checkpoint for the new settings" } else { "checkpoint" };
             self.report_failure(operation, &fault);
@@ -332,14 +337,14 @@ impl Writer {
     }
 
     fn flush_if_due(&mut self) {
-        let (bytes, now) = (self.machine.cached_bytes(), os::now());
+        let (bytes, now) = (self.machine.sizes().cached_bytes(), os::now());
         if bytes == 0 {
             self.checkpoints.flushed_at = now;
             return;
         }
         let is_time = self.has_paused() || os::since(self.checkpoints.flushed_at) >= FLUSH_EVERY;
         let applied = (self.machine.applied().index, self.applied_at);
-        if self.machine.is_cache_full()
+        if self.machine.stored().is_cache_full()
             || (is_time && self.checkpoints.flushes.take(bytes, applied, now))
         {
             self.begin_flush();
@@ -391,7 +396,8 @@ impl Writer {
             return false;
         }
         // While old readers remain, another attempt would read the whole WAL and copy none of it.
-        let is_blocked = !self.machine.is_whole() && self.machine.has_old_readers();
+        let is_blocked =
+            !self.machine.stored().is_whole() && self.machine.stored().has_old_readers();
         if entries == 0 {
             // Nothing new was applied, but a reader may have made the last checkpoint partial.
             return to_copy > due && !is_blocked;
@@ -399,7 +405,7 @@ impl Writer {
         let log_bytes = log_bytes.saturating_sub(state.log_bytes);
         // On a small disk, the WAL and the log would otherwise take the space for new writes.
         let share = (self.shared.writer.disk_space().free_bytes / 4).max(SMALL_BYTES);
-        let is_large = to_copy > due.min(share) || self.machine.is_cache_full();
+        let is_large = to_copy > due.min(share) || self.machine.stored().is_cache_full();
         if (is_large && !is_blocked)
             || log_bytes > LOG_GROWTH_MAX.min(share)
             || state.applying > APPLY_TIME_MAX
@@ -472,17 +478,17 @@ impl Writer {
         stats::set_duration(Stat::SnapshotDuration, os::since(began));
         self.io_errors = 0;
         let free_bytes = self.shared.writer.disk_space().free_bytes.max(2 * SMALL_BYTES);
-        if self.machine.wal_file_bytes()
+        if self.machine.sizes().wal_file_bytes()
             > (WAL_TRUNCATE_FACTOR * self.wal_bytes_due()).min(free_bytes)
         {
-            self.machine.shrink_wal()?;
+            self.machine.stored_mut().shrink_wal()?;
         }
         Ok(checkpoint.complete)
     }
 
     /// Whether a checkpoint covers every applied entry, and the WAL is fully copied.
     pub(super) fn is_checkpointed(&self) -> bool {
-        self.machine.applied() == self.checkpoints.last && self.machine.is_whole()
+        self.machine.applied() == self.checkpoints.last && self.machine.stored().is_whole()
     }
 
     /// Records a checkpoint and compacts the log, keeping the last `trailing` applied entries.
@@ -508,7 +514,7 @@ impl Writer {
     /// need, or every restart would force a database transfer.
     pub(super) fn last_checkpoint(&mut self) {
         // `collect_written_back` handles the result.
-        self.machine.finish_write_back().ok();
+        self.machine.stored_mut().finish_write_back().ok();
         self.collect_written_back();
         let trailing = self.tail();
         if self.machine.applied() > self.checkpoints.last

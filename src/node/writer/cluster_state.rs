@@ -25,17 +25,18 @@ impl Writer {
     /// settings, cannot restore it.
     pub(super) fn apply_state_change(&mut self, change: StateChange) {
         let changes_settings = change.changes_settings();
-        self.machine.change_cluster_state(change);
+        self.machine.applied_state_mut().change_cluster_state(change);
         if changes_settings {
             self.apply_settings(true);
         }
         if changes_settings && !planted(InjectedBug::SettingsOnlyInLog) {
             self.checkpoints.settings_changed_at = self.machine.applied().index;
             // `begin_checkpoint` collects the result of the interrupted flush or checkpoint.
-            self.machine.cut_write_back().ok();
+            self.machine.stored_mut().cut_write_back().ok();
             // `u64::MAX` keeps all entries in the log.
             self.begin_checkpoint(u64::MAX);
-            self.machine.await_mark();
+            let applied = self.machine.applied();
+            self.machine.stored_mut().await_mark(applied);
             self.collect_written_back();
         }
     }

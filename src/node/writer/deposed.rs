@@ -45,7 +45,7 @@ impl Writer {
         // Even a successful result cannot be used, because a virtual table may have ignored the
         // interruption.
         if was_interrupted {
-            self.machine.drop_draft();
+            self.drafter.discard();
             return Err(DraftError::Deposed);
         }
         drafted.map_err(DraftError::Fault)
@@ -56,7 +56,7 @@ impl Writer {
         if self.shared.consensus.is_leading() {
             return;
         }
-        self.machine.drop_draft();
+        self.drafter.discard();
         self.shared.set_matches_majority(false);
         self.watch_transaction();
         let mut requests = std::mem::take(&mut self.saver().requests);

@@ -197,7 +197,7 @@ impl Writer {
     /// Measures free space, then frees more or recreates the reserve as needed.
     pub(super) fn check_space(&mut self) {
         let was_short = self.space.status.is_short;
-        self.machine.expire_undo_log();
+        self.machine.undo_recorder_mut().expire();
         self.measure_space();
         let DiskStatus { free_bytes, free_bytes_min, is_short, .. } = self.space.status;
         if is_short && !was_short {
@@ -284,7 +284,7 @@ impl Writer {
 
     /// Returns the size of the WAL plus the log, including the log's detached bodies.
     pub(super) fn reclaimable_bytes(&self) -> u64 {
-        self.saver().bytes() + self.machine.wal_file_bytes()
+        self.saver().bytes() + self.machine.sizes().wal_file_bytes()
     }
 
     /// Frees space as a precaution, before any write has failed. This keeps the reserve, and the
@@ -331,7 +331,7 @@ impl Writer {
     /// Shrinks the WAL and the log after each pause in writes. This is repeated because readers and
     /// lagging members release their space only over time. A busy node reuses both files instead.
     pub(super) fn shrink_if_idle(&mut self) {
-        if self.machine.is_writing_back() {
+        if self.machine.stored().is_writing_back() {
             return;
         }
         let applied = self.machine.applied().index;
@@ -339,9 +339,9 @@ impl Writer {
         if !has_tried && !self.idle.take_pause(applied) {
             return;
         }
-        self.machine.release_unused_pages();
+        self.machine.stored().release_unused_pages();
         let log_bytes = self.saver().bytes();
-        let is_large = log_bytes.max(self.machine.wal_file_bytes()) > SMALL_BYTES;
+        let is_large = log_bytes.max(self.machine.sizes().wal_file_bytes()) > SMALL_BYTES;
         // A backup keeps the WAL in use, and each attempt would read all of it.
         if !is_large || self.machine.snapshots().status().pinned > 0 {
             return;
@@ -360,10 +360,11 @@ impl Writer {
 
     fn measure_space(&mut self) {
         self.saver().unmeasured_bytes = 0;
-        let machine = &mut self.machine;
-        let pending_bytes = machine.pending_bytes().unwrap_or(0);
+        let machine = &self.machine;
+        let pending_bytes = machine.sizes().pending_bytes().unwrap_or(0);
         let undo_bytes = machine.undo_log().bytes();
-        self.space.measure((pending_bytes, undo_bytes), || machine.spare_bytes().unwrap_or(0));
+        self.space
+            .measure((pending_bytes, undo_bytes), || machine.sizes().spare_bytes().unwrap_or(0));
     }
 
     /// Makes one attempt to free space. Returns false if a reader still needs the WAL.
@@ -371,10 +372,10 @@ impl Writer {
         // These steps need no space, so they help even if a checkpoint does not fit yet.
         self.machine.trim_wal()?;
         let last = self.machine.applied().index.saturating_sub(trailing);
-        self.saver().compact(last.min(self.machine.checkpointed().index));
+        self.saver().compact(last.min(self.machine.stored().checkpointed().index));
         let is_complete = self.is_checkpointed() || self.checkpoint(trailing, timeout)?;
-        if is_complete && self.machine.wal_file_bytes() > 0 {
-            self.machine.shrink_wal()?;
+        if is_complete && self.machine.sizes().wal_file_bytes() > 0 {
+            self.machine.stored_mut().shrink_wal()?;
         }
         self.shrink_log().map(|()| is_complete)
     }
@@ -393,7 +394,8 @@ impl Writer {
     /// Publishes the disk status and the resulting database size limit.
     pub(super) fn publish_space(&mut self) {
         self.shared.writer.set_disk_space(self.space.status);
-        self.machine.allow_cache(self.cache_bytes_max());
+        let bytes_max = self.cache_bytes_max();
+        self.machine.stored_mut().allow_cache(bytes_max);
         self.publish_database_bytes_max();
     }
 }

@@ -84,10 +84,11 @@ impl Writer {
             return Err(Obstacle::Behind);
         }
         // `collect_written_back` handles the result.
-        self.machine.finish_write_back().ok();
+        self.machine.stored_mut().finish_write_back().ok();
         self.collect_written_back();
         // `u64::MAX` keeps all entries in the log.
-        let is_erased = self.checkpoint(u64::MAX, READERS_TIMEOUT)? && self.machine.erase_wal()?;
+        let is_erased =
+            self.checkpoint(u64::MAX, READERS_TIMEOUT)? && self.machine.stored_mut().erase_wal()?;
         if is_erased { Ok(applied) } else { Err(Obstacle::Reading) }
     }
 }

@@ -70,7 +70,7 @@ impl Writer {
     fn quick_usage(&mut self) -> SpaceUsage {
         SpaceUsage {
             free: self.free_bytes(),
-            pending: self.machine.pending_bytes().unwrap_or(0),
+            pending: self.machine.sizes().pending_bytes().unwrap_or(0),
             temp: 0,
             undo: self.machine.undo_log().bytes(),
         }
@@ -81,8 +81,9 @@ impl Writer {
     fn measure_usage(&mut self, own_temp: u64) -> SpaceUsage {
         let quick = self.quick_usage();
         let unnamed = os::unnamed_bytes(&self.space.dir);
-        let others = unnamed.saturating_sub(own_temp + self.machine.spilled_bytes());
-        let temp = others + temporary_bytes(&self.space.dir) + self.machine.wal_file_bytes();
+        let others = unnamed.saturating_sub(own_temp + self.machine.stored().spilled_bytes());
+        let temp =
+            others + temporary_bytes(&self.space.dir) + self.machine.sizes().wal_file_bytes();
         SpaceUsage { free: quick.free.saturating_add(own_temp), temp, ..quick }
     }
 
@@ -92,7 +93,7 @@ impl Writer {
         let (usage, saver) = (self.measure_usage(0), self.saver());
         let log =
             saver.log.bytes_on_disk() + os::folder_bytes(saver.bodies.body_refs.bodies.folder());
-        SpaceUsage { temp: usage.temp + log + self.machine.spilled_bytes(), ..usage }
+        SpaceUsage { temp: usage.temp + log + self.machine.stored().spilled_bytes(), ..usage }
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
@@ -120,7 +121,7 @@ impl Writer {
         let has_temp = usage.check(cost) == SpaceCheck::FreeTempFirst;
         if has_temp && undo_policy == UndoTrimming::MayShorten && !self.is_checkpointed() {
             // The WAL can be freed only after a checkpoint, which needs some space itself.
-            let temp = usage.temp.saturating_sub(self.machine.wal_file_bytes());
+            let temp = usage.temp.saturating_sub(self.machine.sizes().wal_file_bytes());
             let now = SpaceUsage { temp, ..self.quick_usage() };
             self.machine.undo_log().free_space(now.undo_to_trim(APPLY_MARGIN_BYTES));
             self.reclaim_now();
@@ -138,7 +139,9 @@ impl Writer {
                 break;
             }
             self.shared.writer.claimed_bytes.set(cost.total());
-            self.machine.end_costly_backups(self.machine.wal_file_bytes());
+            self.machine
+                .snapshots()
+                .end_costly(self.machine.sizes().wal_file_bytes(), self.free_bytes());
             std::thread::sleep(TEMP_POLL_EVERY);
             meanwhile::run();
             self.reclaim_now();
@@ -165,18 +168,23 @@ impl Writer {
         let floor = self.space.floor() + drafted.grown_bytes + MARGIN_BYTES;
         // Skip the exact calculation if there is ample space. No undo record is much larger than
         // the database.
-        let plenty = write + floor + 2 * self.machine.database_bytes();
+        let plenty = write + floor + 2 * self.machine.sizes().database_bytes();
         let quick = self.quick_usage();
         if quick.shortfall(plenty) == 0 {
             return Ok(());
         }
-        let mut record = self.machine.step_sizes(drafted.changes()).unwrap_or_default().record_max;
+        let mut record =
+            StepSizes::new(drafted.changes(), self.machine.sizes()).unwrap_or_default().record_max;
         if quick.shortfall(write.max(floor) + record) == 0 {
             return Ok(());
         }
-        record = self.machine.record_bytes(drafted.changes()).unwrap_or(record);
+        record = self
+            .machine
+            .undo_recorder()
+            .record_bytes(drafted.changes(), self.machine.sizes())
+            .unwrap_or(record);
         let (cost, own_temp) =
-            (DiskCost { write, record }, self.machine.draft_bytes() + drafted.disk_bytes());
+            (DiskCost { write, record }, self.drafter.disk_bytes() + drafted.disk_bytes());
         let usage = self.free_temp_space(cost, own_temp, undo_policy);
         let (shortfall, advice) = match (usage.check(cost), undo_policy) {
             (SpaceCheck::Fits, UndoTrimming::MayShorten) => return Ok(()),
@@ -238,8 +246,8 @@ impl Writer {
     fn free_space_for_draft(&mut self, request: &WriterRequest, allowance: Allowance) -> bool {
         let before = self.quick_usage();
         let (counted, shortfall) =
-            self.machine.spill_counter().counting(|| self.draft(std::slice::from_ref(request)));
-        self.machine.drop_draft();
+            self.drafter.spill_counter().counting(|| self.draft(std::slice::from_ref(request)));
+        self.drafter.discard();
         let drafted = counted.map(|(mut parts, _)| parts.pop().filter(|part| part.has_changes));
         let write = match drafted {
             Ok(Some(drafted)) => {
@@ -281,7 +289,7 @@ impl Writer {
         if undo_policy == UndoTrimming::ForBackup && self.free_bytes() < needed {
             // The WAL cannot be freed, because the backup's own snapshot pins it.
             let usage = self.measure_usage(0);
-            let temp = usage.temp.saturating_sub(self.machine.wal_file_bytes());
+            let temp = usage.temp.saturating_sub(self.machine.sizes().wal_file_bytes());
             let undo = self.machine.undo_log().bytes_before_large(LARGE_CHANGE_GRACE);
             if let SpaceCheck::TrimUndo(bytes) = (SpaceUsage { temp, undo, ..usage }).check(cost) {
                 self.machine.undo_log().free_space(bytes);
@@ -332,13 +340,17 @@ impl Writer {
         let mut sizes = Vec::with_capacity(all.len());
         for changes in &mut all {
             // Ignore errors here, because applying the changes reports any damage.
-            sizes.push(self.machine.step_sizes(&mut *changes).unwrap_or_default());
+            sizes.push(StepSizes::new(&mut *changes, self.machine.sizes()).unwrap_or_default());
             changes.rewind().map_err(|error| Fault::unreadable(&error))?;
         }
         if self.has_space_for(&sizes) {
             return Ok(all.len());
         }
-        let record = self.machine.record_bytes(&mut all[0]).unwrap_or(sizes[0].record_max);
+        let record = self
+            .machine
+            .undo_recorder()
+            .record_bytes(&mut all[0], self.machine.sizes())
+            .unwrap_or(sizes[0].record_max);
         all[0].rewind().map_err(|error| Fault::unreadable(&error))?;
         self.free_space_to_apply(sizes[0], record).map(|()| 1)
     }
@@ -359,8 +371,8 @@ impl Writer {
         // A checkpoint deletes the body before the main file grows.
         let growth = sizes.growth.saturating_sub(self.saver().bodies.bytes_in(next..=next));
         let cost = DiskCost { write: sizes.wal + growth + APPLY_MARGIN_BYTES, record };
-        if self.machine.draft_bytes() > 0 {
-            self.machine.evict_draft();
+        if self.drafter.disk_bytes() > 0 {
+            self.drafter.evict();
         }
         let usage = self.free_temp_space(cost, 0, UndoTrimming::MayShorten);
         let mut verdict = SpaceUsage { temp: 0, ..usage }.check(cost);
@@ -372,7 +384,7 @@ impl Writer {
         }
         match verdict {
             SpaceCheck::TrimUndo(bytes) => self.machine.undo_log().free_space(bytes),
-            SpaceCheck::DiscardUndo => self.machine.discard_undo_log(),
+            SpaceCheck::DiscardUndo => self.machine.undo_recorder_mut().stop(),
             SpaceCheck::TooLarge if is_large => {
                 self.space.failed_space_check = true;
                 let shortfall = self.quick_usage().shortfall(cost.write);
@@ -388,7 +400,7 @@ impl Writer {
     /// space was sufficient, as happens under a quota. Only retrying shows how much is needed.
     pub(super) fn trim_oldest_undo(&mut self) {
         match self.measure_usage(0) {
-            SpaceUsage { undo: 0, .. } => self.machine.discard_undo_log(),
+            SpaceUsage { undo: 0, .. } => self.machine.undo_recorder_mut().stop(),
             SpaceUsage { temp: ..SMALL_BYTES, .. } => self.machine.undo_log().free_space(1),
             SpaceUsage { .. } => {}
         }
@@ -406,7 +418,7 @@ impl Writer {
         let mut quota = self.space.undo_quota.unwrap_or_else(at_start).min(ordinary);
         if undo_log.replaceable_bytes(quota) > 0 {
             let margin = os::margin(&self.space.dir, HEADROOM_MARGIN_BYTES);
-            let for_work = HEADROOM_COPIES * self.machine.database_bytes() + margin;
+            let for_work = HEADROOM_COPIES * self.machine.sizes().database_bytes() + margin;
             let headroom = self.space.free_bytes_min().saturating_add(for_work);
             quota = quota.max(self.long_term_usage().undo_quota(ordinary, headroom));
             let undo_log = self.machine.undo_log();

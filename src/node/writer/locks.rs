@@ -6,6 +6,7 @@
 //! table, and every later request sees the move.
 
 use super::Writer;
+use crate::engine::locks::LockRequest;
 use crate::engine::running;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
 use crate::replication::command::Work;
@@ -22,7 +23,11 @@ impl Writer {
         let stamp = self.shared.next_stamp(&mut self.seed);
         self.shared.running.note_writing(crate::common::os::now());
         running::write_for(request.work.clone());
-        let result = self.machine.run_lock_request(&state, batch, stamp);
+        let result = LockRequest::new(batch, stamp).run(
+            &state,
+            &mut self.drafter,
+            self.machine.draft_base(),
+        );
         running::write_for(None);
         match result {
             Ok(None) => return Some(request),

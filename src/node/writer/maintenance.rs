@@ -160,7 +160,7 @@ impl Writer {
         self.shared.unarchived.expire(self.shared.consensus.is_leading());
         self.saver().bodies.body_refs.expire_peer_refs();
         // The alarm means that a read has found a damaged page since the last check.
-        if self.machine.take_alarm() {
+        if self.machine.stored().take_alarm() {
             self.shared.record_healed(self.machine.readers().healer().healed());
             self.maintenance.tasks.try_send(ScrubTask::CorruptRead).ok();
         }
@@ -184,7 +184,7 @@ impl Writer {
 
     /// Cancels backups and reads that keep a large WAL from being copied.
     fn end_costly_readers(&mut self) {
-        let wal = self.machine.wal().unwrap_or_default();
+        let wal = self.machine.sizes().wal().unwrap_or_default();
         // A fully copied WAL is large only because of earlier writes, so cancelling a reader would
         // gain nothing.
         let bytes = if wal.to_copy == 0 { 0 } else { wal.bytes };
@@ -192,15 +192,15 @@ impl Writer {
         // checkpoint copies them. Only a snapshot older than the last change holds the WAL back.
         let is_outdated =
             self.machine.snapshots().has_older_than(self.machine.applied_state().changed);
-        let is_held_back = !self.machine.is_whole()
-            && !self.machine.is_writing_back()
+        let is_held_back = !self.machine.stored().is_whole()
+            && !self.machine.stored().is_writing_back()
             && wal.to_copy > snapshot::WAL_BYTES_WORTH_FREEING;
         if is_outdated && (is_held_back || self.space.is_tight()) {
-            self.machine.end_costly_backups(bytes);
+            self.machine.snapshots().end_costly(bytes, self.free_bytes());
         } else {
-            self.machine.limit_backups(if is_outdated { bytes } else { 0 }, u64::MAX);
+            self.machine.snapshots().end_costly(if is_outdated { bytes } else { 0 }, u64::MAX);
         }
-        let bytes = bytes + self.machine.spilled_bytes();
+        let bytes = bytes + self.machine.stored().spilled_bytes();
         // Cancelling reads is pointless while a snapshot for a member also pins the WAL.
         if bytes > CANCEL_READS_FACTOR * self.wal_bytes_due()
             && !self.machine.snapshots().has_member_copy()
@@ -211,7 +211,10 @@ impl Writer {
 
     /// Publishes the database size that the disk allows, rounded down to blocks.
     pub(super) fn publish_database_bytes_max(&mut self) {
-        let bytes_max = self.machine.bytes_max(self.space.free_bytes_min());
+        let bytes_max = self
+            .machine
+            .sizes()
+            .bytes_max(self.space.free_bytes_min(), self.machine.undo_log().bytes());
         let blocks = bytes_max.map_or(0, |bytes| bytes / BLOCK_BYTES);
         self.shared.writer.set_database_blocks_max(blocks.min(BLOCKS_MAX));
     }
@@ -243,7 +246,9 @@ impl Writer {
         if unarchived.archived().is_some() && self.shared.consensus.is_leading() {
             for archive in unarchived.archives() {
                 let connection = snapshot::connect(&self.machine.readers().path());
-                match connection.and_then(|connection| self.machine.take_snapshot(connection)) {
+                match connection
+                    .and_then(|connection| self.machine.snapshot_source().take_snapshot(connection))
+                {
                     Ok(snapshot) => unarchived.set_loaded(archive, snapshot),
                     Err(fault) => {
                         log::warn!("cannot pin the loaded database for a backup: {fault}");

@@ -84,6 +84,7 @@ use crate::engine::files::stopped;
 use crate::engine::run::heap;
 use crate::engine::run::meanwhile::do_meanwhile;
 use crate::engine::state_machine::StateMachine;
+use crate::engine::write::drafting::Drafter;
 use crate::replication::raft::{Index, Term};
 use crate::replication::storage::outbox::Outbox;
 
@@ -94,6 +95,8 @@ pub(super) struct Writer {
     saver: Arc<Mutex<LogSaver>>,
     /// The database, to which committed entries are applied.
     machine: StateMachine,
+    /// The draft, in which the leader runs SQL.
+    drafter: Drafter,
     shared: Arc<SharedState>,
     answers: AnswerQueue,
     maintenance: Maintenance,
@@ -153,7 +156,7 @@ impl Writer {
         messages: Receiver<WriterMessage>,
         consensus: ConsensusDriver,
     ) -> (Self, DirectoryLock) {
-        let DataDirectory { lock, reserve, log, machine, skipped, outbox, .. } = directory;
+        let DataDirectory { lock, reserve, log, machine, drafter, skipped, outbox, .. } = directory;
         let (body_refs, named_bodies) = (directory.body_refs, directory.referenced_bodies);
         let applied = machine.applied();
         let bodies = EntryBodies::new(body_refs, named_bodies, channels.tasks.clone());
@@ -181,6 +184,7 @@ impl Writer {
             freed: FreedSpace::default(),
             io_errors: 0,
             machine,
+            drafter,
             retry_at: None,
             applied_at: os::now(),
             snapshots_at: Vec::new(),
@@ -202,7 +206,7 @@ impl Writer {
             outbox_opener: OutboxOpener::new(settings),
             host_settings: directory.host_settings,
         };
-        writer.machine.set_checkpoint_bytes_min(settings.checkpoint_wal_bytes);
+        writer.machine.stored_mut().set_checkpoint_bytes_min(settings.checkpoint_wal_bytes);
         writer.apply_settings(false);
         (writer, lock)
     }
@@ -221,7 +225,7 @@ impl Writer {
         heap::recycling_blocks(|| while !self.turn(self.idle_max()) {});
         self.apply_committed();
         self.last_checkpoint();
-        self.machine.save_sums();
+        self.machine.stored().save_sums();
         // Ignore a failure, because without this marker file the next start merely depends on its
         // log.
         stopped::write(self.machine.folder(), self.saver().log.last()).ok();

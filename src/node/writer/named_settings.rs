@@ -45,7 +45,7 @@ impl Writer {
             connection::set_recursive_triggers(recurses);
             // Only new connections get this setting, so replace the existing ones. That is safe
             // because no request runs while a settings change is in flight.
-            self.machine.drop_draft();
+            self.drafter.discard();
             let readers = self.machine.readers();
             readers.switch(&readers.path());
         }

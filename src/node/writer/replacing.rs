@@ -39,8 +39,9 @@ impl Writer {
         let last = applied_state.applied;
         // Hold the lock, because later appends must not reach the log before it is reset.
         let mut saver = os::lock(&self.saver);
-        let installed =
-            self.save_outbox().and_then(|()| self.machine.install(&file, applied_state));
+        let installed = self
+            .save_outbox()
+            .and_then(|()| self.machine.install(&file, applied_state, &mut self.drafter));
         discard(&file);
         match installed {
             Ok(()) => {}
@@ -68,7 +69,7 @@ impl Writer {
             }
         }
         drop(saver);
-        self.machine.note_log_begun();
+        self.machine.applied_state_mut().begins_log = false;
         log::info!("took over the leader's database as of entry {}", last.index);
         self.after_snapshot(last, Self::record_log_size);
     }
@@ -120,8 +121,9 @@ impl Writer {
             return self.end_pause(Err(outdated));
         }
         applied_state.begins_log = false;
-        if let Err(fault) =
-            self.save_outbox().and_then(|()| self.machine.install(&file, applied_state))
+        if let Err(fault) = self
+            .save_outbox()
+            .and_then(|()| self.machine.install(&file, applied_state, &mut self.drafter))
         {
             stats::add(Stat::NumRestoresFailed, 1);
             if fault.needs_restart {
@@ -154,8 +156,12 @@ impl Writer {
         let after = after.after_load(id, stamp, &Command::origin(&entry.body));
         self.save_outbox()?;
         let file = self.saver().bodies.consume(&sha256, id.index)?;
-        let replaced =
-            self.machine.replace_as(after, file.path(), &Command::load_sender(&entry.body));
+        let replaced = self.machine.replace_as(
+            after,
+            file.path(),
+            &Command::load_sender(&entry.body),
+            &mut self.drafter,
+        );
         self.saver().bodies.end_use(&sha256, &file, matches!(replaced, Ok(Ok(()))));
         replaced?.map_err(|unusable| Fault::damaged(&unusable.to_string()))?;
         log::warn!("the load in entry {} has replaced the database that was stuck", id.index);

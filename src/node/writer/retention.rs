@@ -42,7 +42,7 @@ impl Writer {
 
     /// Returns the size beyond which sending entries costs clearly more than sending a snapshot.
     fn bytes_worth_sending(&mut self) -> u64 {
-        (2 * self.machine.database_bytes()).max(TAIL_BYTES_IDLE)
+        (2 * self.machine.sizes().database_bytes()).max(TAIL_BYTES_IDLE)
     }
 
     /// Computes the tail from three size limits: for recent entries, for the entries that any

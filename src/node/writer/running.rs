@@ -26,6 +26,7 @@ use crate::engine::run::outcome::StatementResult;
 use crate::engine::running::{self, WorkPhase};
 use crate::engine::write::apply::{self, Task};
 use crate::engine::write::drafting::Drafted;
+use crate::engine::write::wiping::draft_wipe;
 use crate::node::loads::StagedBody;
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{
@@ -90,7 +91,7 @@ impl Writer {
         if self.serve_transaction() || self.detaching.is_some() {
             return;
         }
-        if self.machine.applied_state().is_legacy() {
+        if !self.machine.applied_state().has_chain() {
             self.begin_pages();
         } else {
             self.run_queued();
@@ -157,7 +158,7 @@ impl Writer {
         let commit = self.saver().commit;
         let in_flight = Arc::strong_count(&self.in_flight) - 1;
         // A new draft starts from the database, so all proposed entries must be applied first.
-        let is_ready = if self.machine.can_draft_ahead() {
+        let is_ready = if self.drafter.can_draft_ahead() {
             in_flight < memory::scaled(ENTRIES_AHEAD_MAX).max(ENTRIES_AHEAD_MIN)
         } else {
             in_flight == 0 && self.machine.applied().index >= commit
@@ -211,7 +212,7 @@ impl Writer {
         self.space.failed_space_check = false;
         let drafted = self.draft(&requests).and_then(|(parts, count)| {
             let admitted = self.admit(&parts, &requests[..count]).map_err(DraftError::Fault);
-            admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (parts, count))
+            admitted.inspect_err(|_| self.drafter.discard()).map(|()| (parts, count))
         });
         running::write_for(None);
         self.checkpoints.add_apply_time(os::since(began));
@@ -256,7 +257,7 @@ impl Writer {
     /// Drops the draft in which the requests ran. Killed requests fail, and the others are queued
     /// again.
     fn roll_back_killed(&mut self, mut requests: Vec<WriterRequest>) {
-        self.machine.drop_draft();
+        self.drafter.discard();
         for killed in requests.extract_if(.., |request| request.is_killed()) {
             killed.refuse_killed(&self.shared);
         }
@@ -273,7 +274,7 @@ impl Writer {
         let (before, location) = match (before.transpose(), self.store_changes(&drafted)) {
             (Ok(before), Ok(location)) => (before, location),
             (Err(error), _) | (_, Err(error)) => {
-                self.machine.drop_draft();
+                self.drafter.discard();
                 drop(drafted);
                 return self.refuse_first(requests, &Fault::unwritable(&error));
             }
@@ -304,10 +305,10 @@ impl Writer {
         let [before @ .., drafted] = parts else { return Ok(()) };
         let bytes_of = |part: &Drafted| part.bytes().map_err(|error| Fault::unreadable(&error));
         let bytes = bytes_of(drafted)?;
-        if self.machine.draft_bytes()
+        if self.drafter.disk_bytes()
             > DRAFT_BYTES_KEPT_MAX.min(self.shared.writer.disk_space().free_bytes / 8)
         {
-            self.machine.evict_draft();
+            self.drafter.evict();
         }
         let body_bytes = if bytes > changes_in_entry_max() { bytes } else { 0 };
         let logged_bytes = bytes + before.first().map_or(Ok(0), bytes_of)?;
@@ -338,8 +339,9 @@ impl Writer {
         requests: &[WriterRequest],
     ) -> Result<(Vec<Drafted>, usize), Fault> {
         let state = self.shared.writer.cluster_state.get();
+        let (base, source) = self.machine.split();
         let callback =
-            &mut snapshots::statement_callback(&self.saver, watch_leadership(&self.shared));
+            &mut snapshots::statement_callback(&self.saver, source, watch_leadership(&self.shared));
         let mut all = Vec::with_capacity(requests.len());
         for &WriterRequest { stamp, ref job, ref options, ref work, .. } in requests {
             all.push(match job {
@@ -347,7 +349,9 @@ impl Writer {
                     let task = Task { id: EntryId::default(), stamp, batch };
                     let request = apply::DraftRequest::Batch(task, None, work);
                     let is_killed = || requests[0].is_killed();
-                    return Ok((vec![self.machine.draft_wipe(request, &is_killed, callback)?], 1));
+                    let drafted =
+                        draft_wipe(&mut self.drafter, base, request, &is_killed, callback)?;
+                    return Ok((vec![drafted], 1));
                 }
                 WriteJob::Batch(batch) => {
                     let (task, key) = (Task { id: EntryId::default(), stamp, batch }, &options.key);
@@ -362,7 +366,8 @@ impl Writer {
                 }
                 WriteJob::Script(staged) => {
                     running::write_for(work.clone());
-                    let drafted = self.machine.draft_script_with(
+                    let drafted = self.drafter.draft_script_with(
+                        base,
                         stamp,
                         staged.path(),
                         options.existing_tables,
@@ -374,7 +379,7 @@ impl Writer {
             });
         }
         // `true` gives a request that changes the schema or many rows an entry of its own.
-        let (parts, results) = self.machine.draft_entries(&all, true, callback)?;
+        let (parts, results) = self.drafter.draft_entries(base, &all, true, callback)?;
         let logged = request_count(&parts);
         let logged_calls =
             requests[..logged].iter().filter_map(WriterRequest::session_request).count();
@@ -434,12 +439,12 @@ impl Writer {
             // Small writes may have shared the entry with the write that does not fit, so retry
             // them one by one.
             Err(ProposeError::NoRoom(_)) if detaching.entry.ran.len() > 1 => {
-                self.machine.drop_draft();
+                self.drafter.discard();
                 self.one_by_one = detaching.entry.ran.len();
                 self.put_back(detaching.entry.ran.into_iter().map(|ran| ran.request).collect());
             }
             Err(error) => {
-                self.machine.drop_draft();
+                self.drafter.discard();
                 for ExecutedRequest { request, .. } in detaching.entry.ran {
                     request.refuse(&self.shared, error.clone());
                 }
@@ -450,7 +455,7 @@ impl Writer {
 
     /// Requeues requests whose draft was outdated.
     pub(super) fn run_again(&mut self, runs: ExecutedBatch) {
-        self.machine.drop_draft();
+        self.drafter.discard();
         let requests = runs.ran.into_iter().map(|ran| ran.request).collect::<Vec<_>>();
         for request in &requests {
             self.shared.add_in_flight(request.bytes);

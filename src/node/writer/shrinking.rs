@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::Writer;
 use super::disk_space::{DiskSpace, SMALL_BYTES};
 use crate::common::os;
-use crate::engine::state_machine::StateMachine;
+use crate::engine::sizes::DatabaseSizes;
 use crate::replication::command::Pages;
 use crate::replication::storage::Entry;
 
@@ -36,7 +36,7 @@ impl Writer {
         before: u64,
         entries: impl Iterator<Item = (&'e Entry, &'e Pages)>,
     ) {
-        let (after, freed) = (self.machine.database_bytes(), &mut self.freed);
+        let (after, freed) = (self.machine.sizes().database_bytes(), &mut self.freed);
         if after < before {
             freed.index = self.machine.applied().index;
             if freed.bytes < FREED_BYTES_MIN {
@@ -50,7 +50,7 @@ impl Writer {
         }
         for (entry, pages) in entries {
             let changes = self.changes_of(entry, pages).ok();
-            if changes.and_then(StateMachine::bytes_after).is_some_and(needs_notice) {
+            if changes.and_then(DatabaseSizes::bytes_after).is_some_and(needs_notice) {
                 return self.shared.writer.last_shrunk.store(entry.id.index, Ordering::Release);
             }
         }
@@ -58,15 +58,15 @@ impl Writer {
 
     /// Takes the next step in shrinking the files: first a checkpoint, then the WAL and the log.
     pub(super) fn shrink_if_freed(&mut self) {
-        if self.freed.bytes < FREED_BYTES_MIN || self.machine.is_writing_back() {
+        if self.freed.bytes < FREED_BYTES_MIN || self.machine.stored().is_writing_back() {
             return;
         }
         self.collect_written_back();
-        let is_whole = self.machine.is_whole();
+        let is_whole = self.machine.stored().is_whole();
         if is_whole && self.checkpoints.last.index >= self.freed.index {
             return self.shrink_wal_and_log();
         }
-        let is_blocked = !is_whole && self.machine.has_old_readers();
+        let is_blocked = !is_whole && self.machine.stored().has_old_readers();
         if !is_blocked
             && !self.is_checkpointed()
             && DiskSpace::may_retry(self.freed.tried_at)
@@ -82,10 +82,11 @@ impl Writer {
     fn shrink_wal_and_log(&mut self) {
         let (applied, trailing) = (self.machine.applied().index, self.tail_when_idle());
         self.saver().compact(applied.saturating_sub(trailing).min(self.checkpoints.last.index));
-        if let Err(fault) = self.machine.shrink_wal().and_then(|()| self.shrink_log()) {
+        if let Err(fault) = self.machine.stored_mut().shrink_wal().and_then(|()| self.shrink_log())
+        {
             log::warn!("cannot shrink the WAL and the log: {fault}");
         }
-        if self.machine.wal_file_bytes() <= SMALL_BYTES {
+        if self.machine.sizes().wal_file_bytes() <= SMALL_BYTES {
             self.freed.bytes = 0;
         } else {
             // A read or a later flush still uses the WAL. Try again after the next entry. If there

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::Writer;
 use super::saving::LogSaver;
 use crate::common::os;
-use crate::engine::state_machine::StateMachine;
+use crate::engine::state_machine::SnapshotSource;
 use crate::node::messages::{SnapshotAt, WriterMessage};
 use crate::replication::raft::Index;
 
@@ -20,7 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 impl Writer {
     pub(super) fn take_snapshot(&mut self, message: WriterMessage) {
-        serve_snapshot(&mut self.machine, message);
+        serve_snapshot(&mut self.machine.snapshot_source(), message);
     }
 
     /// Serves the snapshot requests whose index or deadline has been reached.
@@ -31,7 +31,10 @@ impl Writer {
         let (applied, now) = (self.machine.applied().index, os::now());
         let is_due = |request: &mut SnapshotAt| request.index <= applied || request.until <= now;
         for SnapshotAt { connection, reply, .. } in self.snapshots_at.extract_if(.., is_due) {
-            serve_snapshot(&mut self.machine, WriterMessage::Snapshot { connection, reply });
+            serve_snapshot(
+                &mut self.machine.snapshot_source(),
+                WriterMessage::Snapshot { connection, reply },
+            );
         }
     }
 
@@ -51,10 +54,11 @@ impl Writer {
 /// `check` and serves the queued snapshot requests.
 pub(super) fn statement_callback(
     saver: &Mutex<LogSaver>,
+    mut source: SnapshotSource<'_>,
     mut check: impl FnMut(),
-) -> impl FnMut(&mut StateMachine) {
+) -> impl FnMut() {
     let mut checked_at = os::now();
-    move |machine| {
+    move || {
         if os::since(checked_at) < CHECK_EVERY {
             return;
         }
@@ -70,19 +74,19 @@ pub(super) fn statement_callback(
             requests
         };
         for message in requests {
-            serve_snapshot(machine, message);
+            serve_snapshot(&mut source, message);
         }
         checked_at = os::now();
     }
 }
 
-fn serve_snapshot(machine: &mut StateMachine, message: WriterMessage) {
+fn serve_snapshot(source: &mut SnapshotSource<'_>, message: WriterMessage) {
     match message {
         WriterMessage::Snapshot { connection, reply } => {
-            drop(reply.send(machine.take_snapshot(connection)));
+            drop(reply.send(source.take_snapshot(connection)));
         }
         WriterMessage::SnapshotSlice { connection, reply } => {
-            drop(reply.send(machine.take_slice(connection)));
+            drop(reply.send(source.take_slice(connection)));
         }
         _ => unreachable!("only pins come here"),
     }

@@ -85,7 +85,7 @@ impl Writer {
     /// Whether all entries that the draft builds on are applied, so that a response cannot reveal
     /// data that may still be lost.
     fn shows_only_committed(&self) -> bool {
-        self.machine.is_caught_up() || planted(InjectedBug::ShowsUncommitted)
+        self.drafter.is_caught_up() || planted(InjectedBug::ShowsUncommitted)
     }
 
     /// Handles a session's call that has run but produced no entry, because its transaction is
@@ -126,7 +126,7 @@ impl Writer {
         let token = open.token.upgrade();
         let is_killed = open.work.as_ref().is_some_and(|work| work.is_killed());
         let loss =
-            if self.machine.is_in_transaction() && is_own_term && token.is_some() && !is_killed {
+            if self.drafter.is_in_transaction() && is_own_term && token.is_some() && !is_killed {
                 self.check_lease(&mut open)
             } else {
                 Some(lost(LOST, DROPPED))
@@ -135,8 +135,8 @@ impl Writer {
             self.transaction = Some(open);
             return;
         };
-        if self.machine.is_in_transaction() {
-            self.machine.drop_draft();
+        if self.drafter.is_in_transaction() {
+            self.drafter.discard();
         }
         self.shared.writer.lease_holder.set(None);
         if let Some(work) = &open.work {
@@ -192,8 +192,8 @@ impl Writer {
 
     /// Drops a draft that builds on an entry that was refused and will never be applied.
     pub(super) fn drop_draft_if_orphaned(&mut self) {
-        if self.is_idle() && self.detaching.is_none() && !self.machine.is_caught_up() {
-            self.machine.drop_draft();
+        if self.is_idle() && self.detaching.is_none() && !self.drafter.is_caught_up() {
+            self.drafter.discard();
         }
     }
 
@@ -211,7 +211,12 @@ impl Writer {
         let is_stale = |session: &&SessionRequest| {
             session.read_at.is_some_and(|read_at| {
                 let state = self.shared.writer.cluster_state.get();
-                read_at != changed || session.locks.is_outdated(&state, &mut self.machine)
+                read_at != changed
+                    || session.locks.is_outdated(
+                        &state,
+                        &mut self.drafter,
+                        self.machine.draft_base(),
+                    )
             })
         };
         let stale = request.session_request().filter(is_stale);

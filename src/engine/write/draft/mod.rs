@@ -141,8 +141,8 @@ pub(in crate::engine) struct Draft {
 /// The chain checksum (the running checksum over all page changes) before and after one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::engine) struct ChainStep {
-    pub(super) from: ChainChecksum,
-    pub(super) to: ChainChecksum,
+    pub(in crate::engine) from: ChainChecksum,
+    pub(in crate::engine) to: ChainChecksum,
 }
 
 impl Draft {
@@ -293,7 +293,7 @@ impl Draft {
     }
 
     /// Removes and returns the prepared pages of `step`, if this draft produced that step.
-    pub(in crate::engine) fn take_prepared(&mut self, step: ChainStep) -> Option<PreparedPages> {
+    pub(super) fn take_prepared(&mut self, step: ChainStep) -> Option<PreparedPages> {
         let pending = self.ahead.iter_mut().find(|pending| pending.step == step)?;
         Some(std::mem::take(&mut pending.prepared))
     }

@@ -15,9 +15,10 @@ use crate::engine::export::snapshot;
 use crate::engine::export::start::{self, Start};
 use crate::engine::files::mark::AppliedState;
 use crate::engine::replay::{BodyOf, Replay, Unapplied};
+use crate::engine::state_machine::PagesTask;
 use crate::engine::state_pages::StatePages;
 use crate::engine::virtual_file::VirtualDatabase;
-use crate::engine::write::drafting::PagesTask;
+use crate::engine::write::drafting::Drafter;
 use crate::engine::write::patched_file::PatchedFile;
 use crate::recovery::restore::choosing::moment::Point;
 use crate::replication::command::{Changes, Command, Work};
@@ -116,7 +117,11 @@ impl ReplayedBackup {
         let mut replay = self.take_replay().map_err(io::Error::other)?;
         let connection = snapshot::connect(&replay.machine().readers().path());
         let connection = connection.map_err(io::Error::other)?;
-        let snapshot = replay.machine().take_snapshot(connection).map_err(io::Error::other)?;
+        let snapshot = replay
+            .machine()
+            .snapshot_source()
+            .take_snapshot(connection)
+            .map_err(io::Error::other)?;
         start::digest(&snapshot, &stop.should_continue())
     }
 
@@ -129,7 +134,10 @@ impl ReplayedBackup {
         self.file.release().map_err(|error| error.to_string())?;
         let mut replay = Replay::open(&self.path.with_file_name("db"))?;
         let state = self.file.applied_state.clone();
-        replay.machine().install(&self.path, state).map_err(|fault| fault.to_string())?;
+        replay
+            .machine()
+            .install(&self.path, state, &mut Drafter::default())
+            .map_err(|fault| fault.to_string())?;
         fs::remove_file(&self.path).map_err(|error| error.to_string())?;
         Ok(replay)
     }
@@ -157,7 +165,7 @@ impl ReplayedBackup {
 
     /// The bytes that a checkpoint may add to the file.
     pub(super) fn pending_bytes(&mut self) -> Result<u64, Unapplied> {
-        self.replay.as_mut().map_or(Ok(0), |replay| Ok(replay.machine().wal()?.to_copy))
+        self.replay.as_mut().map_or(Ok(0), |replay| Ok(replay.machine().sizes().wal()?.to_copy))
     }
 }
 

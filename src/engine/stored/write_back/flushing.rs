@@ -10,7 +10,7 @@ use super::{WriteBackGoal, WriteBackPhase};
 use crate::common::disk::pacing;
 use crate::engine::files::mark::AppliedState;
 use crate::engine::run::fault::Fault;
-use crate::engine::state_machine::StateMachine;
+use crate::engine::stored::StoredDatabase;
 use crate::engine::write::caching::Flush;
 
 /// The minimum number of pages in a slice of a flush. They take a quarter of a millisecond.
@@ -19,7 +19,7 @@ const FLUSHED_PAGES_MIN: usize = 32;
 /// The number of pages in a slice on a slow device.
 const PACED_PAGES: usize = UNSENT_PAGES_MAX / 2;
 
-impl StateMachine {
+impl StoredDatabase {
     /// Writes one slice of the flush, with a budget of `pages`. Returns the next phase, or `None`
     /// if the goal is reached.
     pub(super) fn flush_slice(

@@ -4,39 +4,31 @@
 //! encoded as differences from zeros. Each node writes them to a new file, which replaces the old
 //! one.
 
-use std::io::BufRead;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::base::PageWriteError;
-use super::changes::{ChainChecksum, ChangeDecoder, peek_page_bytes};
-use super::drafting::{PagesTask, Written};
+use super::{PagesTask, StateMachine, Written};
 use crate::common::disk::durable;
 use crate::common::os::fs::File;
 use crate::common::stats::{self, Stat};
-use crate::engine::files::replace;
 use crate::engine::run::fault::Fault;
 use crate::engine::run::meanwhile;
-use crate::engine::state_machine::StateMachine;
+use crate::engine::write::base::PageWriteError;
+use crate::engine::write::changes::{ChainChecksum, ChangeDecoder};
+use crate::engine::write::drafting::Drafter;
 
 impl StateMachine {
-    /// Whether these changes have a different page size. Applying them also advances the checkpoint
-    /// record (`Mark`).
-    pub(crate) fn is_resized_by(&self, changes: &mut dyn BufRead) -> bool {
-        let page_bytes = self.base.page_bytes();
-        peek_page_bytes(changes).is_some_and(|bytes| bytes != page_bytes)
-    }
-
     /// Applies the next entry, which must continue the chain. An error changes nothing, unless the
     /// fault needs a restart.
     pub(super) fn resize(
         &mut self,
         entry: &mut PagesTask<'_>,
         body: &[u8],
+        drafter: &mut Drafter,
     ) -> Result<Written, Fault> {
-        let file = durable::temporary_path(&self.marked.folder().join("resized"));
+        let file = durable::temporary_path(&self.folder().join("resized"));
         let done = match write_file(entry, &file) {
-            Ok(()) => self.install_resized(entry, body, &file).map(|()| Written::Done),
+            Ok(()) => self.install_resized(entry, body, &file, drafter).map(|()| Written::Done),
             Err(PageWriteError::Differs) => Ok(Written::Differs),
             Err(PageWriteError::Fault(fault)) => Err(fault),
         };
@@ -51,15 +43,17 @@ impl StateMachine {
         entry: &PagesTask<'_>,
         body: &[u8],
         file: &Path,
+        drafter: &mut Drafter,
     ) -> Result<(), Fault> {
-        self.finish_write_back()?;
-        let mut after = self.state_after(entry.id, entry.stamp);
+        self.stored.finish_write_back()?;
+        let mut after = self.state.clone().after_change(entry.id, entry.stamp);
         after.chain = Some(entry.pages.to);
         after.settings.foreign_keys = entry.pages.foreign_keys;
         after.record_if_sql_restore(body);
-        self.record_resize(file, &after, &entry.pages.without_changes(body));
-        let path = replace::rewrite(&mut self.marked, file, after.clone());
-        self.switch_to(&path.map_err(|error| error.fault())?, after)
+        let body = entry.pages.without_changes(body);
+        self.undo.record_resize(&self.stored.base().cache, file, &after, &body);
+        let path = self.stored.rewrite(file, after.clone())?;
+        self.switch_to(&path, after, drafter)
     }
 }
 

@@ -30,22 +30,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use self::pace::{PAUSE_MAX, Pace, SliceBudget};
-use super::cache::{PageSlots, WriteCosts};
-use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
-use super::files::mark::AppliedState;
-use super::run::fault::Fault;
-use super::run::meanwhile;
-use super::run::sliced_checkpoint::SlicedCheckpoint;
-use super::state_machine::StateMachine;
-use super::write::base::StepChanges;
-use super::write::caching::Flush;
-use super::write::prepared::PreparedPages;
+use super::StoredDatabase;
 use crate::common::disk::{durable, pacing};
 use crate::common::os::{self, BackgroundQueue, BackgroundTask};
-
-/// The smallest cache into which a draft may put pages. A smaller limit means that the disk is
-/// nearly full, and then no page may go to the cache's temporary file before its entry is admitted.
-const PREPARED_FROM_BYTES: u64 = 8 << 20;
+use crate::engine::cache::WriteCosts;
+use crate::engine::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
+use crate::engine::files::mark::AppliedState;
+use crate::engine::run::fault::Fault;
+use crate::engine::run::meanwhile;
+use crate::engine::run::sliced_checkpoint::SlicedCheckpoint;
+use crate::engine::undo_log::recorder::UndoRecorder;
+use crate::engine::write::base::{PageWriteError, StepChanges, WrittenSteps};
+use crate::engine::write::caching::{CachedStep, Flush};
+use crate::engine::write::draft::ChainStep;
+use crate::engine::write::prepared::PreparedPages;
+use crate::replication::raft::EntryId;
 
 /// The minimum number of pages in a slice of the copy.
 const COPIED_PAGES_MIN: usize = 128;
@@ -84,7 +83,7 @@ pub(super) struct WriteBack {
     ended: Option<Result<Checkpoint, Fault>>,
     /// Set after a failed checkpoint, whose checkpoint record may have to be written before the
     /// next transaction.
-    pub(super) pending_mark: Option<AppliedState>,
+    pending_mark: Option<AppliedState>,
     pace: Pace,
     /// Makes the running checkpoint stop copying, and end as a partial checkpoint.
     stops_copying: Arc<AtomicBool>,
@@ -114,14 +113,32 @@ struct Copying {
     ran_in_background: bool,
 }
 
-impl StateMachine {
+/// The limits of the cache while one run of entries is applied.
+#[derive(Clone, Copy)]
+pub(in crate::engine) struct CacheSpace {
+    pages_max: usize,
+    /// The number of frames that the WAL is expected to have before the newly cached pages.
+    frames: usize,
+}
+
+impl WriteBack {
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    pub(super) fn forget_pending_mark(&mut self) {
+        self.pending_mark = None;
+    }
+}
+
+impl StoredDatabase {
     /// Enables the cache, and sets the size at which a checkpoint is due. 0 disables the cache.
     pub(crate) fn allow_cache(&mut self, bytes_max: u64) {
         self.write_back.bytes_max = bytes_max;
     }
 
     /// Half of the number of pages that the cache may hold.
-    fn cached_pages_due(&self) -> usize {
+    pub(super) fn cached_pages_due(&self) -> usize {
         let allowed = usize::try_from(self.write_back.bytes_max / self.frame_bytes());
         allowed.unwrap_or(usize::MAX).min(self.base.slots.pages_max() / 2)
     }
@@ -142,31 +159,11 @@ impl StateMachine {
         self.base.cache.version().cached() > self.checkpoint_pages()
     }
 
-    /// The cache's storage, if a draft may put pages there.
-    pub(super) fn slots_for_draft(&self) -> Option<&Arc<PageSlots>> {
-        (self.write_back.bytes_max >= PREPARED_FROM_BYTES).then_some(&self.base.slots)
-    }
-
-    /// Returns an empty `PreparedPages` for the draft's next entry, sized to the cache's free
-    /// capacity.
-    pub(super) fn prepare_pages(&self) -> PreparedPages {
-        let Some(slots) = self.slots_for_draft() else { return PreparedPages::default() };
-        let capacity =
-            (2 * self.cached_pages_due()).saturating_sub(self.base.cache.version().cached());
-        PreparedPages::new(slots, capacity)
-    }
-
-    /// Applies as many leading `steps` (the page changes of one entry each) as possible to the
-    /// cache, and returns their number. It does not consume their readers, so a step that exceeds
-    /// its reader's buffer needs a `second_reader`.
-    pub(super) fn cache_steps(
-        &mut self,
-        steps: &mut [StepChanges<'_>],
-        mut second_reader: Option<&mut dyn BufRead>,
-    ) -> usize {
+    /// Returns the limits for `cache_step`, or `None` if the cache is disabled.
+    pub(in crate::engine) fn cache_space(&self) -> Option<CacheSpace> {
         let pages_max = 2 * self.cached_pages_due();
         if pages_max == 0 {
-            return 0;
+            return None;
         }
         let version = self.base.cache.version();
         let frames = match self.write_back.run {
@@ -174,37 +171,35 @@ impl StateMachine {
             Some(_) => 0,
             None => version.stored.frames_in_use() + version.older.size(),
         };
-        drop(version);
-        let hold = |StepChanges { changes, step, change }: &mut StepChanges<'_>| {
-            let (base, undo) = (&mut self.base, &mut self.undo);
-            let prepared = self
-                .drafting
-                .as_ref()
-                .and_then(|open_draft| os::lock(&open_draft.draft).take_prepared(*step));
-            let prepared = prepared.unwrap_or_default();
-            let held = match second_reader.take() {
-                Some(changes) => base.apply_to_cache(
-                    (changes, *step, prepared),
-                    *change,
-                    pages_max,
-                    frames,
-                    undo,
-                ),
-                None => base.apply_to_cache(
-                    (changes.fill_buf().ok()?, *step, prepared),
-                    *change,
-                    pages_max,
-                    frames,
-                    undo,
-                ),
-            }?;
-            if held.has_new_schema {
-                self.renew_readers();
-            }
-            self.write_back.changed += held.changed;
-            Some(())
-        };
-        steps.iter_mut().map_while(hold).count()
+        Some(CacheSpace { pages_max, frames })
+    }
+
+    /// Applies a step (the page changes of one entry) to the cache. Returns `None` if it must go to
+    /// the WAL instead. `change` is the index of the entry, if that changes data.
+    pub(in crate::engine) fn cache_step(
+        &mut self,
+        step: (impl BufRead, ChainStep, PreparedPages),
+        change: Option<u64>,
+        space: CacheSpace,
+        undo: &mut UndoRecorder,
+    ) -> Option<CachedStep> {
+        let held = self.base.apply_to_cache(step, change, space.pages_max, space.frames, undo)?;
+        self.write_back.changed += held.changed;
+        Some(held)
+    }
+
+    /// Flushes the cache, which holds the state `applied`, and then writes steps to the WAL in one
+    /// transaction. `check_size` may refuse the database's new size.
+    pub(in crate::engine) fn write_to_wal(
+        &mut self,
+        steps: &mut [StepChanges<'_>],
+        applied: &AppliedState,
+        check_size: &dyn Fn(u64) -> Result<(), Fault>,
+        undo: &mut UndoRecorder,
+    ) -> Result<WrittenSteps, PageWriteError> {
+        self.await_write_back();
+        self.flush(applied).map_err(PageWriteError::Fault)?;
+        self.base.write(steps, check_size, undo)
     }
 
     /// Whether a read or a snapshot may prevent a checkpoint from copying frames.
@@ -218,14 +213,19 @@ impl StateMachine {
     }
 
     /// Begins to write all applied entries. No flush or checkpoint may be running.
-    pub(crate) fn begin_write_back(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {
+    pub(in crate::engine) fn begin_write_back(
+        &mut self,
+        goal: WriteBackGoal,
+        applied: &AppliedState,
+        undo: &mut UndoRecorder,
+    ) -> Result<(), Fault> {
         self.retry_checkpoint()?;
         if goal == WriteBackGoal::Checkpoint {
-            self.undo.end_block();
+            undo.end_block();
         }
         let phase = WriteBackPhase::Flushing(self.base.begin_flush()?, goal);
         self.write_back.pace.begin(&self.base.cache.version(), goal == WriteBackGoal::Checkpoint);
-        (self.write_back.run, self.write_back.changed) = (Some((phase, self.state.clone())), 0);
+        (self.write_back.run, self.write_back.changed) = (Some((phase, applied.clone())), 0);
         Ok(())
     }
 
@@ -234,7 +234,7 @@ impl StateMachine {
     pub(crate) fn write_back_some(&mut self) -> Option<Duration> {
         let changed = std::mem::take(&mut self.write_back.changed);
         if changed > 0 && pacing::is_slow() {
-            let (slots, undo_log) = (Arc::clone(&self.base.slots), Arc::clone(&self.undo.log));
+            let (slots, undo_log) = (Arc::clone(&self.base.slots), Arc::clone(&self.undo_log));
             self.write_back.pace.send_behind(changed, move || {
                 slots.write_out();
                 undo_log.write_out();
@@ -284,15 +284,15 @@ impl StateMachine {
         finished
     }
 
-    /// Continues the running checkpoint until the checkpoint record covers the last applied entry,
-    /// or the checkpoint ends.
-    pub(crate) fn await_mark(&mut self) {
-        while self.checkpointed() < self.applied() && self.take_step(None) {}
+    /// Continues the running checkpoint until the checkpoint record covers `entry`, or the
+    /// checkpoint ends.
+    pub(crate) fn await_mark(&mut self, entry: EntryId) {
+        while self.checkpointed() < entry && self.take_step(None) {}
     }
 
     /// Finishes the running flush or checkpoint, while the writer continues to save Raft entries
     /// and votes.
-    pub(super) fn await_write_back(&mut self) {
+    fn await_write_back(&mut self) {
         while let Some((phase, _)) = &self.write_back.run {
             let budget = SliceBudget { pages: usize::MAX, pause: POLL_EVERY };
             // Without a budget, the copy does not wait for readers.
@@ -303,30 +303,28 @@ impl StateMachine {
     }
 
     /// Writes the whole cache to the WAL now. A transaction may begin afterwards.
-    pub(super) fn flush(&mut self) -> Result<(), Fault> {
+    pub(in crate::engine) fn flush(&mut self, applied: &AppliedState) -> Result<(), Fault> {
         self.finish_write_back()?;
         self.retry_checkpoint()?;
         let Some(mut flush) = self.base.begin_flush()? else { return Ok(()) };
         self.base.flush_some(&mut flush, usize::MAX)?;
-        self.note_commit(&self.state);
+        self.note_commit(applied);
         Ok(())
     }
 
     /// Records the applied state that the files have reached with the WAL's last commit.
-    pub(super) fn note_commit(&self, applied: &AppliedState) {
+    pub(in crate::engine) fn note_commit(&self, applied: &AppliedState) {
         self.marked.record_commit(applied, self.base.cache.version().stored.in_wal());
     }
 
-    /// Like `checkpoint`. Calls `on_marked` once the checkpoint record has made the log entries
-    /// unnecessary, and before the main file grows.
-    pub(crate) fn checkpoint_with(
+    /// Runs a whole checkpoint now. The cache must be flushed. Calls `on_marked` once the
+    /// checkpoint record is written, and then waits up to `timeout` for readers.
+    pub(in crate::engine) fn checkpoint(
         &mut self,
+        applied: &AppliedState,
         timeout: Duration,
         on_marked: &mut dyn FnMut(),
     ) -> Result<Checkpoint, Fault> {
-        // Flush the cache. That is the only purpose of this call.
-        self.on_base(|_| Ok(()))?;
-        self.flush_undo_log();
         let old_reads = self.base.old_reads.clone();
         let mut on_marked = || {
             on_marked();
@@ -336,12 +334,12 @@ impl StateMachine {
             }
             (!old_reads.exist()).then_some(timeout)
         };
-        let (marked, applied) = (&mut self.marked, &self.state);
+        let marked = &mut self.marked;
         let done =
             self.base.with_connection(|base| marked.checkpoint_with(base, applied, &mut on_marked));
         // After any failure, the WAL may be fully copied although the checkpoint record does not
         // say so.
-        self.write_back.pending_mark = done.is_err().then(|| self.state.clone());
+        self.write_back.pending_mark = done.is_err().then(|| applied.clone());
         done.map_err(|error| error.fault())
     }
 
@@ -479,7 +477,7 @@ impl StateMachine {
     ) -> Result<WriteBackPhase, Fault> {
         let (mut marked, applied) = (self.marked.duplicate(), applied.clone());
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
-        let undo_log = Arc::clone(&self.undo.log);
+        let undo_log = Arc::clone(&self.undo_log);
         Ok(WriteBackPhase::Marking(self.write_back.background.start("checkpoint", move || {
             drop(flushed);
             undo_log.write_out();

@@ -12,11 +12,10 @@ use crate::chance::Random;
 use crate::engine::cache::PageSlots;
 use crate::engine::export::snapshot::{self, Limits, Snapshot};
 use crate::engine::run::vfs;
-use crate::engine::state_machine::Options;
+use crate::engine::state_machine::{Options, PagesTask, StateMachine, Written};
 use crate::engine::write::apply::Task;
-use crate::engine::write::drafting::{PagesTask, Written};
+use crate::engine::write::drafting::Drafter;
 use crate::replication::command::{Batch, Changes, Pages, Stamp, Statement};
-use crate::replication::raft::EntryId;
 
 const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX ta ON t(a);
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)
@@ -43,11 +42,12 @@ fn content(connection: &Connection) -> Content {
 
 fn connect_to_files(machine: &StateMachine) -> Connection {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
-    Connection::open_with_flags(machine.marked.database(), flags).unwrap()
+    Connection::open_with_flags(machine.stored().marked().database(), flags).unwrap()
 }
 
 struct World {
     machine: StateMachine,
+    drafter: Drafter,
     plain: Connection,
     /// Each entry with its changes, and the content after it.
     log: BTreeMap<u64, (Pages, Vec<u8>, Content)>,
@@ -59,7 +59,7 @@ impl World {
         let sum = machine.sum_pages().unwrap();
         machine.begin_pages(EntryId { term: 1, index: 1 }, Stamp::default(), (0, sum)).unwrap();
         let plain = Connection::open_in_memory().unwrap();
-        let mut world = Self { machine, plain, log: BTreeMap::new() };
+        let mut world = Self { machine, drafter: Drafter::default(), plain, log: BTreeMap::new() };
         world.run(SCHEMA);
         world.machine.checkpoint(Duration::ZERO).unwrap();
         world
@@ -69,7 +69,7 @@ impl World {
         self.plain.execute_batch(sql).unwrap();
         let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
         let task = Task { id: EntryId::default(), stamp: Stamp::default(), batch: &batch };
-        let drafted = self.machine.draft(&[task]).unwrap();
+        let drafted = self.drafter.draft(self.machine.draft_base(), &[task]).unwrap();
         let ((from, to), changes) = (drafted.checksums, Changes::Here(0..0));
         let pages =
             Pages { event_bytes: None, from, to, foreign_keys: false, has_changes: true, changes };
@@ -82,8 +82,16 @@ impl World {
         for (index, (pages, changes, _)) in self.log.range(self.machine.applied().index + 1..) {
             let (id, changes) = (EntryId { term: 1, index: *index }, &mut changes.as_slice());
             let task = PagesTask { id, stamp: Stamp::default(), pages, changes };
-            assert_eq!(self.machine.write_pages(&mut [task]), Ok(vec![Written::Done]));
+            assert_eq!(
+                self.machine.write_pages(&mut [task], &mut self.drafter),
+                Ok(vec![Written::Done])
+            );
         }
+    }
+
+    fn flush(&mut self) -> Result<(), Fault> {
+        let applied = self.machine.applied_state().clone();
+        self.machine.stored_mut().flush(&applied)
     }
 
     fn expected(&self) -> Content {
@@ -93,7 +101,7 @@ impl World {
     /// Does the next slice, waiting for the background thread if necessary.
     fn slice(&mut self) {
         let is_in_background = matches!(
-            self.machine.write_back.run,
+            self.machine.stored().write_back.run,
             Some((
                 WriteBackPhase::Sending(..)
                     | WriteBackPhase::Marking(_)
@@ -101,7 +109,7 @@ impl World {
                 _
             ))
         );
-        self.machine.take_step((!is_in_background).then_some(SliceBudget::default()));
+        self.machine.stored_mut().take_step((!is_in_background).then_some(SliceBudget::default()));
     }
 }
 
@@ -110,8 +118,9 @@ fn open(dir: &Path, memory_bytes: usize) -> StateMachine {
         Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
     let options = Options { directory: dir.to_owned(), readers_max: 0, backup_limits };
     let mut machine = StateMachine::open(&options).unwrap();
-    machine.base.slots = Arc::new(PageSlots::new(dir, machine.base.page_bytes(), memory_bytes));
-    machine.allow_cache(8 << 20);
+    machine.stored_mut().base.slots =
+        Arc::new(PageSlots::new(dir, machine.stored().base.page_bytes(), memory_bytes));
+    machine.stored_mut().allow_cache(8 << 20);
     machine
 }
 
@@ -124,8 +133,8 @@ struct Pinned {
 
 impl Pinned {
     fn new(world: &mut World) -> Self {
-        let connection = snapshot::connect(&world.machine.marked.database()).unwrap();
-        let snapshot = world.machine.take_snapshot(connection).unwrap();
+        let connection = snapshot::connect(&world.machine.stored().marked().database()).unwrap();
+        let snapshot = world.machine.snapshot_source().take_snapshot(connection).unwrap();
         snapshot.read(|_| Ok(())).unwrap();
         Self { bytes: bytes_of(&snapshot), snapshot, content: world.expected() }
     }
@@ -148,39 +157,39 @@ fn run_scenario(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
     // Of 8 MiB, only 1 MiB is for pages. Other tests in this process share the same global count.
     let memory_bytes = if seed.is_multiple_of(2) { 8 << 20 } else { 64 << 20 };
     let mut world = World::new(dir.path(), memory_bytes);
-    let mut reader = world.machine.readers.connect();
+    let mut reader = world.machine.readers().connect();
     let mut old_reads: Vec<(Connection, Content)> = Vec::new();
     for step in 0..500 {
         let mut see = |what, occurred: bool| *seen.entry(what).or_default() += u32::from(occurred);
         if step % 125 == 0 {
             pacing::IS_SLOW.set(step % 250 > 0);
         }
-        world.machine.write_back.pace.costs.seek = Duration::from_millis(10);
+        world.machine.stored_mut().write_back.pace.costs.seek = Duration::from_millis(10);
         match random.below(100) {
             0..30 => {
                 let kinds = if random.chance(60) { 6 } else { 4 };
                 let sql = STATEMENTS[usize::try_from(random.below(kinds)).unwrap()];
                 world.run(&sql.replace('?', &random.between(1, 1500).to_string()));
-                see("entry amid a checkpoint", world.machine.is_writing_back());
-                see("page in the file", world.machine.spilled_bytes() > 0);
+                see("entry amid a checkpoint", world.machine.stored().is_writing_back());
+                see("page in the file", world.machine.stored().spilled_bytes() > 0);
             }
             30..82 => world.slice(),
-            82..90 if !world.machine.is_writing_back() => {
+            82..90 if !world.machine.stored().is_writing_back() => {
                 let goal = random_goal(&mut random);
                 world.machine.begin_write_back(goal).unwrap();
             }
             90 | 91 => {
-                let is_direct = random.chance(300) && world.machine.flush().is_ok();
+                let is_direct = random.chance(300) && world.flush().is_ok();
                 let machine = &world.machine;
                 let read =
-                    if is_direct { connect_to_files(machine) } else { machine.readers.connect() };
+                    if is_direct { connect_to_files(machine) } else { machine.readers().connect() };
                 read.execute_batch("PRAGMA cache_size=0; BEGIN; SELECT 1 FROM t LIMIT 1").unwrap();
                 old_reads.push((read, world.expected()));
             }
             92..96 => {
-                let is_concurrent = !old_reads.is_empty() && !world.machine.is_whole();
+                let is_concurrent = !old_reads.is_empty() && !world.machine.stored().is_whole();
                 see("old read beside a checkpoint", is_concurrent);
-                world.machine.finish_write_back().unwrap();
+                world.machine.stored_mut().finish_write_back().unwrap();
                 for (read, expected) in old_reads.drain(..) {
                     assert_eq!(content(&read), expected, "seed {seed}, step {step}");
                 }
@@ -189,25 +198,33 @@ fn run_scenario(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
                 vfs::fail_after(random.below(20), ffi::SQLITE_FULL);
                 world.slice();
                 vfs::fail_after(u64::MAX, ffi::SQLITE_FULL);
-                see("failed flush", matches!(world.machine.write_back.ended, Some(Err(_))));
+                see(
+                    "failed flush",
+                    matches!(world.machine.stored().write_back.ended, Some(Err(_))),
+                );
             }
             98 => {
-                see("crash amid a checkpoint", world.machine.is_writing_back());
+                see("crash amid a checkpoint", world.machine.stored().is_writing_back());
                 old_reads.clear();
-                let World { machine, plain, log } = world;
-                drop((reader, machine));
-                world = World { machine: open(dir.path(), memory_bytes), plain, log };
+                let World { machine, drafter, plain, log } = world;
+                drop((reader, drafter, machine));
+                world = World {
+                    machine: open(dir.path(), memory_bytes),
+                    drafter: Drafter::default(),
+                    plain,
+                    log,
+                };
                 assert_eq!(
                     content(&connect_to_files(&world.machine)),
                     world.expected(),
                     "seed {seed}"
                 );
                 world.apply_log();
-                reader = world.machine.readers.connect();
+                reader = world.machine.readers().connect();
             }
             _ => {}
         }
-        if let Some(Ok(checkpoint)) = world.machine.take_written_back() {
+        if let Some(Ok(checkpoint)) = world.machine.stored_mut().take_written_back() {
             see(if checkpoint.complete { "whole checkpoint" } else { "partial checkpoint" }, true);
         }
         assert_eq!(content(&reader), world.expected(), "seed {seed}, step {step}");
@@ -222,7 +239,7 @@ fn random_goal(random: &mut Random) -> WriteBackGoal {
 
 fn assert_main_file_is_complete(world: &mut World, seed: u64) {
     assert!(world.machine.checkpoint(Duration::ZERO).unwrap().complete, "seed {seed}");
-    let main = format!("file:{}?immutable=1", world.machine.marked.database().display());
+    let main = format!("file:{}?immutable=1", world.machine.stored().marked().database().display());
     let main = Connection::open(main).unwrap();
     let verdict: String = main.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
     assert_eq!((verdict.as_str(), content(&main)), ("ok", world.expected()), "seed {seed}");
@@ -260,17 +277,17 @@ fn pages_survive_when_borrowed_memory_is_reclaimed() {
     let mut world = World::new(dir.path(), 64 << 20);
     // Of 8 MiB, only 1 MiB is for pages, so further pages go to borrowed memory and then to the
     // file.
-    let slots = PageSlots::new(dir.path(), world.machine.base.page_bytes(), 8 << 20);
-    world.machine.base.slots = Arc::new(slots.borrowing_from(&spare));
+    let slots = PageSlots::new(dir.path(), world.machine.stored().base.page_bytes(), 8 << 20);
+    world.machine.stored_mut().base.slots = Arc::new(slots.borrowing_from(&spare));
     world.run("UPDATE t SET a = a + 1, b = replace(b, 'x', 'y')");
-    let (old_read, old_content) = (world.machine.readers.connect(), world.expected());
+    let (old_read, old_content) = (world.machine.readers().connect(), world.expected());
     old_read.execute_batch("PRAGMA cache_size=0; BEGIN; SELECT 1 FROM t LIMIT 1").unwrap();
     world.run("UPDATE t SET a = a + 2, b = replace(b, 'y', 'z') WHERE id % 8 = 0");
     assert!(spare.lent_bytes() > 0);
     spare.claim(1 << 20).unwrap();
     assert_eq!((spare.lent_bytes(), content(&old_read)), (0, old_content));
     world.run("UPDATE t SET a = a + 3, b = b || 'x' WHERE id % 3 = 0");
-    assert_eq!(content(&world.machine.readers.connect()), world.expected());
+    assert_eq!(content(&world.machine.readers().connect()), world.expected());
     drop(old_read);
     assert_main_file_is_complete(&mut world, 0);
 }
@@ -293,7 +310,7 @@ fn the_copy_takes_several_slices_and_skips_no_page() {
     let expected = world.expected();
     world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
     let mut slices = 0;
-    while let Some((stage, _)) = &world.machine.write_back.run {
+    while let Some((stage, _)) = &world.machine.stored().write_back.run {
         slices += u32::from(matches!(
             stage,
             WriteBackPhase::Copying(_) | WriteBackPhase::CopyingInBackground(_)
@@ -301,8 +318,8 @@ fn the_copy_takes_several_slices_and_skips_no_page() {
         world.slice();
         world.run("UPDATE t SET a = a + 1 WHERE id = 7");
     }
-    assert!(slices > 2 && world.machine.is_whole(), "{slices} slices");
-    let main = format!("file:{}?immutable=1", world.machine.marked.database().display());
+    assert!(slices > 2 && world.machine.stored().is_whole(), "{slices} slices");
+    let main = format!("file:{}?immutable=1", world.machine.stored().marked().database().display());
     assert_eq!(content(&Connection::open(main).unwrap()), expected);
 }
 
@@ -313,16 +330,16 @@ fn short_bursts_leave_the_same_file_and_hide_no_damage() {
         let dir = tempfile::tempdir().unwrap();
         let mut world = World::new(dir.path(), 64 << 20);
         world.run("UPDATE t SET b = replace(b, 'x', 'y') WHERE id % 20 = 0");
-        let version = world.machine.base.cache.version();
+        let version = world.machine.stored().base.cache.version();
         let bad = (50..).find(|page| version.newer.get(*page).is_none()).unwrap();
         version.stored.main().write_all_at(b"bad", u64::from(bad) * 4096 - 9).unwrap();
         drop(version);
         pacing::IS_SLOW.set(is_slow);
-        world.machine.write_back.pace.costs.seek = Duration::from_millis(10);
+        world.machine.stored_mut().write_back.pace.costs.seek = Duration::from_millis(10);
         world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
-        world.machine.finish_write_back().unwrap();
-        assert!(world.machine.is_whole());
-        let version = world.machine.base.cache.version();
+        world.machine.stored_mut().finish_write_back().unwrap();
+        assert!(world.machine.stored().is_whole());
+        let version = world.machine.stored().base.cache.version();
         assert!(version.read(bad, 0, &mut [0; 4096]).is_err());
         let mut bytes = vec![0; version.pages as usize * 4096];
         version.stored.main().read_exact_at(&mut bytes, 0).unwrap();
@@ -345,14 +362,14 @@ fn a_flush_on_a_slow_device_leaves_its_reads_to_another_thread() {
     let writer_did_not_read = (0..10).any(|_| {
         world.machine.checkpoint(Duration::ZERO).unwrap();
         world.run("UPDATE t SET a = a + 1");
-        let stored = world.machine.base.cache.version().stored;
+        let stored = world.machine.stored().base.cache.version().stored;
         for file in [stored.main(), stored.wal()] {
             rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
         }
         drop(stored);
         world.machine.begin_write_back(WriteBackGoal::Flush).unwrap();
         let before = read_bytes();
-        while let Some(pause) = world.machine.write_back_some() {
+        while let Some(pause) = world.machine.stored_mut().write_back_some() {
             std::thread::sleep(pause);
         }
         read_bytes() == before
@@ -367,7 +384,7 @@ fn frames_are_copied_in_the_background_only_without_an_older_reader() {
         let dir = tempfile::tempdir().unwrap();
         let mut world = World::new(dir.path(), 64 << 20);
         world.run("UPDATE t SET b = replace(b, 'x', 'y')");
-        world.machine.flush().unwrap();
+        world.flush().unwrap();
         let (before, reader) = (world.expected(), connect_to_files(&world.machine));
         if has_reader {
             reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").unwrap();
@@ -375,11 +392,11 @@ fn frames_are_copied_in_the_background_only_without_an_older_reader() {
         world.run("UPDATE t SET b = replace(b, 'y', 'z') WHERE id > 1000");
         world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
         let mut was_in_background = false;
-        while let Some((stage, _)) = &world.machine.write_back.run {
+        while let Some((stage, _)) = &world.machine.stored().write_back.run {
             was_in_background |= matches!(stage, WriteBackPhase::CopyingInBackground(_));
             world.slice();
         }
-        assert_eq!([was_in_background, world.machine.is_whole()], [!has_reader; 2]);
+        assert_eq!([was_in_background, world.machine.stored().is_whole()], [!has_reader; 2]);
         assert_eq!(content(&reader), if has_reader { before } else { world.expected() });
     }
 }
@@ -395,7 +412,11 @@ fn a_snapshot_sees_cached_pages_and_releases_them_at_the_next_flush() {
     assert_ne!(content(&connect_to_files(&world.machine)), world.expected());
     world.run("UPDATE t SET a = 7");
     assert!(!world.machine.checkpoint(Duration::ZERO).unwrap().complete);
-    assert_eq!(Arc::strong_count(&world.machine.base.slots), 1, "each page holds the slots");
+    assert_eq!(
+        Arc::strong_count(&world.machine.stored().base.slots),
+        1,
+        "each page holds the slots"
+    );
     pins.into_iter().for_each(|pinned| pinned.assert_unchanged());
 
     world.run("UPDATE t SET a = 8");
@@ -421,15 +442,20 @@ fn run_snapshot_scenario(seed: u64) {
             42..50 => pins.drain(..).for_each(|pinned| pinned.assert_unchanged()),
             50..54 => {
                 vfs::fail_after(random.below(900), ffi::SQLITE_FULL);
-                world.machine.finish_write_back().unwrap();
+                world.machine.stored_mut().finish_write_back().unwrap();
                 vfs::fail_after(u64::MAX, ffi::SQLITE_FULL);
             }
-            54..58 => world.machine.cut_write_back().unwrap(),
+            54..58 => world.machine.stored_mut().cut_write_back().unwrap(),
             58 | 59 => {
                 pins.drain(..).for_each(|pinned| pinned.assert_unchanged());
-                let World { machine, plain, log } = world;
-                drop(machine);
-                world = World { machine: open(dir.path(), 64 << 20), plain, log };
+                let World { machine, drafter, plain, log } = world;
+                drop((drafter, machine));
+                world = World {
+                    machine: open(dir.path(), 64 << 20),
+                    drafter: Drafter::default(),
+                    plain,
+                    log,
+                };
                 assert_eq!(
                     content(&connect_to_files(&world.machine)),
                     world.expected(),
@@ -437,7 +463,7 @@ fn run_snapshot_scenario(seed: u64) {
                 );
                 world.apply_log();
             }
-            _ if world.machine.is_writing_back() => (0..4).for_each(|_| world.slice()),
+            _ if world.machine.stored().is_writing_back() => (0..4).for_each(|_| world.slice()),
             _ => world.machine.begin_write_back(random_goal(&mut random)).unwrap(),
         }
     }
@@ -462,14 +488,15 @@ fn the_checkpoint_record_is_written_before_frames_are_copied() {
     let mut world = World::new(dir.path(), 64 << 20);
     for sql in ["UPDATE t SET a = 5", "UPDATE t SET a = 6 WHERE id > 700"] {
         world.run(sql);
-        world.machine.cut_write_back().unwrap();
+        world.machine.stored_mut().cut_write_back().unwrap();
         world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
-        world.machine.await_mark();
-        assert_eq!(world.machine.checkpointed(), world.machine.applied());
-        assert_eq!(world.machine.position().unwrap().copied, 0);
+        let applied = world.machine.applied();
+        world.machine.stored_mut().await_mark(applied);
+        assert_eq!(world.machine.stored().checkpointed(), world.machine.applied());
+        assert_eq!(world.machine.stored().position().unwrap().copied, 0);
         world.slice();
     }
-    world.machine.cut_write_back().unwrap();
+    world.machine.stored_mut().cut_write_back().unwrap();
     assert_main_file_is_complete(&mut world, 0);
 }
 
@@ -478,7 +505,10 @@ fn the_cache_is_flushed_although_no_checkpoint_fits() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::new(dir.path(), 64 << 20);
     world.run("INSERT INTO t(a, b) VALUES(1, zeroblob(3000000))");
-    assert!(world.machine.wal_file_bytes() >= world.machine.cached_bytes().max(3_000_000));
+    assert!(
+        world.machine.sizes().wal_file_bytes()
+            >= world.machine.sizes().cached_bytes().max(3_000_000)
+    );
     let (now, wall_clock) = (os::now(), os::wall_clock());
     os::simulated::set(Some(os::simulated::Machine { now, wall_clock, free_bytes: 0 }));
     let flushed = world.machine.trim_wal();
